@@ -62,7 +62,9 @@ class BlockStatus:
             for name in self.unread:
                 nursery.start_soon(self._read_mounts, registers, name)
             with suppress(OperationRefused):
-                if scrub := await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE):
+                if scrub := await notices.read(
+                    registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0}
+                ):
                     self.scrub = {**scrub, "suspects": presence.suspects_in(scrub, self.cluster.n)}
                 self.pinned = await notices.read(registers, collecting.REGISTER, collecting.NOTICE) or None
                 for job in jobs_on(self.cluster):

@@ -90,6 +90,7 @@ async def post_scrub(
             findings.append(Finding(held.server, Ground.MISSING_BLOCKS, False, held.lacking, now, now, held.trouble))
     suspects = suspects_to_tell(as_suspect(of_blocks(finding)) for finding in findings)
     fields = {"blocks": done.blocks, "short": done.short, "lost_files": len(done.lost), "quick": quick}
+    fields["damaged_snapshots"] = len(done.damaged_snapshots)
     with trio.move_on_after(_POST_S), suppress(QunfsError):
         async with open_registers(blocks.cluster, client=client) as registers:
             await notices.post(registers, scrubbing.REGISTER, client, {**fields, "suspects": suspects})

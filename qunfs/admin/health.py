@@ -151,4 +151,4 @@ class _Check:
         yield from upkeep_health.complaints(self._loaded, self._upkeep, up_s[len(up_s) // 2])
         yield from self._news.complaints(up_s[len(up_s) // 2])
         if "disk full" in self._block_faults.values() and self._news.listings():
-            yield f"snapshots may hold the room of full disks: {HOW_TO_FREE}"
+            yield f"to make room for blocks: {HOW_TO_FREE}"

@@ -39,17 +39,22 @@ def duration_s(text: str) -> float:
 
 
 def moment_s(text: str) -> float:
-    """Return the seconds since the epoch of a time, which is local unless it names its zone.  Raises LocalError."""
+    """Return the seconds since the epoch of a time, which is local unless it names its zone.  Raises LocalError.
+
+    A time without a day is the last time that the clock showed it.
+    """
     words = " ".join(text.split())
     if words.lower() == "now":
         return time.time()
     if ago := _duration_s(re.sub(r"(?i) ?ago$", "", words)):
         return time.time() - ago
-    if found := re.fullmatch(r"(?i)(?=.)(today|yesterday)? ?(?:([0-9]{1,2})(:[0-9:]+))?", words):
-        day = date.today() - timedelta(_DAYS_BACK[(found[1] or "today").lower()])
-        words = f"{day} {int(found[2] or 0):02}{found[3] or ':00'}"
+    words = re.sub(r"(?<![^ T])([0-9]:)", r"0\1", re.sub(r"(?i) ?(utc|z)$", "Z", words))
     try:
-        return datetime.fromisoformat(re.sub(r"(?i) ?(utc|z)$", "Z", words)).timestamp()
+        if found := re.fullmatch(r"(?i)(?=.)(today|yesterday)? ?([0-9]{2}:.*)?", words):
+            day = date.today() - timedelta(_DAYS_BACK[(found[1] or "today").lower()])
+            moment = datetime.fromisoformat(f"{day} {found[2] or '00:00'}")
+            return (moment - timedelta(not found[1] and moment.timestamp() > time.time())).timestamp()
+        return datetime.fromisoformat(words).timestamp()
     except (ValueError, OverflowError, OSError):
         examples = "'2026-12-24 18:00', 18:00, 'yesterday 18:00' or '2h ago'"
         raise LocalError(f"{text!r} is no time; write it as {examples}") from None

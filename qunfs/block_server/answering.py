@@ -66,7 +66,8 @@ class Answerer:
     def follow(self, cluster: Cluster) -> None:
         """Go by the limits in a cluster.toml."""
         self._keep_max_ns = int(cluster.times.keep_max_s * 1e9) + cluster.limits.client_time_window_ns
-        self.store.drop(cluster.snapshots.drop_since * 10**9, cluster.snapshots.drop_version)
+        for version, since in cluster.snapshots.drops:
+            self.store.drop(since * 10**9, version)
         self.store.reserve_bytes = cluster.reserve_bytes
         self.store.quotas = {one.index: share for one in cluster.clients if (share := self._share(one)) is not None}
 

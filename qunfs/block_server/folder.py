@@ -1,5 +1,6 @@
 """A block server's folder says whose it is and in which format, and is brought up to the present one."""
 
+import contextlib
 import os
 import re
 from pathlib import Path
@@ -34,7 +35,7 @@ class Folder:
         if found is None:
             remedy = "give this server an empty folder"
             raise StorageError(f"{self._path} is of another cluster or release, or damaged: {remedy}")
-        self._is_current = found[1] == FORMAT
+        self._is_current, self._text = found[1] == FORMAT, found[0].replace(_FIRST_FORMAT, FORMAT)
         self.secret: Final = bytes.fromhex(found[2])
         """The log's headers are checked with this."""
 
@@ -42,6 +43,17 @@ class Folder:
         """Return whether a database is missing or empty that the folder has had."""
         path = self._directory / name
         return self._is_current and not (path.exists() and path.stat().st_size)
+
+    def require(self, *names: str) -> None:
+        """Raises StorageError if an open database was removed, since what is written to it would be lost in silence.
+
+        The next start then knows of the loss.  It needs the file with the secret, so that is written again.
+        """
+        if not self._path.exists():
+            with contextlib.suppress(FileNotFoundError):
+                keys.replace(self._path, self._text)
+        for name in filter(self.lacks, names):
+            raise StorageError(f"{self._directory / name} was removed, and will be made anew")
 
     def upgrade(self) -> None:
         """Change the format once the databases exist.  Older programs refuse the folder before a segment is renamed."""

@@ -36,6 +36,8 @@ OVERDRAFT_BYTES: Final[dict[int, int]] = {Draw.NOTHING: 0, Draw.ACCEPTED: 8 << 2
 """How far puts may go beyond a quota, or into what is kept free on the disk."""
 
 
+_DATABASES: Final = (index.FILE_NAME, pins.FILE_NAME)
+
 T = TypeVar("T")
 
 
@@ -70,8 +72,8 @@ class BlockStore:
         self.quotas: dict[int, int] = {}
         """This server's share of each client's quota, by the client's number."""
         self._directory, self._clock, self._opened_ns = directory, clock, clock()
-        folder = Folder(directory, identity)
-        missing = [name for name in (index.FILE_NAME, pins.FILE_NAME) if folder.lacks(name)]
+        self._folder = folder = Folder(directory, identity)
+        missing = [name for name in _DATABASES if folder.lacks(name)]
         self._log = Log(directory, folder.secret, durable)
         self._index = self._with_room(lambda: Index(directory))
         self.losses: Final = Losses(self._index, clock)
@@ -153,7 +155,8 @@ class BlockStore:
         return entry is not None and self._is_here(entry)
 
     def condition(self) -> Condition:
-        """Look whether segments have been removed or cut short, and return what waits for a scrub."""
+        """Look whether files have been removed or cut short, and return what waits for a scrub."""
+        self._folder.require(*_DATABASES)
         self._catch_up()
         self._cut_to_segments()
         return Condition(self._clock(), self.losses.count(), self._pins.dropped)
@@ -215,6 +218,7 @@ class BlockStore:
 
         The others are not deleted before the client's next PIN.  So it can put them, and nobody gets in between.
         """
+        self._folder.require(*_DATABASES)
         here = {entry.record.name for entry in self._entries(names) if self._is_here(entry)}
         self._with_room(lambda: self._pins.extend(here, self._clock(), until_ns))
         self._awaited[client] = set(names) - here

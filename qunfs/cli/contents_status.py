@@ -26,7 +26,8 @@ class ContentsStatus(BlockStatus):
         if any(row["state"] == "full" for row in rows):
             tell(f"to free space, remove files and run: qunfs contents gc {where}")
             if self.news.listings():
-                tell(f"snapshots hold removed files; the servers' operators can free that: qunfs snapshot drop {where}")
+                drop = f"qunfs snapshot drop {where} --since TIME"
+                tell(f"snapshots hold removed files; the servers' operators can free their room: {drop}")
         for client in self.cluster.clients:
             quota = "" if client.quota_bytes is None else f" of its quota of {size(client.quota_bytes)}"
             if (use := self.use(client)) or quota:
@@ -71,4 +72,6 @@ def _scrub_line(scrub: Notice) -> str:
         f"last {'quick ' * scrub['quick']}scrub, {date(scrub['at'])} by {scrub['client']}: "
         f"{counted(scrub['blocks'], 'block')}, {scrub['short']} with too few copies, "
         f"{counted(scrub['lost_files'], 'file')} lost"
+        + "; snapshots cannot be read in full"
+        * bool(scrub.get("damaged_snapshots"))
     )

@@ -1,5 +1,6 @@
 """``qunfs snapshot``: take snapshots that no client can destroy, and get files back from them."""
 
+import re
 import shlex
 import sys
 import time
@@ -110,9 +111,9 @@ def list_(
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cli import snapshot_work as work
 
-    before_s, loaded = _parsed(moment_s, before, "--before"), cluster.load(directory)
+    before_s, loaded = _before_s(before), cluster.load(directory)
     found = work.snapshots(loaded, snapshot_client(loaded, client), wait)
-    reports.tell_listed(loaded, [s for s in found if before_s is None or s.listing.at_ns < before_s * 1e9], as_json)
+    reports.tell_listed(loaded, found, before_s, as_json)
 
 
 @app.command()
@@ -147,7 +148,7 @@ def diff(
 
     if path is None:
         name, path = ("latest", name) if name.startswith("/") else (name, "/")
-    wanted = work.Wanted(name, _parsed(moment_s, before, "--before"), _parsed(parse_path, path, "PATH") or ())
+    wanted = work.Wanted(name, _before_s(before), _parsed(parse_path, path, "PATH") or ())
     loaded = cluster.load(directory)
     work.diff(loaded, snapshot_client(loaded, client), wait, wanted, against, as_json)
 
@@ -177,8 +178,8 @@ def restore(
       qunfs snapshot restore c latest /home/ann/thesis.tex
       qunfs snapshot restore c --before '2026-12-24 18:00' /home/ann --to /home/ann.old
 
-    Exit codes: 0 restored, 4 some names were left as they are, 1 failed (one line says why), 2 wrong usage,
-    130 interrupted.
+    Exit codes: 0 restored, 4 some names were left as they are or cannot be read, 1 failed (one line says why),
+    2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
     from qunfs.admin.snapshots import snapshot_client
@@ -189,13 +190,15 @@ def restore(
     if path is None and before is None:
         raise typer.BadParameter("give a snapshot and a path, such as: latest /home/ann (or / for everything)")
     name, path = ("latest", name) if path is None else (name, path)
-    wanted = work.Wanted(name, _parsed(moment_s, before, "--before"), _parsed(parse_path, path, "PATH") or ())
+    wanted = work.Wanted(name, _before_s(before), _parsed(parse_path, path, "PATH") or ())
+    if to is not None and not re.fullmatch("/|/.*[^/]", to, re.DOTALL):
+        raise typer.BadParameter("give the whole new path from the root, such as /home/bob/thesis", param_hint="--to")
     target, loaded = _parsed(parse_path, to, "--to"), cluster.load(directory)
     snapshot, done = work.restore(
         loaded, snapshot_client(loaded, client, changes=True), wait, wanted, target, overwrite
     )
-    reports.tell_restored(snapshot, done, as_json)
-    if done.left:
+    reports.tell_restored(snapshot, done, to is None, as_json)
+    if done.reasons:
         raise typer.Exit(EXIT_INCOMPLETE)
 
 
@@ -291,6 +294,13 @@ def drop(
     tell_others(loaded, take_over(loaded))
     say(f"when all servers have the file, pin the older snapshots anew: qunfs contents scrub {where} --quick")
     say(f"then gc frees the room after its grace; to free it at once see: qunfs contents gc {where} --help")
+
+
+def _before_s(text: str | None) -> float | None:
+    before_s = _parsed(moment_s, text, "--before")
+    if before_s is not None and before_s > time.time():
+        say(f"warning: {text} is yet to come, so --before leaves out no snapshot")
+    return before_s
 
 
 def _parsed(parse: Callable[[str], T], text: str | None, hint: str) -> T | None:

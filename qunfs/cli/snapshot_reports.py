@@ -55,13 +55,15 @@ def tell_taken(loaded: Cluster, taken: Taken, still: bool, as_json: bool) -> Non
     print(f"snapshot {snapshot}: {what}; kept until {moment_text(snapshot.until_ns)}")
 
 
-def tell_listed(loaded: Cluster, snapshots: Sequence[Snapshot], as_json: bool) -> None:
+def tell_listed(loaded: Cluster, found: Sequence[Snapshot], before_s: float | None, as_json: bool) -> None:
     """Print the table of snapshots."""
+    snapshots = [one for one in found if before_s is None or one.listing.at_ns < before_s * 1e9]
     if as_json:
         print(json.dumps({"snapshots": [as_object(loaded, one) for one in snapshots]}, indent=2))
         return
     if not snapshots:
-        print(f"no snapshots; take one with: qunfs snapshot take {shlex.quote(str(loaded.directory))}")
+        take = f"no snapshots; take one with: qunfs snapshot take {shlex.quote(str(loaded.directory))}"
+        print(f"no snapshot is that old; the oldest is {found[0]}" if found else take)
         return
     rows = [("id", "time", "kept until", "by", "files", "label")]
     for one in snapshots:
@@ -74,8 +76,14 @@ def tell_listed(loaded: Cluster, snapshots: Sequence[Snapshot], as_json: bool) -
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:  # Nothing is cut to fit, since ids, times and labels are to be copied.
         print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+    _tell_other_times(snapshots)
+
+
+def _tell_other_times(snapshots: Sequence[Snapshot]) -> None:
+    """Name the snapshots that may be older than they are listed, because servers were replaced."""
     for one in snapshots:
-        if (claimed_ns := one.head.until_ns - one.head.keep_s * 10**9) < one.listing.at_ns - _LATE_NS:
+        claimed_ns = one.head.until_ns - one.head.keep_s * 10**9
+        if claimed_ns < one.listing.at_ns - _LATE_NS * bool(one.listing.takers):
             tell(f"{one.id} says that it is from {moment_text(max(0, claimed_ns))}; the servers cannot vouch for that")
 
 
@@ -99,19 +107,19 @@ def tell_changes(first: Snapshot, second: Snapshot | None, changes: Iterable[Cha
         say(f"since snapshot {first}: {', '.join(f'{counts[kind]:,} {kind}' for kind in _SIGNS)}")
 
 
-def tell_restored(snapshot: Snapshot, done: Restored, as_json: bool) -> None:
+def tell_restored(snapshot: Snapshot, done: Restored, is_in_place: bool, as_json: bool) -> None:
     """Print the outcome of a restore."""
-    if count := snapshot.head.unprotected_files:
-        say(f"warning: {counted(count, 'file')} of this snapshot had lost blocks already, and may not be readable")
     if as_json:
         print(json.dumps({"snapshot": snapshot.id, **asdict(done)}, indent=2))
         return
     for path, why in list(done.reasons.items())[:_REASONS_SHOWN]:
-        print(f"{path} is left as it is: {why}")
+        print(f"{path}: {why}")
     outcome = f"{done.made:,} restored, {done.replaced:,} replaced, {done.unchanged:,} unchanged, {done.left:,} left"
     print(f"from snapshot {snapshot}: {outcome}")
-    if DIFFERS in done.reasons.values():
+    if DIFFERS in done.reasons.values() and is_in_place:
         print("to replace what differs, add --overwrite; to have both, add --to with a new path")
+    if not (done.made or done.replaced or done.left):
+        print("nothing was missing, so this snapshot may be from after the loss: go further back with --before TIME")
 
 
 def tell_schedule(loaded: Cluster, as_json: bool) -> None:
@@ -138,3 +146,4 @@ def tell_dropping(going: Sequence[Snapshot] | None, since_s: int, dry_run: bool,
     if going:
         rows = [(one.id, moment_text(one.listing.at_ns), one.head.label) for one in going]
         print(*columns(("id", "time", "label"), rows, texts=3, needed=2), sep="\n")
+        _tell_other_times(going)

@@ -6,10 +6,11 @@ from typing import BinaryIO, NamedTuple, TypeVar
 
 import trio
 
-from qunfs.admin.contents import surveying
+from qunfs.admin.contents import impatient, surveying
 from qunfs.admin.snapshots import open_catalog, snapshot_client
 from qunfs.admin.superuser import run_as
 from qunfs.base.exception_groups import main_error
+from qunfs.base.typed_times import moment_text
 from qunfs.base.words import in_words
 from qunfs.cli import snapshot_reports as reports
 from qunfs.cli.output import say
@@ -26,12 +27,10 @@ from qunfs.protocol.model.operation import QueryUpdate
 from qunfs.snapshots.catalog import Catalog, Snapshot, choose
 from qunfs.snapshots.restoring import Pinned, Restore, Restored
 from qunfs.snapshots.taking import Taken, Taker
-from qunfs.snapshots.trees import Path, Tree, changes, follow, path_text
+from qunfs.snapshots.trees import FROM_THE_ROOT, Path, Tree, changes, follow, path_text
 
 T = TypeVar("T")
 Show = Callable[[str], None]
-
-_FROM_THE_ROOT = "paths begin at the root of the file system, not at a mount point, and follow no symbolic links"
 
 
 class Wanted(NamedTuple):
@@ -82,7 +81,7 @@ def diff(loaded: Cluster, client: str, wait: float, wanted: Wanted, against: str
         with Tree(catalog.open(first), loaded.n, show) as old, Tree(other, loaded.n, show) as new:
             tops = await _read(old, wanted.path), await _read(new, wanted.path)
             if tops == (None, None):
-                raise LocalError(f"{path_text(wanted.path)} is on neither side; {_FROM_THE_ROOT}")
+                raise LocalError(f"{path_text(wanted.path)} is on neither side; {FROM_THE_ROOT}")
             show("")
             reports.tell_changes(first, second, changes(old, new, wanted.path, tops), as_json)
         return True
@@ -103,7 +102,8 @@ def restore(
     """Restore a path."""
 
     async def work(core: QuClient, service: MetadataService) -> tuple[Snapshot, Restored]:
-        async with open_catalog(loaded, client, wait) as catalog:
+        async with surveying(core, client, show) as survey, impatient(survey.holders.blocks, wait):
+            catalog = Catalog(survey.holders, survey.seal)
             found = await catalog.snapshots()
             snapshot = choose(found, wanted.name, wanted.before_s)
             frozen, pinned = catalog.open(snapshot), Pinned(catalog, snapshot, loaded.times.full_grace_s)
@@ -112,7 +112,7 @@ def restore(
                 hint = await _where_else(catalog, found[: found.index(snapshot)], wanted.path)
                 raise LocalError(f"snapshot {snapshot} has no {path_text(wanted.path)}; {hint}")
             with Tree(frozen, loaded.n, show) as old, Tree(core, loaded.n, show) as live:
-                restoring = Restore(old, live, service, pinned, snapshot.listing.name, overwrite, show)
+                restoring = Restore(survey, old, live, service, pinned, snapshot.listing.name, overwrite, show)
                 return snapshot, await restoring.run(wanted.path, along, to)
 
     with working(1) as show:
@@ -125,6 +125,7 @@ def dump(loaded: Cluster, client: str, wait: float, name: str, file: BinaryIO, s
     async def work(catalog: Catalog) -> Written:
         snapshot = choose(await catalog.snapshots(), name)
         with Tree(catalog.open(snapshot), loaded.n, show) as tree:
+            say(f"snapshot {snapshot}; its blocks are kept until {moment_text(snapshot.until_ns)}")
             await tree.read(ROOT)
             return await write_copy(tree, file, show, snapshot.head.moment, loaded.key_fingerprint)
 
@@ -153,4 +154,4 @@ async def _where_else(catalog: Catalog, older: list[Snapshot], path: Path) -> st
                 return f"the newest one that has it is {snapshot}"
         except (OSError, LocalError):
             continue
-    return f"neither has an older one ({_FROM_THE_ROOT})"
+    return f"neither has an older one ({FROM_THE_ROOT})"

@@ -35,7 +35,7 @@ from qunfs.cluster.model import (
     read_key,
 )
 from qunfs.cluster.saved_text import decoded
-from qunfs.cluster.snapshots import Rule
+from qunfs.cluster.snapshots import Drop, Rule
 from qunfs.cluster.successor import require_same_key
 from qunfs.cluster.times import time_text
 from qunfs.net.tls import Peer
@@ -84,7 +84,7 @@ def drop_snapshots(directory: Path | str, since: int) -> Cluster:
     """Return a cluster whose block servers give up the snapshots from a time on, in seconds since the epoch."""
     with _changing(directory) as cluster:
         version = next_version(cluster, cluster, *taken.others(cluster).values()).version
-        return _commit(cluster, snapshots=replace(cluster.snapshots, drop_since=since, drop_version=version))
+        return _commit(cluster, snapshots=cluster.snapshots.with_drop(Drop(version, since)))
 
 
 def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:

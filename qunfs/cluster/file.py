@@ -178,9 +178,7 @@ def _load_snapshots(top: Table) -> Snapshots:
         return Snapshots()
     table = top.table("snapshots")
     schedule = table.schedule("schedule") if table.has("schedule") else ()
-    if not table.has("drop_version"):
-        return Snapshots(schedule)
-    return Snapshots(schedule, table.integer("drop_since", 0, 2**33), table.integer("drop_version", 1, VERSION_MAX))
+    return Snapshots(schedule, table.drops("drops") if table.has("drops") else ())
 
 
 def _load_servers(top: Table, replicated: bool) -> tuple[Server, ...]:

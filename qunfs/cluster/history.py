@@ -87,7 +87,7 @@ def _differences(old: Cluster, new: Cluster) -> Iterator[str]:
             yield f"has {key} {new.times.text_of(key)} instead of {old.times.text_of(key)}"
     if old.snapshots.schedule != new.snapshots.schedule:
         yield "has another schedule of snapshots"
-    if old.snapshots.drop_version != new.snapshots.drop_version:
+    if old.snapshots.drops != new.snapshots.drops:
         yield "drops other snapshots"
 
 

@@ -1,8 +1,8 @@
-"""The table ``[snapshots]`` of cluster.toml has the schedule, and the operators' last order to drop snapshots."""
+"""The table ``[snapshots]`` of cluster.toml has the schedule, and the operators' orders to drop snapshots."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from qunfs.base.typed_times import duration_s
 from qunfs.cluster.times import time_text
@@ -22,20 +22,34 @@ class Rule(NamedTuple):
         return f"{time_text(self.every_s)}:{time_text(self.keep_s)}"
 
 
+class Drop(NamedTuple):
+    """This version of the file has ordered the snapshots from a time on to be dropped.  A server obeys once."""
+
+    version: int
+    since: int
+    """This is in seconds since the epoch."""
+
+
 @dataclass(frozen=True, slots=True)
 class Snapshots:
     """This is the table."""
 
     schedule: tuple[Rule, ...] = ()
-    drop_since: int = 0
-    """The snapshots from this time on were dropped.  It is in seconds since the epoch."""
-    drop_version: int = 0
-    """This version of the file ordered the drop.  A server drops once for each such version."""
+    drops: tuple[Drop, ...] = ()
+    """These are the orders that no later one covers, oldest first.  A server may have missed several."""
 
-    def changed(self) -> dict[str, list[str] | int]:
+    @property
+    def drop_version(self) -> int:
+        """Return the version of the last order, or 0."""
+        return self.drops[-1].version if self.drops else 0
+
+    def with_drop(self, drop: Drop) -> "Snapshots":
+        return Snapshots(self.schedule, (*(old for old in self.drops if old.since < drop.since), drop))
+
+    def changed(self) -> dict[str, list[Any]]:
         """Return the keys that are set, as they are written in the file."""
-        drop = {"drop_since": self.drop_since, "drop_version": self.drop_version} if self.drop_version else {}
-        return {**({"schedule": list(map(str, self.schedule))} if self.schedule else {}), **drop}
+        keys: dict[str, list[Any]] = {"schedule": list(map(str, self.schedule)), "drops": list(map(list, self.drops))}
+        return {key: value for key, value in keys.items() if value}
 
 
 NO_SNAPSHOTS: Final = Snapshots()

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from qunfs.cluster.model import CLIENTS_MAX, ID_MAX, Link
-from qunfs.cluster.snapshots import Rule, parse_schedule
+from qunfs.cluster.snapshots import Drop, Rule, parse_schedule
 from qunfs.cluster.times import TIME_KEYS, TIME_RULE, seconds_of
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
@@ -26,7 +26,7 @@ KEYS: Final = {
     ),
     "genesis": ("uid", "gid", "mode", "time_ns"),
     "times": TIME_KEYS,
-    "snapshots": ("schedule", "drop_since", "drop_version"),
+    "snapshots": ("schedule", "drops"),
     "server": ("index", "host", "port", "block_port", "mac_public", "certificate", "replacement"),
     "client": ("index", "name", "rights", "squash", "uids", "gids", "quota_bytes", "certificate"),
 }
@@ -142,6 +142,16 @@ class Table:
             return parse_schedule([str(word) for word in value] if isinstance(value, list) else str(value).split())
         except LocalError as error:
             raise self.error(field, f'a list such as ["1h:2d", "1d:30d"]: {error}') from error
+
+    def drops(self, field: str) -> tuple[Drop, ...]:
+        value, drops = self._fields.get(field), []
+        for pair in value if isinstance(value, list) else [None]:
+            match pair:
+                case [int(version), int(since)] if 0 < version < 2**63 and 0 <= since < 2**33:
+                    drops.append(Drop(version, since))
+                case _:
+                    raise self.error(field, "a list of [version, time], as qunfs snapshot drop has written it")
+        return tuple(sorted(drops))
 
     def quorums(self, n: int) -> QuorumSystem:
         """Of n servers: a threshold (b and t), or a recursive one (levels), never both."""

@@ -52,7 +52,7 @@ from qunfs.snapshots.taking import Taken, Taker
 from qunfs.upkeep import records
 from qunfs.upkeep.collecting import collect
 from qunfs.upkeep.holders import left_out_lines
-from qunfs.upkeep.schedule import Record
+from qunfs.upkeep.schedule import Record, keeper_here
 from qunfs.upkeep.shortage import Shortage, ask_for_shortage
 from qunfs.upkeep.survey import Survey
 
@@ -212,6 +212,8 @@ def main(directory: str, client: str, job: str, parent: str) -> int:
     log_to_standard_error()
     try:
         loaded = taken.checked(cluster.load(directory))
+        if all(one.name != client for one in loaded.clients):  # After a break-in, upkeep must not go with its client.
+            client = keeper_here(loaded) or client
         print(json.dumps([period_of(loaded, job), look(loaded, client, job)]))
     except Exception as error:
         log.error("%s is postponed: %s", job, _cause(error))

@@ -1,11 +1,10 @@
 """What is to be written, as quorums gave it: the book of a check, with all that an object has.
 
-Each reading has a number, so that it shows which of two objects was read later.
+It is filled in several readings, each of which replaces what has changed.
 """
 
 import secrets
 import time
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -18,10 +17,12 @@ from qunfs.objects.state import DIRECTORY_BYTES, Attributes, DirectoryHeader, En
 from qunfs.scan.namespace_database import Book, State
 
 _SCHEMA: Final = (
-    "CREATE TABLE copied (id INTEGER PRIMARY KEY, reading INTEGER NOT NULL, attributes BLOB, target BLOB)",
+    "CREATE TABLE copied (id INTEGER PRIMARY KEY, attributes BLOB, target BLOB)",
     "CREATE TABLE xattr (id INTEGER, name BLOB, value BLOB, PRIMARY KEY (id, name)) WITHOUT ROWID",
     "CREATE TABLE tree (id INTEGER PRIMARY KEY, dir INTEGER, name BLOB, depth INTEGER)",
     "CREATE INDEX level ON tree (depth)",
+    "CREATE TABLE links (id INTEGER PRIMARY KEY, count INTEGER)",
+    "CREATE TABLE met (id INTEGER PRIMARY KEY, count INTEGER)",
     "CREATE TABLE chosen (id INTEGER PRIMARY KEY)",
 )
 _NAMED: Final = """
@@ -84,26 +85,29 @@ class Copy(Book):
         super().__init__(n)
         self.reading = 0
         self.has_census = False
-        self._entered: Counter[int] = Counter()
-        """So many directories that the census lacks were entered in each reading."""
+        self._entered = 0
+        """So many directories that the census lacks were entered in this reading."""
         for statement in _SCHEMA:
             self._db.execute(statement)
 
     def pending(self, directories: bool, most: int) -> list[tuple[int, int]]:
-        """Return objects that are to be read, less the new directories that this reading has no patience for."""
-        if not (directories and self.has_census):
-            return super().pending(directories, most)
-        query = "SELECT id, via FROM object WHERE state = 0 AND directory = 1 AND (id = ? OR id IN listed) = ?"
-        query += " ORDER BY residue LIMIT ?"
-        if found := self.rows(query, ROOT, True, most):
-            return found
-        found = self.rows(query, ROOT, False, min(most, NEW_DIRECTORIES_MAX - self._entered[self.reading]))
-        self._entered[self.reading] += len(found)
+        """Return objects that are to be read.  New directories beyond this reading's limit are put off."""
+        while (found := super().pending(directories, most)) and directories and self.has_census:
+            new = [obj for obj, _ in found if obj != ROOT and not self.rows("SELECT 1 FROM listed WHERE id = ?", obj)]
+            put_off = set(new[NEW_DIRECTORIES_MAX - self._entered :])
+            self._entered += len(new) - len(put_off)
+            self._db.executemany("UPDATE object SET state = ? WHERE id = ?", [(State.PUT_OFF, obj) for obj in put_off])
+            if len(put_off) < len(found):
+                return [pair for pair in found if pair[0] not in put_off]
         return found
 
-    def has_pending(self) -> bool:
-        """Return whether any directory is still to be read."""
-        return bool(super().pending(True, 1))
+    def has_put_off(self) -> bool:
+        """Return whether any directory waits for the next reading."""
+        return self._entered >= NEW_DIRECTORIES_MAX and bool(self.names_of(State.PUT_OFF))
+
+    def next_reading(self) -> None:
+        self.reading, self._entered = self.reading + 1, 0
+        self._db.execute("UPDATE object SET state = 0 WHERE state = ?", (State.PUT_OFF,))
 
     # ---- what was seen
 
@@ -150,7 +154,7 @@ class Copy(Book):
     def _note(self, obj: int, row: bytes | None) -> None:
         if self.reading:  # before, there is nothing to forget
             self._db.execute("DELETE FROM xattr WHERE id = ?", (obj,))
-        self._db.execute("INSERT OR REPLACE INTO copied VALUES (?, ?, ?, NULL)", (obj, self.reading, row))
+        self._db.execute("INSERT OR REPLACE INTO copied VALUES (?, ?, NULL)", (obj, row))
 
     def has_roots(self) -> bool:
         """Whether any file has replicated contents other than zeros."""
@@ -193,10 +197,9 @@ class Copy(Book):
         self.take_entries(where, ROOT, [] if entry is None else [(name, entry)])
         self.doubt(where)
 
-    def excuse(self, first: int) -> None:
-        """Doubt the miscounted objects that have changed since a reading.  They are at work, and no faults."""
-        recent = "SELECT id FROM copied WHERE reading >= ?"
-        self._db.execute(f"UPDATE object SET ctime = NULL WHERE id IN ({recent}) AND id IN ({MISCOUNTED})", (first,))
+    def excuse(self) -> None:
+        """Doubt all miscounted objects.  In a tree that does not come to rest, they need not be faults."""
+        self._db.execute(f"UPDATE object SET ctime = NULL WHERE id IN ({MISCOUNTED})")
 
     # ---- the tree
 
@@ -204,6 +207,18 @@ class Copy(Book):
         """Find the directories that names lead to from a top, each by one name: that in its parent, if it can be."""
         self._db.execute("DELETE FROM tree")
         self._graft(top, top, b"")
+
+    def count_links(self) -> None:
+        """Fill the table ``links`` with the objects that have several names in the tree."""
+        self._db.execute("DELETE FROM links")
+        self._db.execute("DELETE FROM met")
+        names = "FROM entry WHERE dir IN (SELECT id FROM tree) GROUP BY obj HAVING count(*) > 1"
+        self._db.execute(f"INSERT INTO links SELECT obj, count(*) {names}")
+
+    def meet(self, obj: int) -> int:
+        """Count one more name of an object, and return its number."""
+        self._db.execute("INSERT INTO met VALUES (?, 1) ON CONFLICT (id) DO UPDATE SET count = count + 1", (obj,))
+        return self.number("SELECT count FROM met WHERE id = ?", obj)
 
     def _graft(self, obj: int, where: int, name: bytes) -> None:
         """Add a directory to the tree, with all that it leads to."""

@@ -113,7 +113,7 @@ class Reader(Walk):
 
     async def refresh(self, *queries: str) -> int:
         """Read again what has changed since it was read, of what some queries give or else of all.  Return how many."""
-        self._copy.reading += 1
+        self._copy.next_reading()
         self._copy.choose(*queries or [EVERYTHING])
         changed = looked = 0
         for page in self._copy.chosen(_OF_A_QUORUM * min(self._n, _MESSAGES_AT_ONCE)):

@@ -55,8 +55,6 @@ class Settling:
             return True
         await reader.from_ids(copy.unreached())
         await self._agree()
-        for where, name, _ in copy.names_of(State.PENDING):  # These were made after the census.
-            copy.rebind(where, name, None)
         self.set_aside = copy.set_aside()
         return False
 
@@ -68,21 +66,23 @@ class Settling:
 
     async def _reads_more(self, *queries: str) -> bool:
         """Read what has changed and what has been put off, and return whether there was any."""
-        has_pending = self._copy.has_pending()
-        return bool(await self._reader.refresh(*queries)) or has_pending
+        has_put_off = self._copy.has_put_off()
+        return bool(await self._reader.refresh(*queries)) or has_put_off
 
     async def _agree(self) -> None:
         """Read on until names and objects agree.  What disagrees although it stands still is a fault."""
         copy, reader = self._copy, self._reader
         for _ in range(ROUNDS_MAX):
             await self._follow_names()
-            if not copy.choose(NAMELESS, MISCOUNTED) or not await self._reads_more(NAMELESS, MISCOUNTED, DIRECTORIES):
+            is_whole = not (copy.choose(NAMELESS, MISCOUNTED) or copy.has_put_off())
+            if is_whole or not await self._reads_more(NAMELESS, MISCOUNTED, DIRECTORIES):
                 return
-        last = copy.reading
         copy.plant()
         await reader.refresh(NAMELESS, MISCOUNTED)  # Most of these are simply removed by now.
         await self._follow_names()
-        copy.excuse(last)
+        for where, name, _ in copy.names_of(State.PUT_OFF):  # These were made after the census.
+            copy.rebind(where, name, None)
+        copy.excuse()
 
     async def _follow_names(self) -> None:
         for _ in range(ROUNDS_MAX):

@@ -13,21 +13,20 @@ import trio
 
 from qunfs.dump.copy import Copy
 from qunfs.dump.lines import Directory, End, Header, Item, Line, Name, as_argument, pack_line
-from qunfs.objects.codes import COOKIE_MAX, ftype3
+from qunfs.objects.codes import COOKIE_MAX, LINK_MAX, XATTRS_BYTES_MAX, ftype3
 from qunfs.objects.ids import ROOT, is_directory
 from qunfs.objects.invocation import Refusal
 from qunfs.objects.loading import parse_attributes
-from qunfs.objects.state import DIRECTORY_BYTES, FIRST_COOKIE, Attributes, unpack_attributes
+from qunfs.objects.state import DIRECTORY_BYTES, FIRST_COOKIE, Attributes, unpack_attributes, xattr_key
 from qunfs.protocol.model.errors import LocalError
 
 _PAGE: Final = 1024
 _DIRECTORY: Final = int(ftype3.NF3DIR)
 
 _NAMES: Final = """
-SELECT e.name, e.obj, e.type, e.cookie, c.attributes, c.target, t.dir, t.name, o.ctime IS NULL,
-    (SELECT count(*) FROM entry l JOIN tree ON tree.id = l.dir WHERE l.obj = e.obj)
+SELECT e.name, e.obj, e.type, e.cookie, c.attributes, c.target, t.dir, t.name, o.ctime IS NULL, coalesce(l.count, 1)
 FROM entry e LEFT JOIN object o ON o.id = e.obj AND o.state = 1 LEFT JOIN copied c ON c.id = o.id
-    LEFT JOIN tree t ON t.id = e.obj
+    LEFT JOIN tree t ON t.id = e.obj LEFT JOIN links l ON l.id = e.obj
 WHERE e.dir = ? ORDER BY e.cookie, e.name
 """
 _DIRECTORY_ROW: Final = """
@@ -35,10 +34,6 @@ SELECT c.attributes, o.parent, o.next_cookie, o.entries, o.ctime FROM copied c J
 """
 _PLACES: Final = """
 SELECT count(*), count(DISTINCT cookie), coalesce(min(cookie), 3), coalesce(max(cookie), 0) FROM entry WHERE dir = ?
-"""
-_FIRST: Final = """
-SELECT l.dir, l.name FROM entry l JOIN tree ON tree.id = l.dir WHERE l.obj = ?
-ORDER BY l.dir = 1, l.dir, l.cookie, l.name LIMIT 1
 """
 
 
@@ -73,6 +68,7 @@ class Lines:
         if not self._copy.number("SELECT count(*) FROM object WHERE id = ? AND state = 1", ROOT):
             raise LocalError("there is no root directory that can be read: see what qunfs fsck says")
         self._copy.plant()
+        self._copy.count_links()
         after = ROOT
         while page := self._copy.rows("SELECT id, dir FROM tree WHERE id > ? ORDER BY id LIMIT ?", after, _PAGE):
             for after, parent in page:
@@ -131,17 +127,20 @@ class Lines:
             attributes = unpack_attributes(row)
             if is_directory(obj):
                 return Name(where, name, cookie, obj, _DIRECTORY, None)
-            attributes.nlink = links
+            attributes.nlink = min(links, LINK_MAX)
             parse_attributes(obj, as_argument(attributes), target)
         except (Refusal, ValueError, TypeError):
             return None
-        if links > 1 and self._copy.rows(_FIRST, obj) != [(where, name)]:
-            return Name(where, name, cookie, obj, attributes.type, None)
+        if links > 1 and (number := self._copy.meet(obj)) > 1:
+            return Name(where, name, cookie, obj, attributes.type, None) if number <= LINK_MAX else None
         self.written.files += 1
         return Name(where, name, cookie, obj, attributes.type, self._item(obj, attributes, target))
 
     def _item(self, obj: int, attributes: Attributes, target: bytes) -> Item:
         xattrs = self._copy.rows("SELECT name, value FROM xattr WHERE id = ? ORDER BY name", obj)
+        while sum(len(xattr_key(name)) + len(value) for name, value in xattrs) > XATTRS_BYTES_MAX:
+            xattrs.pop()  # Values that were read at different moments can be more than an object may have.
+            self.written.left_out += 1
         return Item(attributes, target, tuple(xattrs))
 
 

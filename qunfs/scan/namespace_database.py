@@ -44,6 +44,7 @@ class State(IntEnum):
     PRESENT = 1
     ABSENT = 2
     UNREADABLE = 3
+    PUT_OFF = 4
 
 
 def signed(word: int) -> int:

@@ -193,7 +193,9 @@ def choose(snapshots: Sequence[Snapshot], name: str, before_s: float | None = No
 
     fitting = list(filter(fits, among))
     if not fitting:
-        raise LocalError(f"no snapshot{when} has the id or label {name!r}; see: qunfs snapshot list DIR")
+        raise LocalError(
+            f"no snapshot{when} has the id or label {name!r} (see: qunfs snapshot list DIR); paths come after it, and begin with /"
+        )
     if len(fitting) > 1:
         some = ", ".join(map(str, fitting[:_NAMED_MAX]))
         raise LocalError(f"{len(fitting)} snapshots are called {name!r} ({some}): give the id of one")

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 import trio
 from blake3 import blake3
 
+from qunfs.blocks.messages import NAMES_MAX
 from qunfs.dump.lines import Item
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_NOREPLACE, CREATE3res, createmode3, ftype3, nfsstat3, sattr3
@@ -21,10 +22,12 @@ from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.catalog import Catalog, Snapshot
 from qunfs.snapshots.rows import is_local
 from qunfs.snapshots.table import Forged
-from qunfs.snapshots.trees import Path, Tree, differences, follow, path_text
+from qunfs.snapshots.trees import FROM_THE_ROOT, Path, Tree, differences, follow, pairs, path_text
+from qunfs.upkeep.scrubbing import Scrub
+from qunfs.upkeep.survey import Survey
 
 DRAFT: Final = b".qunfs-restore-"
-DIFFERS: Final = "it exists and differs"
+DIFFERS: Final = "it exists and differs, and is left as it is"
 _AT_ONCE: Final = 32
 _LISTED_MAX: Final = 1000
 _CONFIRMED_S: Final = 60.0
@@ -41,7 +44,7 @@ class Restored:
     unchanged: int = 0
     left: int = 0
     reasons: dict[str, str] = field(default_factory=dict)
-    """This says for the first paths that were left why that was."""
+    """This says for the first paths why they were left, or that they cannot be read."""
 
 
 class _Place(NamedTuple):
@@ -84,6 +87,7 @@ class Restore:
 
     def __init__(
         self,
+        survey: Survey,
         old: Tree,
         live: Tree,
         service: MetadataService,
@@ -94,6 +98,8 @@ class Restore:
     ) -> None:
         self._old, self._live, self._service, self._pinned = old, live, service, pinned
         self._head, self._overwrite, self._on_progress = head, overwrite, on_progress
+        self._survey, self._hurt = survey, set[int]()
+        """These files of the snapshot have lost blocks."""
         self._path: list[bytes] = []
         """This is the path of the directory that is being filled."""
         self._links: dict[int, int] = {}
@@ -106,19 +112,41 @@ class Restore:
         """Restore what a path leads to in the snapshot.  ``along`` has the objects on that path."""
         target, self._is_in_place = path if to is None else to, to is None
         await self._old.read(along[-1])
+        await self._find_hurt_files()
         found = await follow(self._live.core, target)
         if len(found) <= len(target):
             if not is_directory(found[-1]) or (to is not None and len(found) < len(target)):
-                raise LocalError(f"{path_text(target[:-1])} is no directory; make it, or restore elsewhere with --to")
+                raise LocalError(
+                    f"{path_text(target[:-1])} is no directory; make it, or choose another --to ({FROM_THE_ROOT})"
+                )
             for depth in range(len(found), len(target)):
                 found.append(await self._make_parent(found[-1], target[:depth], along[depth]))
             place = _Place(found[-1], target[-1], None)
         else:
             await self._live.read(found[-1])
+            self._find_links(along[-1], found[-1])
             place = _Place(found[-2], target[-1], found[-1]) if target else _Place(found[0], b"", found[0])
         self._path = list(target[:-1])
         await (self._restore_tree if is_directory(along[-1]) else self._restore_file)(along[-1], place)
         return self.done
+
+    async def _find_hurt_files(self) -> None:
+        """Ask for all blocks first, so that no file is replaced by one that cannot be read."""
+        inventory, scrub = self._survey.inventory, Scrub(self._survey, quick=True, dry_run=True)
+        for obj, root in self._old.roots():
+            inventory.take_root(obj, root)
+        await self._survey.read_trees()
+        for names in inventory.names(NAMES_MAX):
+            await scrub.check(names)
+        self._hurt = set(inventory.hurt(-1))
+
+    def _find_links(self, old: int, live: int) -> None:
+        """Find the files with several names of which one is there already."""
+        for a, b in pairs(self._old, self._live, (old, live), []):
+            if a and b and (item := self._item(a)).attributes.nlink > 1 and not is_directory(a):
+                there = self._live.item(b)
+                if there and not differences(item, there):
+                    self._remember(a, item, b)
 
     # ---- directories
 
@@ -205,18 +233,23 @@ class Restore:
             await self._restore_name(old, item, place)
 
     async def _restore_name(self, old: int, item: Item, place: _Place) -> None:
-        there = self._live.item(place.there)
+        there, draft = self._live.item(place.there), self._draft(old)
+        if self._live.child(place.where, draft):
+            await self._service.remove(SUPERUSER, place.where, draft)
         if place.there and there and not differences(item, there):
             self._remember(old, item, place.there)
             self.done.unchanged += 1
         elif is_local(item.attributes):
             self._skip(place, "its contents were local, so the snapshot lacks them")
         elif there and there.attributes.is_directory:
-            self._skip(place, "a directory has its name; move that away")
+            self._skip(place, "a directory has this name, and is left as it is; move that away, or give another --to")
         elif there and not self._overwrite:
             self._skip(place, DIFFERS)
+        elif there and old in self._hurt:
+            self._skip(place, "the snapshot has lost blocks of it, so it is left as it is")
         else:
-            draft = self._draft(old)
+            if old in self._hurt:
+                self._note(place, "the snapshot has lost blocks of it, so it cannot be read in full")
             if not await self._link(old, item, place, draft):
                 made = await self._create(item, place.where, draft)
                 if made.status is nfsstat3.NFS3ERR_EXIST:
@@ -267,7 +300,13 @@ class Restore:
     async def _name(self, old: int, place: _Place, flags: int) -> None:
         """Give a draft its name."""
         where, name, there = place
-        self._check((await self._service.rename(SUPERUSER, where, self._draft(old), where, name, flags)).status, place)
+        status = (await self._service.rename(SUPERUSER, where, self._draft(old), where, name, flags)).status
+        if status is nfsstat3.NFS3ERR_EXIST and not is_directory(old):  # Somebody has just made it.
+            self._links.pop(old, None)
+            await self._service.remove(SUPERUSER, where, self._draft(old))
+            self._skip(place, DIFFERS)
+            return
+        self._check(status, place)
         self.done.replaced += there is not None
         self.done.made += there is None
 
@@ -282,6 +321,9 @@ class Restore:
 
     def _skip(self, place: _Place, why: str) -> None:
         self.done.left += 1
+        self._note(place, why)
+
+    def _note(self, place: _Place, why: str) -> None:
         if len(self.done.reasons) < _LISTED_MAX:
             self.done.reasons[self._text(place)] = why
 

@@ -20,6 +20,7 @@ from qunfs.blocks.sealing import Seal
 from qunfs.blocks.vault import Servers
 from qunfs.objects import REGISTRY
 from qunfs.objects.codes import nfsstat3
+from qunfs.objects.state import ENTRY_ROWS, pack_entry
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Answer, Call, Context, MethodClass, MethodFailed
 from qunfs.protocol.model.packing import pack
@@ -37,6 +38,7 @@ _ROW_BYTES: Final = 96
 """Python needs about so much for a row besides its bytes."""
 _CACHE_BYTES: Final = 64 << 20
 _END: Final = b"\xff" * (ID_BYTES + 1)
+_NO_ENTRY: Final = pack_entry(0, 0, 0)
 _READ_ONLY: Final = pack((int(nfsstat3.NFS3ERR_ROFS), None, ()))
 
 
@@ -105,9 +107,6 @@ class Builder:
 class _NotFetched(Exception):
     """A method cannot wait.  So the node that it needs is fetched, and it runs again."""
 
-    def __init__(self, depth: int, name: bytes) -> None:
-        self.node = depth, name
-
 
 class _View:
     """This implements ObjectView on the nodes that are at hand."""
@@ -116,7 +115,12 @@ class _View:
         self._id, self._top, self._node = obj.to_bytes(ID_BYTES), top, node
 
     def get(self, key: bytes) -> bytes | None:
-        return next((value for _, value in self.scan(key, key + b"\0")), None)
+        try:
+            return next((value for _, value in self.scan(key, key + b"\0")), None)
+        except _NotFetched:
+            if key.startswith(ENTRY_ROWS):  # A listing goes on with a stand-in, to find all that it lacks in one run.
+                return _NO_ENTRY
+            raise
 
     def scan(self, start: bytes, stop: bytes | None = None) -> Iterator[Row]:
         rows = self._below(*self._top, (b"", _END), self._id + start, self._id + (stop or b"\xff"))
@@ -153,22 +157,28 @@ class Frozen:
     async def query(self, *calls: Call) -> list[Answer]:
         await trio.lowlevel.checkpoint()
         answers: dict[int, bytes] = {}
+        lacking: list[tuple[int, bytes]] = []
         held: dict[tuple[int, bytes], Node] = {}  # The cache may forget a node before the last run.
 
         def node(depth: int, name: bytes) -> Node:
             if (found := held.get((depth, name)) or self._cache.get((depth, name))) is None:
-                raise _NotFetched(depth, name)
+                lacking.append((depth, name))
+                raise _NotFetched
             held[depth, name] = found
             return found
 
         while len(answers) < len(calls):
-            wanted = set()
-            for place, call in enumerate(calls):
+            lacking.clear()
+            for place in [place for place in range(len(calls)) if place not in answers]:
+                before = len(lacking)
                 try:
-                    answers[place] = answers.get(place) or self._run(call, node)
-                except _NotFetched as lack:
-                    wanted.add(lack.node)
-            held |= await self._fetch(list(wanted))
+                    answer = self._run(calls[place], node)
+                except Forged:
+                    if len(lacking) == before:
+                        raise
+                if len(lacking) == before:
+                    answers[place] = answer
+            held |= await self._fetch(list(set(lacking)))
         for key, used in held.items():
             self._keep(key, used)
         return [Answer(answers[place]) for place in range(len(calls))]
@@ -183,9 +193,7 @@ class Frozen:
         context = Context(objects, msgpack.unpackb(call.argument, use_list=False), call.credentials, 0)
         try:
             answer = method.body({obj: _View(obj, self._top, node) for obj in objects}, context)
-        except _NotFetched:
-            raise
-        except Exception as error:  # Rows that no method has written can be anything.
+        except Exception as error:  # A node is lacking, or the rows are such as no method has written.
             raise Forged from error
         return answer.answer if isinstance(answer, MethodFailed) else answer
 

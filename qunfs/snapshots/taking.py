@@ -29,7 +29,7 @@ from qunfs.upkeep.shortage import shortage_of
 from qunfs.upkeep.survey import Survey
 
 HOW_TO_FREE: Final = (
-    "remove files or add space; snapshots hold the room of removed files until their dates, "
+    "add space, or remove files and run gc; what snapshots hold stays until their dates, "
     "unless the servers' operators run: qunfs snapshot drop DIR --since TIME"
 )
 _UNSTORED_BYTES_MAX: Final = 4 << 20

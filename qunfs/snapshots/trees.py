@@ -11,7 +11,7 @@ from qunfs.dump.lines import Item
 from qunfs.dump.reading import Reader
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import ftype3, nfsstat3
-from qunfs.objects.codes import NAME_MAX
+from qunfs.objects.codes import NAME_MAX, REPLICATED
 from qunfs.objects.ids import ROOT, is_directory, is_valid
 from qunfs.objects.state import unpack_attributes
 from qunfs.protocol.model.errors import LocalError
@@ -22,7 +22,9 @@ from qunfs.snapshots.rows import is_local
 
 Path = Sequence[bytes]
 """A path is the names from the root on."""
+Pair = tuple[int | None, int | None]
 
+FROM_THE_ROOT: Final = "paths begin at the root of the file system, not at a mount point, and follow no symbolic links"
 _PAGE: Final = 64
 _ENTRIES: Final = """
 SELECT e.name, e.obj FROM entry e JOIN object o ON o.id = e.obj AND o.state = 1 LEFT JOIN tree t ON t.id = e.obj
@@ -79,6 +81,12 @@ class Tree(Copy):
             return Item(unpack_attributes(row), target or b"", tuple(xattrs))
         return None
 
+    def roots(self) -> Iterator[tuple[int, bytes]]:
+        """Yield the files that have blocks, with their roots."""
+        return self.each(
+            "SELECT id, target FROM copied JOIN object USING (id) WHERE store = ? AND target != x''", REPLICATED
+        )
+
     def child(self, where: int, name: bytes) -> int | None:
         """Return the object that had a name in a directory."""
         found = self.rows("SELECT obj FROM entry WHERE dir = ? AND name = ?", where, name)
@@ -116,31 +124,37 @@ class Change(NamedTuple):
     what: list[str]
 
 
-def changes(old: Tree, new: Tree, path: Path, tops: tuple[int | None, int | None]) -> Iterator[Change]:
-    """Yield all changes at and below a path, in the order of the names.  ``tops`` are the objects that it leads to."""
+def pairs(old: Tree, new: Tree, tops: Pair, names: list[bytes]) -> Iterator[Pair]:
+    """Yield the objects that each path leads to in two trees, in the order of the names.
 
-    def pairs(a: int | None, b: int | None) -> Iterator[tuple[bytes, dict[int, int]]]:
+    ``names`` has the path of the tops at first, and then always that of the last pair.
+    """
+
+    def below(a: int | None, b: int | None) -> Iterator[tuple[bytes, dict[int, int]]]:
         sides = [((name, 0, obj) for name, obj in old.entries(a)), ((name, 1, obj) for name, obj in new.entries(b))]
         for name, rows in groupby(merge(*sides), key=lambda row: row[0]):
             yield name, {side: obj for _, side, obj in rows}
 
-    names, levels = list(path), [pairs(*tops)]
-    yield from _change(old.item(tops[0]), new.item(tops[1]), names)
+    depth, levels = len(names), [below(*tops)]
+    yield tops
     while levels:
         name, objects = next(levels[-1], (b"", {}))
-        del names[len(path) + len(levels) - 1 :]
+        del names[depth + len(levels) - 1 :]
         if not name:
             levels.pop()
             continue
         names.append(name)
-        yield from _change(old.item(objects.get(0)), new.item(objects.get(1)), names)
+        yield objects.get(0), objects.get(1)
         if any(map(is_directory, objects.values())):
-            levels.append(pairs(objects.get(0), objects.get(1)))
+            levels.append(below(objects.get(0), objects.get(1)))
 
 
-def _change(old: Item | None, new: Item | None, path: Path) -> Iterator[Change]:
-    if old and new:
-        if what := differences(old, new):
-            yield Change("changed", tuple(path), new.attributes.is_directory, what)
-    elif item := old or new:
-        yield Change("removed" if old else "added", tuple(path), item.attributes.is_directory, [])
+def changes(old: Tree, new: Tree, path: Path, tops: Pair) -> Iterator[Change]:
+    """Yield all changes at and below a path.  ``tops`` are the objects that it leads to."""
+    for a, b in pairs(old, new, tops, names := list(path)):
+        was, now = old.item(a), new.item(b)
+        if was and now:
+            if what := differences(was, now):
+                yield Change("changed", tuple(names), now.attributes.is_directory, what)
+        elif item := was or now:
+            yield Change("removed" if was else "added", tuple(names), item.attributes.is_directory, [])

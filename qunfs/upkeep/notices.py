@@ -26,10 +26,13 @@ async def post(registers: Registers, name: str, client: str, fields: Mapping[str
     await registers.write(name, registers.signatures.sign(_signed(name, text)) + text)
 
 
-async def read(registers: Registers, name: str, shape: Mapping[str, type]) -> Notice | None:
+async def read(
+    registers: Registers, name: str, shape: Mapping[str, type], defaults: Mapping[str, Any] | None = None
+) -> Notice | None:
     """Return a notice, or None if the register was never written.
 
-    The result is empty if the register holds no genuine notice of this shape.
+    The result is empty if the register holds no genuine notice of this shape.  ``defaults`` has the fields that earlier
+    releases did not write.
     """
     try:
         value = await registers.read(name)
@@ -39,9 +42,9 @@ async def read(registers: Registers, name: str, shape: Mapping[str, type]) -> No
         return None
     signature, text = value[:_SIGNATURE_BYTES], value[_SIGNATURE_BYTES:]
     try:
-        notice = shaped(json.loads(text), {**shape, "client": str, "at": int})
+        notice = shaped({**(defaults or {}), **json.loads(text)}, {**shape, "client": str, "at": int})
         writer = registers.cluster.client(notice["client"]).index
-    except (ValueError, KeyError, RecursionError, LocalError):
+    except (ValueError, TypeError, KeyError, RecursionError, LocalError):
         return {}
     is_genuine = registers.signatures.verifies(writer, _signed(name, text), signature)
     return notice if is_genuine and is_past(notice["at"]) else {}

@@ -15,7 +15,14 @@ from qunfs.upkeep.survey import Survey
 
 WITHHOLDS: Final = "it does not serve blocks that it has just taken: it lies, or its disk fails"
 REGISTER: Final = "contents/scrubbed"
-NOTICE: Final = {"blocks": int, "short": int, "lost_files": int, "quick": bool, "suspects": list}
+NOTICE: Final = {
+    "blocks": int,
+    "short": int,
+    "lost_files": int,
+    "quick": bool,
+    "suspects": list,
+    "damaged_snapshots": int,
+}
 """These fields tell status of the last scrub."""
 _BYTES_PER_S_MIN: Final = 1 << 20
 """A server that takes copies more slowly falls behind."""

@@ -12,6 +12,7 @@ from qunfs.block_server import process
 from qunfs.block_server.index import Index
 from qunfs.block_server.log import PAGE_BYTES
 from qunfs.block_server.store import BlockStore
+from qunfs.protocol.model.errors import StorageError
 from tests.blocks.samples import IDENTITY, blocks_of
 from tests.blocks.test_store import fill, now, opened, spoil
 
@@ -86,6 +87,18 @@ def test_a_missing_database_is_a_loss(tmp_path, name):
     opened(tmp_path).close()
     (tmp_path / name).unlink()
     assert opened(tmp_path).condition().losses == 1
+
+
+@pytest.mark.parametrize("pattern", ["index.db", "pins.db", "*"])
+def test_a_running_server_promises_nothing_once_a_database_is_removed(tmp_path, pattern):
+    store = opened(tmp_path)
+    names = fill(store, blocks_of(0, 1))
+    for path in tmp_path.glob(pattern):
+        path.unlink()
+    fill(store, blocks_of(1, 1))
+    with pytest.raises(StorageError, match="was removed"):
+        store.pin(names, 1 << 62, 1)
+    assert opened(tmp_path, store).condition().losses == 1
 
 
 def test_an_empty_folder_is_a_loss_unless_it_is_the_first(tmp_path):

@@ -14,6 +14,7 @@ from trio.abc import Clock
 from qunfs.blocks.names import name_of
 from qunfs.blocks.sealing import Seal
 from qunfs.dump import copy as copy_module
+from qunfs.dump import writing
 from qunfs.dump.copy import ASIDE, Copy
 from qunfs.dump.reading import Reader
 from qunfs.dump.settling import ROUNDS_MAX, Settling
@@ -298,7 +299,6 @@ async def test_a_file_stays_although_its_extended_attribute_goes_while_it_is_rea
     assert result.named(ROOT, b"file") == file
 
 
-@pytest.mark.xfail(strict=True, reason="values of different moments are together longer than an object may have")
 async def test_extended_attributes_of_different_moments_still_load(bench: Bench) -> None:
     file, long = await bench.make(ROOT, b"file"), bytes(40_000)
 
@@ -314,7 +314,6 @@ async def test_extended_attributes_of_different_moments_still_load(bench: Bench)
     await (await walk(bench, act)).require_sound()
 
 
-@pytest.mark.xfail(strict=True, reason="only objects that were read in the last two readings are excused")
 async def test_a_file_that_gets_a_name_in_the_last_reading_is_no_fault(bench: Bench) -> None:
     here, there = await bench.make_dir(ROOT, b"here"), await bench.make_dir(ROOT, b"there")
     moved, file = await bench.make_dir(here, b"moved"), await bench.make(ROOT, b"file")
@@ -328,7 +327,6 @@ async def test_a_file_that_gets_a_name_in_the_last_reading_is_no_fault(bench: Be
     assert (await walk(bench, act)).written.mended == 0
 
 
-@pytest.mark.xfail(strict=True, reason="only objects that were read in the last two readings are excused")
 async def test_a_directory_that_is_moved_once_in_the_last_reading_is_no_fault(bench: Bench) -> None:
     here, there = await bench.make_dir(ROOT, b"here"), await bench.make_dir(ROOT, b"there")
     moved = await bench.make_dir(here, b"moved")
@@ -343,7 +341,6 @@ async def test_a_directory_that_is_moved_once_in_the_last_reading_is_no_fault(be
     assert (await walk(bench, act)).written.left_out == 0
 
 
-@pytest.mark.xfail(strict=True, reason="names that the walk has chosen not to read count as missing")
 async def test_a_file_with_a_name_in_a_new_directory_that_is_not_entered_is_no_fault(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -357,12 +354,12 @@ async def test_a_file_with_a_name_in_a_new_directory_that_is_not_entered_is_no_f
     assert (await walk(bench, act)).written.mended == 0
 
 
-@pytest.mark.xfail(strict=True, reason="a link count above the limit makes the writer leave out every name")
 async def test_a_file_with_all_the_names_that_it_can_have_survives_a_move(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The limit is 3 here.  One name is seen both where it was and where it goes."""
-    monkeypatch.setattr(loading, "LINK_MAX", 3)
+    for module in loading, writing:
+        monkeypatch.setattr(module, "LINK_MAX", 3)
     dodger, file = await dodging(bench)
     for name in b"second", b"third":
         await bench.service.link(ROOT_USER, file, ROOT, name)
@@ -374,7 +371,6 @@ async def test_a_file_with_all_the_names_that_it_can_have_survives_a_move(
     assert file in (await walk(bench, act)).rows
 
 
-@pytest.mark.xfail(strict=True, reason="names of directories that are not entered are dropped without a word")
 async def test_directories_that_a_holder_had_queued_at_the_census_are_there_or_counted(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -418,10 +414,6 @@ async def deep_beside_new(bench: Bench, where: int, size: int) -> Act:
     return lambda *_: wide(bench, where, 0 if next(calls) else size)
 
 
-def quadratic(shape: object, reason: str) -> object:
-    return pytest.param(shape, marks=pytest.mark.xfail(strict=True, reason=reason))
-
-
 @pytest.mark.parametrize(
     "shape",
     [
@@ -429,8 +421,8 @@ def quadratic(shape: object, reason: str) -> object:
         wide,
         nameless,
         deep_and_nameless,
-        quadratic(linked, "all names of a file are counted and sorted for each of them"),
-        quadratic(deep_beside_new, "all new directories are passed over at each level of the old ones"),
+        linked,
+        deep_beside_new,
     ],
 )
 async def test_the_work_grows_no_faster_than_the_tree(shape: Callable[..., Awaitable[Act | None]]) -> None:

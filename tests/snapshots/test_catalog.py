@@ -86,10 +86,11 @@ def test_the_longest_rule_that_is_due_decides(tmp_path) -> None:
 def test_a_schedule_and_a_drop_are_kept_in_the_file(tmp_path) -> None:
     made = cluster.create(tmp_path / "c", b=0, contents="replicated")
     changing.set_schedule(made.directory, parse_schedule(["1w:1y", "1h:2d"]))
-    changing.drop_snapshots(made.directory, 77)
+    for since in (99, 77, 88):
+        changing.drop_snapshots(made.directory, since)
     made = changing.add_client(made.directory, "other")
     assert (made.snapshots.changed(), made.times.text_of("keep_max")) == (
-        {"schedule": ["1h:2d", "7d:365d"], "drop_since": 77, "drop_version": 3},
+        {"schedule": ["1h:2d", "7d:365d"], "drops": [[4, 77], [5, 88]]},
         "365d",
     )
     assert not is_altered(made)
@@ -116,6 +117,8 @@ def test_times_as_people_type_them() -> None:
     days = {(datetime.now() - timedelta(1, seconds)).date() for seconds in (0, -60)}
     yesterday = datetime.fromtimestamp(moment_s("Yesterday 8:30"))
     assert (yesterday.date() in days, yesterday.hour, yesterday.minute) == (True, 8, 30)
+    assert all(time.time() - DAY - 2 * HOUR < moment_s(f"{hour}:30") <= time.time() for hour in range(24))
+    assert moment_s("2026-12-24 6:30") == moment_s("2026-12-24 06:30")
     for text in ("", "7", "1M", "25:00", "soon", "2026-13-01"):
         for parse in (duration_s, moment_s):
             with pytest.raises(LocalError, match="write it as"):

@@ -13,7 +13,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
 from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.collecting import collect
-from tests.snapshots.site import Site, remove_all, running
+from tests.snapshots.site import Site, destroy, remove_all, running
 from tests.support.programs import said
 from tests.upkeep.house import User, said_here, total
 
@@ -152,3 +152,41 @@ def test_with_local_contents_the_commands_name_the_way_out(tmp_path, words: str)
     made = cluster.create(tmp_path / "c", b=0)
     verb, *more = words.split()
     assert "qunfs contents enable" in said("snapshot", verb, made.directory, *more, code=1)
+
+
+def test_a_file_whose_blocks_are_lost_replaces_none(small: Site) -> None:
+    small.do(User.write, b"f", b"lost")
+    assert small.do(destroy)
+    small.take(code=4)
+    small.do(User.write, b"f", b"good")
+    assert small.json("snapshot restore", "latest", "/", "--overwrite", code=4)["left"] == 1
+    assert small.do(User.read, b"f") == b"good"
+    assert "cannot be read in full" in small.text("snapshot restore", "latest", "/f", "--to", "/g", code=4)
+
+
+def test_links_hold_in_whatever_order_their_names_come_back(small: Site) -> None:
+    before = small.planted()
+    small.take()
+    small.do(remove_all)
+    small.json("snapshot restore", "latest", "/d/\udcff\n")
+    small.json("snapshot restore", "latest", "/d", "--overwrite")
+    assert small.live() == before
+    assert "nothing was missing" in small.text("snapshot restore", "latest", "/d")
+
+
+def test_a_name_that_is_made_during_the_restore_stays(small: Site, monkeypatch) -> None:
+    async def after_another(self, cred, where, draft, to, name, *more, rename=MetadataService.rename):
+        await self.symlink(cred, to, name, sattr3(), b"mine")
+        return await rename(self, cred, where, draft, to, name, *more)
+
+    small.do(User.write, b"f", b"old")
+    small.take()
+    small.do(remove_all)
+    monkeypatch.setattr(MetadataService, "rename", after_another)
+    assert small.json("snapshot restore", "latest", "/f", code=4)["left"] == 1
+    assert {path: what[0] for path, what in small.live().items() if path} == {"/f": b"mine"}
+
+
+@pytest.mark.parametrize("to", ["/home/bob/", "old", "/a/../b"])
+def test_to_is_a_whole_path(small: Site, to: str) -> None:
+    assert "--to" in small.text("snapshot restore", "latest", "/f", "--to", to, code=2)

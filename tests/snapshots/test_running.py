@@ -160,6 +160,8 @@ def test_upkeep_follows_a_new_schedule_and_missed_snapshots_show(tmp_path: Path)
         assert 300 in [round(one["until"] - one["time"], -2) for one in found]
         _, page = get(address_in(made.directory / "log/upkeep.log"))
         assert re.search(r'^qunfs_upkeep_last_success_seconds.*task="snapshot"} [1-9]', page, re.MULTILINE)
+        done("client", "remove", made.directory, "client-1")
+        eventually(lambda: site.json("snapshot list")["snapshots"][-1]["clients"] == ["client-2"])
         upkeep_beside.stop(made)
         assert eventually(lambda: problems(made))[0].startswith("no snapshot has been taken since")
         site.text("snapshot schedule", "off")

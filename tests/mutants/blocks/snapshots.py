@@ -149,6 +149,12 @@ def lost_pins_go_unnoticed() -> None:
     returns(Folder.lacks, False)
 
 
+@mutant("also while it runs", LOSS, f"{LOSSES}a_running_server_promises_nothing_once_a_database_is_removed")
+def pins_go_to_a_removed_file() -> None:
+    """Snapshots are acknowledged, and gone at the next start."""
+    returns(Folder.require, None)
+
+
 @mutant("an empty folder is a loss", LOSS, f"{LOSSES}an_empty_folder_is_a_loss_unless_it_is_the_first")
 def empty_folders_are_new() -> None:
     """A disk that was swapped stays empty for a week."""

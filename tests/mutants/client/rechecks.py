@@ -1,12 +1,15 @@
 """Broken rechecks."""
 
+from types import SimpleNamespace
+
 from qunfs.protocol.client import recheck
-from qunfs.protocol.model.quorum import ThresholdQuorums
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
 WHERE = "docs/internals/protocol.md, rechecks"
 TESTS = "tests/delegation/test_rechecks.py::test_"
+
+LIED_TO = "tests/delegation/test_rechecks_lied_to.py::test_"
 
 
 @mutant("the version is the kept one", WHERE, f"{TESTS}an_answer_is_kept_until_its_object_changes")
@@ -20,10 +23,21 @@ def every_answer_stays() -> None:
     wrap(recheck._Versions.judge, judge)
 
 
-@mutant("a whole quorum agrees", WHERE, f"{TESTS}one_replica_that_is_behind_does_not_keep_an_old_answer")
+@mutant("a whole quorum agrees", WHERE, f"{LIED_TO}a_liar_and_a_replica_that_is_behind_hide_no_change")
 def one_replica_keeps_an_answer() -> None:
     """A replica that is behind, or lies, hides a change."""
-    returns(ThresholdQuorums.contains_quorum, True, inside=recheck._Versions.judge)
+
+    def judge(real, self, final):
+        quorums, waits = self._quorums, iter([self._quorums.contains_quorum])
+        self._quorums = SimpleNamespace(
+            contains_quorum=lambda servers: next(waits, quorums.exceeds_malevolent)(servers)
+        )
+        try:
+            return real(self, final)
+        finally:
+            self._quorums = quorums
+
+    wrap(recheck._Versions.judge, judge)
 
 
 @mutant("not under write-back", WHERE, f"{TESTS}an_answer_is_doubted_while_a_holder_may_have_queued_changes")

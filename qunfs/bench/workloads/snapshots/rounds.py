@@ -13,7 +13,7 @@ import trio
 from qunfs.bench.harness.document import Figures, record, significant
 from qunfs.bench.harness.processor import foreign, moment
 from qunfs.bench.harness.replicas import configuration, running_pids
-from qunfs.bench.harness.runs import FOREIGN_MAX, Tell
+from qunfs.bench.harness.runs import Tell
 from qunfs.bench.system import System, mount
 from qunfs.bench.workloads.postmark import postmark, postmark_trace
 from qunfs.bench.workloads.postmark.mounted import check
