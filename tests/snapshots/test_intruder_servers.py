@@ -1,0 +1,368 @@
+"""A client with all rights tries to alter, hide, backdate and prevent snapshots, beside faulty block servers."""
+
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from qunfs import cluster
+from qunfs.bench.system import temporary_replicas
+from qunfs.block_server import pins
+from qunfs.block_server.log import footprint
+from qunfs.blocks import messages
+from qunfs.blocks.draft import Version
+from qunfs.blocks.messages import GET, Entered, Request, Status, Verb
+from qunfs.blocks.names import name_of
+from qunfs.cluster import Cluster
+from qunfs.cluster.snapshots import Snapshots, parse_schedule
+from qunfs.dump.copy import ASIDE
+from qunfs.objects.codes import FILE_BYTES_MAX
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import LocalError
+from qunfs.scan.walk import SUPERUSER
+from qunfs.snapshots import schedule, scrubbing
+from qunfs.snapshots.catalog import Snapshot
+from qunfs.snapshots.trees import Tree, follow
+from qunfs.upkeep import survey
+from tests.snapshots.intruder import (
+    ACCOMPLICE,
+    DAY_NS,
+    INTRUDER,
+    OPERATOR,
+    UPKEEP,
+    Servers,
+    asks,
+    denying,
+    directory,
+    listing_only,
+    some_id,
+)
+from tests.upkeep.house import House, User
+
+ROWS = 64
+SCRUB_ROWS = ROWS * scrubbing.ROWS_MAX // messages.ROWS_MAX
+
+
+@pytest.fixture(scope="module")
+def running() -> Iterator[Cluster]:
+    with temporary_replicas(1, "async", contents="replicated") as system:
+        yield system.cluster
+
+
+@pytest.fixture
+def servers(running: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Servers]:
+    """Provide empty servers.  Their catalogs and a scrub's share of them are made smaller in proportion."""
+    monkeypatch.setattr(pins, "ROWS_MAX", ROWS)
+    monkeypatch.setattr(scrubbing, "ROWS_MAX", SCRUB_ROWS)
+    House(running).do(User.clear)
+    made = Servers(running, tmp_path / "servers")
+    yield made
+    made.close()
+
+
+async def write(servers: Servers, name: bytes = b"thesis") -> bytes:
+    """Write a file of one block, and return the name of that."""
+    async with servers.user() as user:
+        return (await user.write(name, b"the only " + name)).root[1:]
+
+
+async def remove(servers: Servers) -> None:
+    async with servers.user(INTRUDER) as user:
+        await user.clear()
+
+
+async def is_readable(servers: Servers, snapshot: Snapshot) -> bool:
+    """Return whether a snapshot is listed, and has the bytes of the thesis."""
+    if snapshot.id not in await servers.ids():
+        return False
+    frozen = servers.catalog().open(snapshot)
+    with Tree(frozen, servers.cluster.n, lambda _: None) as tree:
+        await tree.read(ROOT)
+        item = tree.item((await follow(frozen, [b"thesis"]))[-1])
+    assert item is not None
+    (copies,) = await servers.catalog()._holders.read([item.target[1:]])
+    return copies.sealed is not None
+
+
+async def test_snapshot_outlasts_all_verbs_and_a_server_that_denies_it(servers: Servers) -> None:
+    await write(servers)
+    servers.lies[0] = denying
+    good, forger = await servers.take(), servers.forger(UPKEEP)
+    await remove(servers)
+    for server in servers.all:
+        for until_ns in (0, time.time_ns() + 10**8):
+            await forger.blocks.enter(server, good.listing.name, until_ns)
+            await forger.blocks.enter(server, good.listing.name, until_ns, is_copy=True)
+        assert not await forger.wipe(server)
+        servers.restart(server)
+        assert not await forger.wipe(server)
+    assert await servers.catalog().snapshots() == [good]
+    assert await is_readable(servers, good)
+
+
+async def test_liar_neither_backdates_nor_ends_a_snapshot(servers: Servers) -> None:
+    good, began_ns = await servers.take(), time.time_ns()
+    false = bytes.fromhex(await servers.forger().forge(directory(ROOT, {}), at=[1], began_ns=0))
+    rows = [Entered(good.listing.name, 1, False, 2**63 - 1, -(2**63))]
+    rows += [Entered(false, client, False, -(2**63), 2**63 - 1) for client in range(100)]
+    servers.lies[0] = listing_only(lambda: rows)
+    first, second = await servers.catalog().snapshots()
+    assert (first.id, first.until_ns) == (good.id, good.until_ns)
+    assert first.listing.at_ns < began_ns <= second.listing.at_ns
+    assert second.listing.takers == (servers.cluster.client(INTRUDER).index,)
+
+
+async def test_nothing_is_backdated_with_a_liar_and_a_server_down(tmp_path: Path) -> None:
+    servers = Servers(cluster.create(tmp_path / "c", b=1, t=2, contents="replicated"), tmp_path / "servers")
+    began_ns = time.time_ns()
+    name = bytes.fromhex(await servers.forger().forge(directory(ROOT, {}), at=range(servers.cluster.n - 2)))
+    servers.lies[0], servers.down = listing_only(lambda: [Entered(name, 1, False, 0, 0)]), {1}
+    (found,) = await servers.catalog().snapshots()
+    servers.close()
+    assert found.listing.at_ns >= began_ns
+
+
+@pytest.mark.xfail(strict=True, reason="a wrong clock counts as a mere fault, but the time withstands only b of them")
+async def test_liar_and_a_server_with_a_late_clock_do_not_backdate(tmp_path: Path) -> None:
+    servers = Servers(cluster.create(tmp_path / "c", b=1, t=2, contents="replicated"), tmp_path / "servers")
+    began_ns, servers.behind_ns[1] = time.time_ns(), 5 * DAY_NS
+    name = bytes.fromhex(await servers.forger().forge(directory(ROOT, {})))
+    servers.lies[0] = listing_only(lambda: [Entered(name, 1, False, 0, 0)])
+    (found,) = await servers.catalog().snapshots()
+    servers.close()
+    assert found.listing.at_ns >= began_ns
+
+
+async def test_snapshot_outlasts_new_servers_if_all_is_wiped_between_scrubs(servers: Servers) -> None:
+    await write(servers)
+    good = await servers.take()
+    await remove(servers)
+    for server in servers.all:
+        servers.replace(server)
+        assert not (await servers.scrub(OPERATOR)).undone()
+        assert not await servers.forger().wipe(server)
+    assert await is_readable(servers, good)
+
+
+async def is_kept_or_missed(
+    servers: Servers, good: Snapshot, meanwhile: Callable[[int], Awaitable[None]] | None = None
+) -> bool:
+    """Replace all servers in turn, and return whether the snapshot is left or a scrub has complained in time."""
+    for server in servers.all:
+        servers.replace(server)
+        if meanwhile:
+            await meanwhile(server)
+        done = await servers.scrub()
+        if not await is_readable(servers, good):
+            return False
+        if done.undone():
+            break
+    return True
+
+
+@pytest.mark.xfail(strict=True, reason="a scrub neither checks nor minds that a live block is gone when it pins it")
+async def test_snapshot_outlasts_new_servers_if_live_blocks_are_deleted_before_their_pins(servers: Servers) -> None:
+    block, good, forger = await write(servers), await servers.take(), servers.forger()
+
+    async def delete(client: str, server: int, request: Request) -> None:
+        if client == UPKEEP and asks(request, Verb.CATALOG):
+            await forger.wipe(server, [block])
+
+    servers.before = delete
+    assert await is_kept_or_missed(servers, good)
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [INTRUDER, pytest.param(UPKEEP, marks=pytest.mark.xfail(strict=True, reason="a scrub ignores what PIN answers"))],
+)
+async def test_snapshot_outlasts_new_servers_if_its_copies_are_deleted_before_their_pins(
+    servers: Servers, keys: str
+) -> None:
+    block, good, forger = await write(servers), await servers.take(), servers.forger(keys)
+    await remove(servers)
+
+    async def delete(client: str, server: int, request: Request) -> None:
+        if client == UPKEEP and asks(request, Verb.PIN) and request.time_ns == good.until_ns:
+            await forger.wipe(server, [block])
+
+    servers.before = delete
+    assert await is_kept_or_missed(servers, good)
+
+
+@pytest.mark.xfail(strict=True, reason="a scrub that has used up its rows enters no more, and does not say so")
+async def test_snapshot_outlasts_new_servers_if_older_false_ones_abound(servers: Servers) -> None:
+    await servers.forger().flood(SCRUB_ROWS)
+    await write(servers)
+    assert await is_kept_or_missed(servers, await servers.take(OPERATOR))
+
+
+@pytest.mark.xfail(strict=True, reason="a scrub that has used up its rows enters no more, and does not say so")
+async def test_snapshot_outlasts_new_servers_if_the_keys_of_the_scrub_enter_junk(servers: Servers) -> None:
+    await write(servers)
+    good, forger = await servers.take(), servers.forger(UPKEEP)
+
+    async def litter(server: int) -> None:
+        await forger.enter([b"junk %d %d" % (server, number) for number in range(SCRUB_ROWS)], [server])
+
+    assert await is_kept_or_missed(servers, good, litter)
+
+
+@pytest.mark.xfail(strict=True, reason="copies have no taker, and false ones that are entered first look older")
+async def test_own_snapshot_outlasts_two_rounds_of_new_servers_if_younger_false_ones_abound(servers: Servers) -> None:
+    await write(servers)
+    good, forger = await servers.take(), servers.forger()
+    heads = forger.heads(SCRUB_ROWS)
+    await forger.enter(heads)
+
+    async def hurry(server: int) -> None:
+        if server < 4:
+            await forger.enter(heads, [server])
+
+    assert await is_kept_or_missed(servers, good, hurry)
+    assert await is_kept_or_missed(servers, good)
+
+
+async def test_flood_of_one_client_and_a_scrub_leave_room_for_a_snapshot(servers: Servers) -> None:
+    for pair in ((0, 1), (2, 3), (4, 5)):
+        await servers.forger().flood(ROWS // 2, pair)
+    await servers.scrub()
+    assert (await servers.take()).id in await servers.ids()
+
+
+@pytest.mark.xfail(strict=True, reason="the scrub's copies of false ones take the last rows")
+async def test_flood_of_two_clients_and_a_scrub_leave_room_for_a_snapshot(servers: Servers) -> None:
+    for forger in (servers.forger(INTRUDER), servers.forger(ACCOMPLICE)):
+        await forger.enter([b"junk %d" % number for number in range(ROWS // 2)], [0, 1])
+    await servers.forger().flood(SCRUB_ROWS, [2, 3])
+    assert not (await servers.scrub()).undone()
+    await servers.take()
+
+
+@pytest.mark.xfail(strict=True, reason="a false date that passes gets correct servers left out")
+async def test_false_snapshot_that_runs_out_during_a_scrub_does_not_stop_it(servers: Servers) -> None:
+    forger = servers.forger()
+    forger.until_ns = time.time_ns() + 30 * 10**9
+    (false,) = await forger.enter(forger.heads(1), [0, 1])
+    await write(servers)
+    good, catalogs = await servers.take(OPERATOR), 0
+
+    async def stall(_: str, server: int, request: Request) -> None:
+        """Let 40 s pass while the liar holds back the false head that the scrub is about to enter."""
+        nonlocal catalogs
+        catalogs += server == 0 and asks(request, Verb.CATALOG)
+        if catalogs == 2 and request.kind == GET and request.names == [false]:
+            servers.behind_ns[:] = [-40 * 10**9] * servers.cluster.n
+
+    servers.replace(5)
+    servers.before = stall
+    await servers.scrub()
+    assert good.listing.name in [row.head for row in await forger.blocks.catalog(5)]
+
+
+@pytest.mark.xfail(strict=True, reason="a lost block counts only for the first snapshot, whose head may excuse it")
+async def test_false_snapshot_does_not_hide_the_damage_of_a_good_one(servers: Servers) -> None:
+    block, good, forger = await write(servers), await servers.take(), servers.forger()
+    await remove(servers)
+    for server in servers.all:
+        servers.answerers[server].store._pins.forget([block])
+        await forger.wipe(server, [block])
+    assert (await servers.scrub()).damaged_snapshots == [good.id]
+    await forger.enter([forger.head((good.head.depth, bytes.fromhex(good.head.top)), unprotected_files=1)])
+    assert (await servers.scrub()).damaged_snapshots
+
+
+@pytest.mark.xfail(strict=True, reason="a server believes any admin client that a scrub has been")
+async def test_loss_of_all_pins_shows_until_a_scrub(servers: Servers) -> None:
+    await servers.take()
+    servers.restart(0, without=pins.FILE_NAME)
+    blocks = servers.forger().blocks
+    await blocks.scrubbed(0, time.time_ns())
+    assert (await blocks.condition(0)).losses
+
+
+async def due_keep_s(servers: Servers, later_s: float) -> float:
+    hourly = replace(servers.cluster, snapshots=Snapshots(parse_schedule(["1h:2d"])))
+    own = await servers.catalog().snapshots(servers.cluster.client(UPKEEP).index)
+    return schedule.due_keep_s(hourly, own, time.time() + later_s)
+
+
+async def test_false_snapshots_and_a_liar_do_not_put_off_the_schedule(servers: Servers) -> None:
+    good, forger = await servers.take(), servers.forger()
+    (false,) = await forger.enter(forger.heads(1), [1, 2])
+    await servers.scrub()
+    rows = [Entered(name, 1, False, 2**63 - 1, 2**63 - 1) for name in (false, good.listing.name)]
+    servers.lies[0] = listing_only(lambda: rows)
+    assert await due_keep_s(servers, 3600)
+
+
+@pytest.mark.xfail(strict=True, reason="a liar sets the time of a snapshot that only one correct server has entered")
+async def test_liar_does_not_put_off_the_schedule_after_an_interrupted_snapshot(servers: Servers) -> None:
+    async def cut(_: str, server: int, request: Request) -> None:
+        if server > 1 and asks(request, Verb.ENTER):
+            raise OSError("the line is cut")
+
+    servers.before = cut
+    with pytest.RaisesGroup(LocalError, flatten_subgroups=True, allow_unwrapped=True):
+        await servers.take()
+    (row,) = await servers.forger().blocks.catalog(0)
+    servers.lies[0] = listing_only(lambda: [row._replace(at_ns=2**63 - 1)])
+    assert await due_keep_s(servers, 5 * 86400)
+
+
+@pytest.mark.parametrize("verb", [Verb.USAGE, Verb.CONDITION, Verb.PIN, Verb.ENTER, Verb.CATALOG, Verb.HAS])
+async def test_liar_stops_neither_snapshot_nor_scrub_with_odd_answers(servers: Servers, verb: Verb) -> None:
+    await write(servers)
+    servers.lies[2] = lambda request, honest: (Status.OK, b"\xff" * len(honest[1])) if asks(request, verb) else honest
+    good = await servers.take()
+    assert not (await servers.scrub()).damaged_snapshots
+    assert await is_readable(servers, good)
+
+
+async def test_snapshot_gets_to_a_new_server_although_the_root_is_hidden(servers: Servers) -> None:
+    good = await servers.take()
+    servers.replace(0)
+    with pytest.MonkeyPatch.context() as patch, pytest.RaisesGroup(LocalError, flatten_subgroups=True):
+        patch.setattr(survey, "ROOT", some_id(1, is_dir=True))
+        await servers.scrub()
+    assert [row.head for row in await servers.forger().blocks.catalog(0)] == [good.listing.name]
+
+
+async def test_odd_files_of_a_user_do_not_stop_a_snapshot(servers: Servers) -> None:
+    forger = servers.forger()
+    endless = forger.add(b"data")
+    for _ in range(6):
+        endless = forger.add(endless * 256)
+    junk = [forger.add(plain) for plain in (b"", b"\xff" * 33, b"\x90", bytes(range(256)) * 999)]
+    await forger.enter([])
+    await forger.blocks.put({name_of(b"plain"): b"plain"})
+    tops = [endless, *junk, name_of(b"plain"), name_of(b"missing"), bytes(32)]
+    roots = [bytes([depth]) + top for top in tops for depth in (0, 1, 6, 0x80, 0x86)]
+    async with servers.user(INTRUDER) as user:
+        for root in roots:
+            await user.commit(root.hex().encode(), Version(root, FILE_BYTES_MAX))
+        for name in (ASIDE, b"\xff" * 255):
+            await user.service.setxattr(SUPERUSER, await user.create(name), b"user." + b"x" * 250, bytes(60_000))
+    good = await servers.take()
+    assert good.head.files == len(roots) + 2
+    assert (await servers.scrub()).snapshots == 1
+
+
+@pytest.mark.parametrize(
+    "copies", [3, pytest.param(1, marks=pytest.mark.xfail(strict=True, reason="the taker pays for the missing copies"))]
+)
+async def test_client_within_its_quota_does_not_use_up_that_of_the_taker(servers: Servers, copies: int) -> None:
+    clients = tuple(replace(client, quota_bytes=8 * footprint(1)) for client in servers.cluster.clients)
+    servers.cluster = replace(servers.cluster, clients=clients)
+    async with servers.user(INTRUDER) as user:
+        for server in servers.all:
+            with suppress(OSError):
+                for number in range(99):
+                    sealed = user.survey.seal.seal(b"%d %d" % (server, number))
+                    for place in range(server, server + copies):
+                        await user.blocks.put_to(place % servers.cluster.n, {name_of(sealed): sealed})
+                    await user.commit(b"%d %d" % (server, number), Version(b"\0" + name_of(sealed), 9))
+    await servers.take()
