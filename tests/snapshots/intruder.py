@@ -1,6 +1,7 @@
 """This module has block servers that run in the test's process, and a client with all rights that forges snapshots."""
 
 import errno
+import os
 import secrets
 import shutil
 import time
@@ -9,8 +10,10 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Final
 
+import pytest
 import trio
 
+from qunfs.block_server import index, pins
 from qunfs.block_server.answering import Answer, Answerer
 from qunfs.block_server.store import BlockStore
 from qunfs.blocks import messages, placing
@@ -20,9 +23,9 @@ from qunfs.blocks.messages import GET, PUT, QUESTION, Entered, Request, Status, 
 from qunfs.blocks.names import name_of
 from qunfs.blocks.sealing import Seal
 from qunfs.cluster import Cluster
-from qunfs.driver.client import open_client
+from qunfs.driver.client import QuClient
 from qunfs.nfs.service import MetadataService
-from qunfs.objects import REGISTRY, state
+from qunfs.objects import state
 from qunfs.objects.codes import ftype3
 from qunfs.objects.ids import ROOT, is_directory, new_id
 from qunfs.protocol.model.evidence import Finding
@@ -57,6 +60,8 @@ class Servers:
         self.behind_ns = [0] * cluster.n
         self.before: Callable[[str, int, Request], Awaitable[None]] | None = None
         """This is awaited before each request, with the client and the server."""
+        self.core: QuClient | None = None
+        """All users share this connection to the replicas, since those know nothing of snapshots."""
         self.answerers = [self._open(server) for server in self.all]
 
     def folder(self, server: int) -> Path:
@@ -82,8 +87,11 @@ class Servers:
 
     def _open(self, server: int) -> Answerer:
         self.folder(server).mkdir(parents=True, exist_ok=True)
-        store = BlockStore(self.folder(server), bytes(32), False, lambda: time.time_ns() - self.behind_ns[server])
-        store._pins._db.executescript("PRAGMA synchronous = OFF; PRAGMA journal_mode = MEMORY")
+        with pytest.MonkeyPatch.context() as patch:  # Nothing here has to outlast a crash.
+            for module in (index, pins):
+                patch.setattr(module, "_SCHEMA", module._SCHEMA.replace("synchronous = FULL", "synchronous = OFF"))
+            patch.setattr(os, "fsync", lambda _: None)
+            store = BlockStore(self.folder(server), bytes(32), False, lambda: time.time_ns() - self.behind_ns[server])
         answerer = Answerer(store, self.cluster.quorums)
         answerer.follow(self.cluster)
         store.reserve_bytes = 0
@@ -92,11 +100,12 @@ class Servers:
     @asynccontextmanager
     async def user(self, client: str = UPKEEP) -> AsyncIterator[User]:
         """Provide a client of these servers and of the cluster's replicas."""
-        async with open_client(self.cluster, client, REGISTRY) as core:
-            with Inventory(self.cluster.n) as inventory, trio.fail_after(120):
-                seal = Seal(self.cluster.contents_key(client))
-                survey = Survey(core, Holders(Direct(self, client)), seal, inventory, lambda *_: None)
-                yield User(survey, MetadataService(core, self.cluster.n, secrets.randbits))
+        assert self.core is not None
+        core: Any = _Renamed(self.core, self.cluster.client(client).index)
+        with Inventory(self.cluster.n) as inventory, trio.fail_after(120):
+            seal = Seal(self.cluster.contents_key(client))
+            survey = Survey(core, Holders(Direct(self, client)), seal, inventory, lambda *_: None)
+            yield User(survey, MetadataService(self.core, self.cluster.n, secrets.randbits))
 
     async def take(self, client: str = UPKEEP) -> Snapshot:
         async with self.user(client) as user:
@@ -114,6 +123,16 @@ class Servers:
 
     def forger(self, client: str = INTRUDER) -> "Forger":
         return Forger(Direct(self, client), Seal(self.cluster.contents_key(client)))
+
+
+class _Renamed:
+    """This is a connection to the replicas that tells another client's number."""
+
+    def __init__(self, core: QuClient, number: int) -> None:
+        self._core, self.index = core, number
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._core, name)
 
 
 class Direct(BlockClient):

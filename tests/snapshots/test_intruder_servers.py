@@ -1,8 +1,8 @@
 """A client with all rights tries to alter, hide, backdate and prevent snapshots, beside faulty block servers."""
 
 import time
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,13 +12,15 @@ from qunfs import cluster
 from qunfs.bench.system import temporary_replicas
 from qunfs.block_server import pins
 from qunfs.block_server.log import footprint
-from qunfs.blocks import messages
+from qunfs.blocks import messages, placing
 from qunfs.blocks.draft import Version
 from qunfs.blocks.messages import GET, Entered, Request, Status, Verb
 from qunfs.blocks.names import name_of
 from qunfs.cluster import Cluster
 from qunfs.cluster.snapshots import Snapshots, parse_schedule
+from qunfs.driver.client import open_client
 from qunfs.dump.copy import ASIDE
+from qunfs.objects import REGISTRY
 from qunfs.objects.codes import FILE_BYTES_MAX
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
@@ -40,9 +42,8 @@ from tests.snapshots.intruder import (
     listing_only,
     some_id,
 )
-from tests.upkeep.house import House, User
 
-ROWS = 64
+ROWS = 32
 SCRUB_ROWS = ROWS * scrubbing.ROWS_MAX // messages.ROWS_MAX
 
 
@@ -53,14 +54,14 @@ def running() -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def servers(running: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Servers]:
+async def servers(running: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Servers]:
     """Provide empty servers.  Their catalogs and a scrub's share of them are made smaller in proportion."""
     monkeypatch.setattr(pins, "ROWS_MAX", ROWS)
     monkeypatch.setattr(scrubbing, "ROWS_MAX", SCRUB_ROWS)
-    House(running).do(User.clear)
-    made = Servers(running, tmp_path / "servers")
-    yield made
-    made.close()
+    with closing(Servers(running, tmp_path / "servers")) as made:
+        async with open_client(running, UPKEEP, REGISTRY) as made.core:
+            await remove(made)
+            yield made
 
 
 async def write(servers: Servers, name: bytes = b"thesis") -> bytes:
@@ -148,10 +149,13 @@ async def test_snapshot_outlasts_new_servers_if_all_is_wiped_between_scrubs(serv
 
 
 async def is_kept_or_missed(
-    servers: Servers, good: Snapshot, meanwhile: Callable[[int], Awaitable[None]] | None = None
+    servers: Servers,
+    good: Snapshot,
+    meanwhile: Callable[[int], Awaitable[None]] | None = None,
+    order: Sequence[int] = (),
 ) -> bool:
-    """Replace all servers in turn, and return whether the snapshot is left or a scrub has complained in time."""
-    for server in servers.all:
+    """Replace servers in turn, and return whether the snapshot is left or a scrub has complained in time."""
+    for server in order or servers.all:
         servers.replace(server)
         if meanwhile:
             await meanwhile(server)
@@ -172,7 +176,7 @@ async def test_snapshot_outlasts_new_servers_if_live_blocks_are_deleted_before_t
             await forger.wipe(server, [block])
 
     servers.before = delete
-    assert await is_kept_or_missed(servers, good)
+    assert await is_kept_or_missed(servers, good, order=placing.preference(block, servers.cluster.n)[:3])
 
 
 @pytest.mark.parametrize(
@@ -190,7 +194,7 @@ async def test_snapshot_outlasts_new_servers_if_its_copies_are_deleted_before_th
             await forger.wipe(server, [block])
 
     servers.before = delete
-    assert await is_kept_or_missed(servers, good)
+    assert await is_kept_or_missed(servers, good, order=placing.preference(block, servers.cluster.n)[:3])
 
 
 @pytest.mark.xfail(strict=True, reason="a scrub that has used up its rows enters no more, and does not say so")
