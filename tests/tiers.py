@@ -219,6 +219,8 @@ TIERS: Final = {
     "test_native.py::test_no_compiled_function_catches_two_kinds_of_errors_under_one_name": FULL,
     "test_reference.py::test_the_program_has_each_message_of_the_troubleshooting_page": FULL,
     "test_tiers.py::test_a_file_that_is_named_runs_whole_unless_a_tier_is_given": FULL,
+    "snapshots/test_intruder_commands.py": FULL,
+    "snapshots/test_intruder_servers.py": FULL,
     "snapshots/test_keeping.py": FULL,
     "snapshots/test_restoring.py": FULL,
     "snapshots/test_restoring.py::test_a_tree_comes_back_with_all_that_it_had_and_no_new_block": QUICK,

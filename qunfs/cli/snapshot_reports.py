@@ -82,9 +82,8 @@ def tell_listed(loaded: Cluster, found: Sequence[Snapshot], before_s: float | No
 def _tell_other_times(snapshots: Sequence[Snapshot]) -> None:
     """Name the snapshots that may be older than they are listed, because servers were replaced."""
     for one in snapshots:
-        claimed_ns = one.head.until_ns - one.head.keep_s * 10**9
-        if claimed_ns < one.listing.at_ns - _LATE_NS * bool(one.listing.takers):
-            tell(f"{one.id} says that it is from {moment_text(max(0, claimed_ns))}; the servers cannot vouch for that")
+        if one.claimed_ns < one.listing.at_ns - _LATE_NS * bool(one.listing.takers):
+            tell(f"{one.id} says that it is from {moment_text(one.claimed_ns)}; the servers cannot vouch for that")
 
 
 def tell_changes(first: Snapshot, second: Snapshot | None, changes: Iterable[Change], as_json: bool) -> None:

@@ -123,7 +123,7 @@ def _look_at_snapshots(loaded: Cluster, client: str, every_s: float) -> Record:
             return await Taker(survey).take(keep_s)
 
     own, began = trio.run(list_own), time.time()
-    last_s = own[-1].listing.at_ns / 1e9 // every_s * every_s if own else schedule.changed_at(loaded)
+    last_s = max(one.claimed_ns for one in own) / 1e9 // every_s * every_s if own else schedule.changed_at(loaded)
     record = Record(int(last_s), int(began), has_run=bool(own))
     if not (keep_s := schedule.due_keep_s(loaded, own, began)):
         return record
@@ -138,7 +138,7 @@ def _look_at_snapshots(loaded: Cluster, client: str, every_s: float) -> Record:
     for line in (*left_out_lines(done.left_out), *done.snapshot.head.flaws()):
         log.warning("snapshot %s: %s", done.snapshot.id, line)
     record = record.after(began, time.time(), "")
-    return record._replace(since=int(done.snapshot.listing.at_ns / 1e9 // every_s * every_s))
+    return record._replace(since=int(done.snapshot.claimed_ns / 1e9 // every_s * every_s))
 
 
 async def _require_same_file(core: QuClient) -> None:

@@ -126,7 +126,7 @@ class Book:
 
     def take_file(self, obj: int, attributes: fattr3) -> None:
         """Record a file of any type but directory."""
-        seen = (attributes.type, attributes.nlink, signed(attributes.size), attributes.ctime, attributes.store)
+        seen = (attributes.type, attributes.nlink, signed(attributes.size), signed(attributes.ctime), attributes.store)
         self._db.execute(
             "UPDATE object SET state = 1, type = ?, nlink = ?, size = ?, ctime = ?, store = ?, loss = ? WHERE id = ?",
             (*seen, attributes.loss, obj),
@@ -137,7 +137,7 @@ class Book:
 
         ``torn`` says that it changed while it was read.
         """
-        seen = (attributes.type, attributes.nlink, attributes.ctime)
+        seen = (attributes.type, attributes.nlink, signed(attributes.ctime))
         counted = (signed(header.parent), signed(header.next_cookie), header.entries)
         self._db.execute(
             "UPDATE object SET state = 1, type = ?, nlink = ?, ctime = ?, parent = ?, next_cookie = ?, entries = ?, "

@@ -88,6 +88,11 @@ class Snapshot(NamedTuple):
         """Return its date.  Any admin client can make a row last longer, but then the blocks are not pinned."""
         return min(self.head.until_ns, self.listing.until_ns)
 
+    @property
+    def claimed_ns(self) -> int:
+        """Return when its taker says that the tree was read."""
+        return max(0, self.head.until_ns - self.head.keep_s * 10**9)
+
     def __str__(self) -> str:
         return f"{self.id} of {moment_text(self.listing.at_ns)}"
 
@@ -194,7 +199,7 @@ def choose(snapshots: Sequence[Snapshot], name: str, before_s: float | None = No
     fitting = list(filter(fits, among))
     if not fitting:
         raise LocalError(
-            f"no snapshot{when} has the id or label {name!r} (see: qunfs snapshot list DIR); paths come after it, and begin with /"
+            f"no snapshot{when} has the id or label {name!r} (see: qunfs snapshot list DIR); paths begin with /"
         )
     if len(fitting) > 1:
         some = ", ".join(map(str, fitting[:_NAMED_MAX]))

@@ -47,8 +47,9 @@ class Keeper:
         """Return whether a server that is not faulty has promised to keep a block."""
         return len(copies.servers) > self._holders.quorums.t
 
-    async def enter(self, name: bytes, sealed: bytes, until_ns: int, at: Container[int], is_copy: bool = False) -> None:
-        """Give a head to some servers, and have them list it."""
+    async def enter(self, name: bytes, sealed: bytes, until_ns: int, at: Container[int], is_copy: bool) -> set[int]:
+        """Give a head to some servers and have them list it.  Return those that will not."""
+        refusing = set()
 
         async def ask(server: int) -> None:
             if server not in at:
@@ -57,7 +58,7 @@ class Keeper:
                 await self._blocks.put_to(server, {name: sealed})
                 await self._blocks.pin(server, [name], until_ns)
             if not await self._blocks.enter(server, name, until_ns, self.conditions[server].dropped, is_copy):
-                raise OSError("its catalog is full, it has dropped snapshots meanwhile, or the date is over")
+                refusing.add(server)
 
         await self._holders.each(ask, allowed_s=1.0)
-        self._holders.require_enough()
+        return refusing

@@ -27,11 +27,12 @@ def period_of(cluster: Cluster, job: str) -> float:
 def due_keep_s(cluster: Cluster, own: Sequence[Snapshot], now: float) -> float:
     """Return for how long a snapshot is to be kept that is taken now, or 0 if none is due.
 
-    Only the taker's ``own`` snapshots count, or another client could put it off with false ones.
+    Only the taker's ``own`` snapshots count, or another client could put it off with false ones.  Their heads
+    tell the times, since a liar can set the listed time of a snapshot that few servers have entered.
     """
 
     def is_served(every_s: float, keep_s: float) -> bool:
-        return any(one.head.keep_s >= keep_s and one.listing.at_ns / 1e9 // every_s >= now // every_s for one in own)
+        return any(one.head.keep_s >= keep_s and one.claimed_ns / 1e9 // every_s >= now // every_s for one in own)
 
     keep_max_s = cluster.times.keep_max_s
     rules = [(rule.every_s, min(rule.keep_s, keep_max_s)) for rule in cluster.snapshots.schedule]

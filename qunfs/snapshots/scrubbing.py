@@ -9,12 +9,15 @@ from collections.abc import Iterable, Sequence
 from contextlib import closing
 from typing import Final
 
-from qunfs.blocks import tree
+from qunfs.block_server.pins import has_room
+from qunfs.blocks import placing, tree
 from qunfs.blocks.messages import NAMES_MAX
 from qunfs.blocks.names import HOLE
+from qunfs.cluster.snapshots import KEPT_MAX
 from qunfs.objects.contents import is_root
 from qunfs.objects.state import ROOT_ROW
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.snapshots.catalog import Catalog, Snapshot
 from qunfs.snapshots.keeping import Keeper
 from qunfs.snapshots.table import ID_BYTES, parse_node_untrusted
@@ -22,8 +25,12 @@ from qunfs.upkeep.holders import READ_TOGETHER
 from qunfs.upkeep.scrubbing import Scrub, Scrubbed
 from qunfs.upkeep.survey import Survey
 
-ROWS_MAX: Final = 512
-"""A scrub enters no more once its client has so many rows.  Else false snapshots would use up those for its own."""
+OWN_ROWS: Final = KEPT_MAX
+"""A scrub leaves its client room for so many rows.  Else copies of false snapshots would crowd out its schedule."""
+_ATTEMPTS: Final = 3
+_CLOCKS_NS: Final = DEFAULT_LIMITS.client_time_window_ns
+"""A snapshot that runs out within this time may have done so at a server."""
+_CROWDED: Final = "its catalog is crowded, as by false snapshots; see: qunfs snapshot drop --help"
 _TABLE: Final = 0x100
 """This is added to the depth of a table's node, to tell it from the nodes of files."""
 
@@ -47,7 +54,7 @@ async def scrub_all(survey: Survey, *, quick: bool = False, dry_run: bool = Fals
         if keeper.conditions[server].losses and server not in done.troubles():
             await survey.holders.blocks.scrubbed(server, keeper.conditions[server].now_ns)
 
-    if not (dry_run or done.short):
+    if not (dry_run or done.short or done.unpinned):
         await survey.holders.each(tell, allowed_s=1.0)
     return done
 
@@ -92,19 +99,29 @@ class _Snapshots:
             for start in range(0, len(nodes), READ_TOGETHER):
                 is_whole &= await self._open(nodes[start : start + READ_TOGETHER])
             is_whole &= not lost
+            self._scrub.done.lost_snapshot_blocks += len(lost)
             self._survey.progress(f"{self._visited} blocks of snapshots", 0, 0)
         return is_whole
 
     async def _keep(self, names: list[bytes], until_ns: int) -> set[bytes]:
         """Give blocks their copies and pins, and return those that are lost."""
-        is_live = self._survey.inventory.is_named
-        others = [name for name in names if not (self._are_live_files_done and is_live(name))]
+        is_live, done = self._survey.inventory.is_named, self._scrub.done
+        unchecked = {name for name in names if not (self._are_live_files_done and is_live(name))}
         if self._dry_run:
-            return await self._scrub.check(others)
-        await self._keeper.pin(names, until_ns)
-        lost = await self._scrub.check(others)
-        await self._keeper.pin(others, until_ns)
+            return await self._scrub.check(list(unchecked))
+        lost: set[bytes] = set()
+        for _ in range(_ATTEMPTS):  # Only a pin counts: any admin client can delete another copy at once.
+            short = await self._short_of_pins(names, until_ns)
+            lost |= await self._scrub.check(list(short | unchecked))
+            names, unchecked = list(short - lost), set()
+            if not names:
+                return lost
+        done.unpinned += len(await self._short_of_pins(names, until_ns))
         return lost
+
+    async def _short_of_pins(self, names: list[bytes], until_ns: int) -> set[bytes]:
+        wanted = placing.copies(self._holders.quorums)
+        return {copies.name for copies in await self._keeper.pin(names, until_ns) if len(copies.servers) < wanted}
 
     async def _open(self, nodes: Sequence[Block]) -> bool:
         """Add what some nodes name, and return whether all could be read."""
@@ -123,18 +140,20 @@ class _Snapshots:
         """Enter the snapshots where they are missing: this client's own first, and then the oldest."""
         client = self._survey.core.index
         await self._catalog.listings()  # The visits may have taken hours.
-        room = {s: ROWS_MAX - sum(row.client == client for row in rows) for s, rows in self._catalog.rows.items()}
+        own = {server: sum(row.client == client for row in rows) for server, rows in self._catalog.rows.items()}
+        others = {server: len(rows) - own[server] for server, rows in self._catalog.rows.items()}
         dates: dict[tuple[int, bytes], int] = {}
         for server, rows in self._catalog.rows.items():  # Another client's row may end too early.
             dates |= {(server, row.head): row.until_ns for row in sorted(rows, key=lambda row: row.until_ns)}
         for snapshot in sorted(snapshots, key=lambda one: client not in one.listing.takers):
             name, until_ns = snapshot.listing.name, self._date_of(snapshot)
-            lacking = {server for server in room if dates.get((server, name), 0) < until_ns and room[server] > 0}
-            if lacking - self._holders.left_out.keys() and until_ns > time.time_ns() + 10**9:
-                (copies,) = await self._holders.read([name])
-                if copies.sealed is not None:
-                    await self._keeper.enter(name, bytes(copies.sealed), until_ns, lacking, is_copy=True)
-                    room |= {server: room[server] - 1 for server in lacking}
+            lacking = {s for s in own if dates.get((s, name), 0) < until_ns and s not in self._holders.left_out}
+            able = {s for s in lacking if has_room(own[s] + OWN_ROWS, others[s] + own[s] + OWN_ROWS)}
+            if able and (sealed := (await self._holders.read([name]))[0].sealed) is not None:
+                able -= await self._keeper.enter(name, bytes(sealed), until_ns, able, True)
+                own |= {server: own[server] + 1 for server in able}
+            for server in lacking - able if until_ns > time.time_ns() + _CLOCKS_NS else ():
+                self._scrub.done.servers[server].trouble = f"it does not list snapshot {snapshot.id}: {_CROWDED}"
 
     def _date_of(self, snapshot: Snapshot) -> int:
         """Return as much of a snapshot's time as servers grant, since ``keep_max`` may have been lowered."""

@@ -8,6 +8,7 @@ import errno
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from itertools import pairwise
 from typing import Final, NamedTuple
 from zlib import crc32
@@ -31,12 +32,17 @@ ID_BYTES: Final = 8
 DEPTH_MAX: Final = 48
 """Each level has at most half the nodes of the one below."""
 _CUT_BITS: Final = 6
-"""A node has 64 rows on average."""
+"""One key in 64 ends a node."""
+_ROWS_MIN: Final = 16
+"""But none of the first rows does, or users could choose names that make nodes tiny."""
 _NODE_BYTES: Final = 128 << 10
 """A node ends with the row that makes it longer than this.  With the longest row it still fits into a block."""
+_AHEAD: Final = 32
 _ROW_BYTES: Final = 96
 """Python needs about so much for a row besides its bytes."""
 _CACHE_BYTES: Final = 64 << 20
+_QUERY_BYTES_MAX: Final = 512 << 20
+"""No message of queries needs so much of a table that a correct client has made."""
 _END: Final = b"\xff" * (ID_BYTES + 1)
 _NO_ENTRY: Final = pack_entry(0, 0, 0)
 _READ_ONLY: Final = pack((int(nfsstat3.NFS3ERR_ROFS), None, ()))
@@ -86,7 +92,7 @@ class Builder:
             self._sizes.append(0)
         self._open[depth].append((key, value))
         self._sizes[depth] += len(key) + len(value) + 8
-        is_cut = (crc32(key) >> _CUT_BITS * depth) % (1 << _CUT_BITS) == 0 and len(self._open[depth]) > 1
+        is_cut = (crc32(key) >> _CUT_BITS * depth) % (1 << _CUT_BITS) == 0 and len(self._open[depth]) >= _ROWS_MIN
         if is_cut or self._sizes[depth] > _NODE_BYTES:
             self._close(depth)
 
@@ -141,7 +147,13 @@ class _View:
         for at in range(first, bisect_left(keys, stop)):
             if depth:
                 end = keys[at + 1] if at + 1 < len(keys) else bounds[1]
-                yield from self._below(depth - 1, values[at], (keys[at], end), start, stop)
+                try:
+                    yield from self._below(depth - 1, values[at], (keys[at], end), start, stop)
+                except _NotFetched:  # The next nodes of a long scan are fetched along with it.
+                    for name_after in values[at + 1 : min(at + _AHEAD, bisect_left(keys, stop))]:
+                        with suppress(_NotFetched):
+                            self._node(depth - 1, name_after)
+                    raise
             else:
                 yield keys[at], values[at]
 
@@ -157,6 +169,7 @@ class Frozen:
     async def query(self, *calls: Call) -> list[Answer]:
         await trio.lowlevel.checkpoint()
         answers: dict[int, bytes] = {}
+        fetched_bytes = 0
         lacking: list[tuple[int, bytes]] = []
         held: dict[tuple[int, bytes], Node] = {}  # The cache may forget a node before the last run.
 
@@ -178,7 +191,11 @@ class Frozen:
                         raise
                 if len(lacking) == before:
                     answers[place] = answer
-            held |= await self._fetch(list(set(lacking)))
+            wanted = list(set(lacking))
+            for start in range(0, len(wanted), _AHEAD):
+                held |= (fetched := await self._fetch(wanted[start : start + _AHEAD]))
+                if (fetched_bytes := fetched_bytes + sum(one.size for one in fetched.values())) > _QUERY_BYTES_MAX:
+                    raise Forged
         for key, used in held.items():
             self._keep(key, used)
         return [Answer(answers[place]) for place in range(len(calls))]
@@ -198,7 +215,7 @@ class Frozen:
         return answer.answer if isinstance(answer, MethodFailed) else answer
 
     async def _fetch(self, wanted: list[tuple[int, bytes]]) -> dict[tuple[int, bytes], Node]:
-        blocks = await self._servers.get([name for _, name in wanted]) if wanted else []
+        blocks = await self._servers.get([name for _, name in wanted])
         return {key: parse_node_untrusted(self._seal.open(b), key[0]) for key, b in zip(wanted, blocks, strict=True)}
 
     def _keep(self, key: tuple[int, bytes], node: Node) -> None:

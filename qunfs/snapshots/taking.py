@@ -153,7 +153,10 @@ class Taker:
     async def _enter(self, head: Head) -> Snapshot:
         sealed = self._survey.seal.seal(head.pack())
         name = name_of(sealed)
-        await self._keeper.enter(name, sealed, head.until_ns, range(self._holders.quorums.n))
+        for server in await self._keeper.enter(name, sealed, head.until_ns, range(self._holders.quorums.n), False):
+            self._holders.left_out[server] = (
+                "its catalog is full, it has dropped snapshots meanwhile, or the date is over"
+            )
         for listing in await Catalog(self._holders, self._survey.seal).listings():
             if listing.name == name:
                 return Snapshot(listing, head)

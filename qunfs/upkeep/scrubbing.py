@@ -59,6 +59,10 @@ class Scrubbed:
     snapshots: int = 0
     damaged_snapshots: list[str] = field(default_factory=list)
     """These snapshots lack blocks.  Others that share those blocks are not named."""
+    lost_snapshot_blocks: int = 0
+    """This also counts those that were lost before a snapshot was taken, as its head says."""
+    unpinned: int = 0
+    """So many blocks of snapshots are left with too few pins."""
 
     def troubles(self) -> dict[int, str]:
         """Return the servers that may lack copies, each with the reason."""
@@ -69,6 +73,7 @@ class Scrubbed:
         lost = [f"{len(self.lost)} files cannot be read in full, such as {path}" for _, path in self.lost[:1]]
         short = [f"{self.short} blocks have too few copies"] * bool(self.short)
         lost += [f"snapshots cannot be read in full, such as {name}" for name in self.damaged_snapshots[:1]]
+        short += [f"{self.unpinned} blocks of snapshots have too few pins"] * bool(self.unpinned)
         return "; ".join([*lost, *short, *left_out_lines(self.troubles())])
 
 

@@ -102,7 +102,7 @@ def test_odd_rows_are_restored_or_refused(shared: House) -> None:
         frozen, pinned = catalog.open(snapshot), Pinned(catalog, snapshot, 3600)
         for path in ([b"%d" % number] for number in range(1 + len(ODD))):
             with Tree(frozen, n, print) as old, Tree(core, n, print) as live:
-                restore = Restore(old, live, user.service, pinned, snapshot.listing.name, False, print)
+                restore = Restore(user.survey, old, live, user.service, pinned, snapshot.listing.name, False, print)
                 try:
                     await restore.run(path, await follow(frozen, path))
                 except* (LocalError, OSError):
@@ -112,7 +112,6 @@ def test_odd_rows_are_restored_or_refused(shared: House) -> None:
     shared.do(restore_each)
 
 
-@pytest.mark.xfail(strict=True, reason="a ctime of 2**63 or more overflows the database of a scan")
 @pytest.mark.parametrize(("obj", "kind"), [(FILE, REG), (SUB, DIR)], ids=["file", "directory"])
 def test_late_ctime_crashes_no_command(shared: House, obj: int, kind: int) -> None:
     name = shared.do(lambda user: forger_of(user).forge(SOUND | {(obj, b"a"): attributes(kind, ctime=2**63)}))
@@ -160,7 +159,6 @@ def test_snapshot_is_readable_beside_a_liar_if_copies_were_deleted_before_it(sha
         shared.do(lambda user: user.blocks.get([name]))
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="a query begins anew for each node that it lacks")
 def test_names_that_cut_the_table_small_cost_no_more_than_their_number(
     shared: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:

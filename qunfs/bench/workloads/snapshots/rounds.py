@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from qunfs.bench.harness.document import Figures, record, significant
+from qunfs.bench.harness.document import FOREIGN_MAX, Figures, record, significant
 from qunfs.bench.harness.processor import foreign, moment
 from qunfs.bench.harness.replicas import configuration, running_pids
 from qunfs.bench.harness.runs import Tell
