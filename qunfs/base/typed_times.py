@@ -2,7 +2,7 @@
 
 import re
 import time
-from datetime import date, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Final
 
 from qunfs.protocol.model.errors import LocalError
@@ -51,8 +51,9 @@ def moment_s(text: str) -> float:
     words = re.sub(r"(?<![^ T])([0-9]:)", r"0\1", re.sub(r"(?i) ?(utc|z)$", "Z", words))
     try:
         if found := re.fullmatch(r"(?i)(?=.)(today|yesterday)? ?([0-9]{2}:.*)?", words):
-            day = date.today() - timedelta(_DAYS_BACK[(found[1] or "today").lower()])
-            moment = datetime.fromisoformat(f"{day} {found[2] or '00:00'}")
+            clock = datetime.fromisoformat(f"2000-01-01 {found[2] or '00:00'}").timetz()
+            day = datetime.now(clock.tzinfo).date() - timedelta(_DAYS_BACK[(found[1] or "today").lower()])
+            moment = datetime.combine(day, clock)
             return (moment - timedelta(not found[1] and moment.timestamp() > time.time())).timestamp()
         return datetime.fromisoformat(words).timestamp()
     except (ValueError, OverflowError, OSError):

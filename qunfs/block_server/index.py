@@ -67,6 +67,17 @@ WHERE place + {_FOOTPRINT.format("blocks")} > (SELECT reach FROM ends WHERE segm
 """  # noqa: S608 - of constants
 
 
+def open_database(path: Path, schema: str) -> sqlite3.Connection:
+    """Return a database with its tables.  After a failure it holds no lock, so that it can be tried again with room."""
+    db = sqlite3.connect(path)
+    try:
+        db.executescript(schema)
+    except sqlite3.Error:
+        db.close()
+        raise
+    return db
+
+
 def is_damage(error: sqlite3.DatabaseError) -> bool:
     """Return whether an error says that the file is spoilt, and not that the disk refuses."""
     return error.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
@@ -84,8 +95,7 @@ class Index:
     """Methods raise sqlite3.Error; a change happens durably or not at all."""
 
     def __init__(self, directory: Path) -> None:
-        self._db = sqlite3.connect(directory / FILE_NAME)
-        self._db.executescript(_SCHEMA)
+        self._db = open_database(directory / FILE_NAME, _SCHEMA)
         self.end: int = self._db.execute("SELECT place FROM indexed").fetchone()[0]
         """Up to which place it knows the log."""
 

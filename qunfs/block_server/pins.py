@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from qunfs.block_server.index import is_damage
+from qunfs.block_server.index import is_damage, open_database
 from qunfs.blocks.messages import ROWS_MAX, Entered
 from qunfs.protocol.model.errors import StorageError
 
@@ -46,9 +46,8 @@ class Pins:
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / FILE_NAME
-        self._db = sqlite3.connect(self._path)
-        with self._transaction():
-            self._db.executescript(_SCHEMA)
+        with self._minding_damage():
+            self._db = open_database(self._path, _SCHEMA)
             self.dropped: int = self._db.execute("SELECT version FROM dropped").fetchone()[0]
             """This is the version of cluster.toml that ordered the last drop, or 0."""
 
@@ -104,10 +103,14 @@ class Pins:
 
     @contextlib.contextmanager
     def _transaction(self) -> Iterator[None]:
+        with self._minding_damage(), self._db:
+            yield
+
+    @contextlib.contextmanager
+    def _minding_damage(self) -> Iterator[None]:
         """Move a damaged file aside.  The next start misses it, and so knows of the loss."""
         try:
-            with self._db:
-                yield
+            yield
         except sqlite3.DatabaseError as error:
             if not is_damage(error):
                 raise

@@ -63,8 +63,8 @@ def tell_scrubbed(done: "Scrubbed") -> None:
     for name in done.damaged_snapshots:
         print(f"snapshot {name} cannot be read in full, nor can others that share its lost blocks")
     if done.snapshots:
-        lacks = f"{counted(done.lost_snapshot_blocks, 'block')} lost, {done.unpinned} with too few pins"
-        print(f"{counted(done.snapshots, 'snapshot')}: {lacks}")
+        unpinned = f", {done.unpinned} with too few pins" * bool(done.unpinned)
+        print(f"{counted(done.snapshots, 'snapshot')}: {counted(done.lost_snapshot_blocks, 'block')} lost{unpinned}")
     if done.local_files:
         print(f"{counted(done.local_files, 'file')} with local contents and no copies; see: qunfs contents push")
     outcome = f"{done.mended} repaired, {done.short} with too few copies; {counted(len(done.lost), 'file')} lost"

@@ -47,6 +47,8 @@ class Head(NamedTuple):
     local_files: int
     unprotected_files: int
     """So many files lack a block that t+1 servers have pinned."""
+    lost_blocks: int
+    """These files lack so many blocks together."""
 
     def pack(self) -> bytes:
         return json.dumps(self._asdict()).encode()

@@ -5,6 +5,7 @@ from typing import Final
 
 from qunfs.blocks.messages import Condition
 from qunfs.cluster import FILE_NAME
+from qunfs.protocol.model.errors import LocalError
 from qunfs.upkeep.holders import Copies, Holders
 
 
@@ -22,6 +23,16 @@ class Keeper:
             self.conditions[server] = await self._blocks.condition(server)
 
         await self._holders.each(ask)
+
+    async def require_no_drop(self) -> None:
+        """Raises LocalError if more servers than can lie have dropped snapshots since :meth:`begin`."""
+        since = Keeper(self._holders)
+        await since.begin()
+        dropping = [
+            server for server, now in since.conditions.items() if now.dropped != self.conditions[server].dropped
+        ]
+        if len(dropping) > self._holders.quorums.b:
+            raise LocalError("snapshots were dropped meanwhile; run this again")
 
     def leave_out_those_yet_to_drop(self) -> None:
         """Leave out servers with an older cluster.toml.  They list what was dropped, and will end new pins too."""

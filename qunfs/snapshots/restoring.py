@@ -28,6 +28,7 @@ from qunfs.upkeep.survey import Survey
 
 DRAFT: Final = b".qunfs-restore-"
 DIFFERS: Final = "it exists and differs, and is left as it is"
+_HURT: Final = "the snapshot has lost blocks of it, so it cannot be read in full"
 _AT_ONCE: Final = 32
 _LISTED_MAX: Final = 1000
 _CONFIRMED_S: Final = 60.0
@@ -199,6 +200,7 @@ class Restore:
         if not (found.obj_attributes and is_directory(found.object) and found.obj_attributes.uid in owners):
             raise LocalError(f"{self._text(place._replace(name=draft))} is not of an earlier restore: remove it")
         await self._live.read(found.object)
+        self._find_links(old, found.object)
         return found.object
 
     async def _leave(self, level: _Level) -> None:
@@ -239,6 +241,8 @@ class Restore:
         if place.there and there and not differences(item, there):
             self._remember(old, item, place.there)
             self.done.unchanged += 1
+            if old in self._hurt:
+                self._note(place, _HURT)
         elif is_local(item.attributes):
             self._skip(place, "its contents were local, so the snapshot lacks them")
         elif there and there.attributes.is_directory:
@@ -249,7 +253,7 @@ class Restore:
             self._skip(place, "the snapshot has lost blocks of it, so it is left as it is")
         else:
             if old in self._hurt:
-                self._note(place, "the snapshot has lost blocks of it, so it cannot be read in full")
+                self._note(place, _HURT)
             if not await self._link(old, item, place, draft):
                 made = await self._create(item, place.where, draft)
                 if made.status is nfsstat3.NFS3ERR_EXIST:

@@ -5,6 +5,7 @@ A new or emptied server gets blocks, pins and rows from it.
 
 import sqlite3
 import time
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import closing
 from typing import Final
@@ -30,7 +31,7 @@ OWN_ROWS: Final = KEPT_MAX
 _ATTEMPTS: Final = 3
 _CLOCKS_NS: Final = DEFAULT_LIMITS.client_time_window_ns
 """A snapshot that runs out within this time may have done so at a server."""
-_CROWDED: Final = "its catalog is crowded, as by false snapshots; see: qunfs snapshot drop --help"
+_CROWDED: Final = "its catalog is crowded, as by false snapshots, or it has just dropped some"
 _TABLE: Final = 0x100
 """This is added to the depth of a table's node, to tell it from the nodes of files."""
 
@@ -76,32 +77,41 @@ class _Snapshots:
         self._db.close()
 
     async def scrub(self, are_live_files_done: bool) -> None:
-        """Visit the snapshots with the latest dates first, so that a shared block gets the pin that lasts longest."""
+        """Visit the snapshots with the latest dates first, so that a shared block gets the pin that lasts longest.
+
+        Those that lacked blocks from the start have a pass of their own, or they would excuse the others' losses.
+        """
         self._are_live_files_done, done = are_live_files_done, self._scrub.done
         self._keeper.leave_out_those_yet_to_drop()
-        snapshots = await self._catalog.snapshots()
-        for snapshot in sorted(snapshots, key=lambda one: one.until_ns, reverse=True):
-            if not await self._visit(snapshot) and not snapshot.head.unprotected_files:
-                done.damaged_snapshots.append(snapshot.id)
-            done.snapshots += 1
-            self._survey.progress("snapshots", done.snapshots, len(snapshots))
+        snapshots = sorted(await self._catalog.snapshots(), key=lambda one: one.until_ns, reverse=True)
+        for were_whole in (True, False):
+            self._db.execute("DELETE FROM block")
+            self._visited = 0
+            for snapshot in [one for one in snapshots if were_whole == (not one.head.lost_blocks)]:
+                lost, has_table = await self._visit(snapshot)
+                if lost > snapshot.head.lost_blocks or not has_table:
+                    done.damaged_snapshots.append(snapshot.id)
+                done.lost_snapshot_blocks += lost
+                done.snapshots += 1
+                self._survey.progress("snapshots", done.snapshots, len(snapshots))
         if not self._dry_run:
-            await self._enter(snapshots)
+            await self._enter(sorted(snapshots))
 
-    async def _visit(self, snapshot: Snapshot) -> bool:
-        """Return whether all blocks are there that no earlier visit has met."""
+    async def _visit(self, snapshot: Snapshot) -> tuple[int, bool]:
+        """Return how many blocks are of no use that no earlier visit has met, and whether the table's are not such."""
         self._add([(0, snapshot.listing.name), (_TABLE + snapshot.head.depth, bytes.fromhex(snapshot.head.top))])
-        query, is_whole = "SELECT rowid, depth, name FROM block WHERE rowid > ? ORDER BY rowid LIMIT ?", True
+        query = "SELECT rowid, depth, name FROM block WHERE rowid > ? ORDER BY rowid LIMIT ?"
+        useless: Counter[int] = Counter()
         while page := self._db.execute(query, (self._visited, NAMES_MAX)).fetchall():
             self._visited = page[-1][0]
+            await self._keeper.require_no_drop()
             lost = await self._keep(list({name for _, _, name in page}), self._date_of(snapshot))
+            useless.update(depth for _, depth, name in page if name in lost)
             nodes = [(depth, name) for _, depth, name in page if depth and name not in lost]
             for start in range(0, len(nodes), READ_TOGETHER):
-                is_whole &= await self._open(nodes[start : start + READ_TOGETHER])
-            is_whole &= not lost
-            self._scrub.done.lost_snapshot_blocks += len(lost)
+                useless.update(await self._open(nodes[start : start + READ_TOGETHER]))
             self._survey.progress(f"{self._visited} blocks of snapshots", 0, 0)
-        return is_whole
+        return useless.total(), max(useless, default=0) < _TABLE
 
     async def _keep(self, names: list[bytes], until_ns: int) -> set[bytes]:
         """Give blocks their copies and pins, and return those that are lost."""
@@ -113,7 +123,7 @@ class _Snapshots:
         for _ in range(_ATTEMPTS):  # Only a pin counts: any admin client can delete another copy at once.
             short = await self._short_of_pins(names, until_ns)
             lost |= await self._scrub.check(list(short | unchecked))
-            names, unchecked = list(short - lost), set()
+            names, unchecked = list((short | unchecked) - lost), set()
             if not names:
                 return lost
         done.unpinned += len(await self._short_of_pins(names, until_ns))
@@ -123,15 +133,15 @@ class _Snapshots:
         wanted = placing.copies(self._holders.quorums)
         return {copies.name for copies in await self._keeper.pin(names, until_ns) if len(copies.servers) < wanted}
 
-    async def _open(self, nodes: Sequence[Block]) -> bool:
-        """Add what some nodes name, and return whether all could be read."""
-        are_sound = True
+    async def _open(self, nodes: Sequence[Block]) -> list[int]:
+        """Add what some nodes name, and return the depths of those that cannot be read."""
+        unsound = []
         for (depth, _), copies in zip(nodes, await self._holders.read([name for _, name in nodes]), strict=True):
             try:
                 self._add(_named_by(self._survey.seal.open(copies.sealed or b""), depth))
             except OSError:
-                are_sound = False
-        return are_sound
+                unsound.append(depth)
+        return unsound
 
     def _add(self, blocks: Iterable[Block]) -> None:
         self._db.executemany("INSERT OR IGNORE INTO block VALUES (?, ?)", [one for one in blocks if one[1] != HOLE])
@@ -139,13 +149,15 @@ class _Snapshots:
     async def _enter(self, snapshots: Sequence[Snapshot]) -> None:
         """Enter the snapshots where they are missing: this client's own first, and then the oldest."""
         client = self._survey.core.index
-        await self._catalog.listings()  # The visits may have taken hours.
+        listed = {listing.name for listing in await self._catalog.listings()}  # The visits may have taken hours.
         own = {server: sum(row.client == client for row in rows) for server, rows in self._catalog.rows.items()}
         others = {server: len(rows) - own[server] for server, rows in self._catalog.rows.items()}
         dates: dict[tuple[int, bytes], int] = {}
         for server, rows in self._catalog.rows.items():  # Another client's row may end too early.
             dates |= {(server, row.head): row.until_ns for row in sorted(rows, key=lambda row: row.until_ns)}
         for snapshot in sorted(snapshots, key=lambda one: client not in one.listing.takers):
+            if snapshot.listing.name not in listed:
+                continue
             name, until_ns = snapshot.listing.name, self._date_of(snapshot)
             lacking = {s for s in own if dates.get((s, name), 0) < until_ns and s not in self._holders.left_out}
             able = {s for s in lacking if has_room(own[s] + OWN_ROWS, others[s] + own[s] + OWN_ROWS)}

@@ -69,7 +69,7 @@ class Taker:
         await self._pin_contents(until_ns)
         hurt = self._survey.inventory.hurt(-1)
         counts = (read.directories, read.files, min(rows.size, _SIZE_MAX))
-        flaws = (read.left_out, read.set_aside, rows.local_files, len(hurt))
+        flaws = (read.left_out, read.set_aside, rows.local_files, len(hurt), self._survey.inventory.count("lost"))
         head = Head(FORMAT, label, began_ns, int(keep_s), until_ns, read.moment, depth, top.hex(), *counts, *flaws)
         snapshot = await self._enter(head)
         return Taken(snapshot, self._new_bytes, await self._survey.paths(hurt[:_SHOWN_MAX]), self._holders.left_out)

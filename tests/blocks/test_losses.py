@@ -1,7 +1,9 @@
 """The rules of docs/internals/blocks.md, "Losses"."""
 
+import contextlib
 import os
 import shutil
+import sys
 import tarfile
 from pathlib import Path
 
@@ -14,6 +16,7 @@ from qunfs.block_server.log import PAGE_BYTES
 from qunfs.block_server.store import BlockStore
 from qunfs.protocol.model.errors import StorageError
 from tests.blocks.samples import IDENTITY, blocks_of
+from tests.blocks.small_disk import run_on_a_small_disk
 from tests.blocks.test_store import fill, now, opened, spoil
 
 SEGMENT = "00000000.segment"
@@ -130,9 +133,7 @@ def test_a_block_that_was_erased_just_before_a_crash_is_denied(tmp_path, monkeyp
 
 @pytest.mark.parametrize("is_cut_short", [False, True])
 def test_the_first_format_gets_segments_that_nobody_takes_for_logs(tmp_path, is_cut_short):
-    with tarfile.open(Path(__file__).with_name("db44abf.tar.xz")) as archive:
-        for member in archive:
-            (tmp_path / member.name).write_bytes(archive.extractfile(member).read())
+    unpack_first_format(tmp_path)
     if is_cut_short:
         opened(tmp_path).close()
         (tmp_path / SEGMENT).rename(tmp_path / "00000000.log")
@@ -142,3 +143,21 @@ def test_the_first_format_gets_segments_that_nobody_takes_for_logs(tmp_path, is_
     assert (store.usage().blocks, store.condition().losses) == (3, 0)
     (tmp_path / SEGMENT).unlink()
     assert store.condition().losses == 1
+
+
+def test_the_first_format_is_converted_on_a_full_disk(tmp_path):
+    run_on_a_small_disk(__name__, tmp_path, 16)
+
+
+def unpack_first_format(directory):
+    with tarfile.open(Path(__file__).with_name("db44abf.tar.xz")) as archive:
+        for member in archive:
+            (directory / member.name).write_bytes(archive.extractfile(member).read())
+
+
+if __name__ == "__main__":
+    unpack_first_format(small := Path(sys.argv[1]))
+    (small / "ballast").write_bytes(bytes(8 << 20))
+    with contextlib.suppress(OSError):
+        (small / "others").write_bytes(bytes(16 << 20))
+    assert opened(small).usage().blocks == 3

@@ -211,7 +211,7 @@ class Forger:
         return name_of(sealed)
 
     def head(self, top: tuple[int, bytes], **fields: Any) -> bytes:
-        head = Head(FORMAT, "", time.time_ns(), 20 * DAY_S, self.until_ns, False, top[0], top[1].hex(), *[0] * 7)
+        head = Head(FORMAT, "", time.time_ns(), 20 * DAY_S, self.until_ns, False, top[0], top[1].hex(), *[0] * 8)
         return head._replace(**fields).pack()
 
     def build(self, table: Table) -> tuple[int, bytes]:

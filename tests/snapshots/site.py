@@ -59,6 +59,7 @@ async def plant(user: User) -> None:
     large = (await service.lookup(SUPERUSER, top, b"large")).object
     await service.setattr(SUPERUSER, large, sattr3(mode=0o6755, uid=7, gid=8, mtime=12345))
     await service.link(SUPERUSER, large, below, b"link")
+    await service.link(SUPERUSER, (await service.lookup(SUPERUSER, top, b"empty")).object, top, b"empty too")
     await service.symlink(SUPERUSER, top, b"soft", sattr3(uid=5), b"large")
     await service.mknod(SUPERUSER, top, b"device", ftype3.NF3CHR, sattr3(mode=0o606), (1, 3))
     for obj in (top, large):

@@ -18,7 +18,7 @@ from qunfs.snapshots import schedule
 from qunfs.snapshots.catalog import FORMAT, Head, Listing, Snapshot, believed, choose, parse_head_untrusted
 
 GOOD, FALSE = b"g" * 32, b"f" * 32
-HEAD = Head(FORMAT, "", 1, 60, 99, False, 0, "ab" * 32, 1, 0, 0, 0, 0, 0, 0)
+HEAD = Head(FORMAT, "", 1, 60, 99, False, 0, "ab" * 32, 1, *[0] * 7)
 HOUR, DAY = 3600, 86400
 
 

@@ -258,8 +258,32 @@ async def test_false_snapshot_does_not_hide_the_damage_of_a_good_one(servers: Se
         servers.answerers[server].store._pins.forget([block])
         await forger.wipe(server, [block])
     assert (await servers.scrub()).damaged_snapshots == [good.id]
-    await forger.enter([forger.head((good.head.depth, bytes.fromhex(good.head.top)), unprotected_files=1)])
-    assert (await servers.scrub()).lost_snapshot_blocks == 1
+    await forger.enter([forger.head((good.head.depth, bytes.fromhex(good.head.top)), lost_blocks=1)])
+    assert (await servers.scrub()).damaged_snapshots == [good.id]
+
+
+async def test_copy_that_a_scrub_makes_is_pinned_although_a_liar_claims_one(servers: Servers) -> None:
+    block, _ = await write(servers), await servers.take()
+    await remove(servers)
+    new, _, _, liar, *_ = placing.preference(block, servers.cluster.n)
+    servers.replace(new)
+    servers.lies[liar] = denying
+    await servers.scrub()
+    assert servers.answerers[new].store.is_pinned(block)
+
+
+async def test_scrub_pins_nothing_again_that_was_dropped_meanwhile(servers: Servers) -> None:
+    block, good = await write(servers), await servers.take()
+
+    async def drop(_: str, __: int, request: Request) -> None:
+        if request.kind == GET and request.names == [good.listing.name]:
+            for answerer in servers.answerers:
+                answerer.store.drop(0, 9)
+
+    servers.before = drop
+    with pytest.raises(LocalError, match="dropped meanwhile"):
+        await servers.scrub()
+    assert not any(answerer.store.is_pinned(block) for answerer in servers.answerers)
 
 
 async def due_keep_s(servers: Servers, later_s: float) -> float:

@@ -46,9 +46,9 @@ def test_a_tree_comes_back_with_all_that_it_had_and_no_new_block(site: Site) -> 
     site.take()
     assert "the newest one that has it is" in site.text("snapshot restore", "latest", "/d", code=1)
     blocks = site.do(stored)
-    assert site.json("snapshot restore", "good", "/d")["made"] == 8
+    assert site.json("snapshot restore", "good", "/d")["made"] == 9
     assert (site.live(), site.do(stored), changes(site, "good")) == (before, blocks, {})
-    assert site.json("snapshot restore", "good", "/")["unchanged"] == 9
+    assert site.json("snapshot restore", "good", "/")["unchanged"] == 10
     site.text("fsck")
 
 
