@@ -11,7 +11,7 @@ from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.catalog import believed, parse_head_untrusted
 from qunfs.snapshots.table import Frozen
 
-TAKEN_NS = 1798526004 * 10**9
+TAKEN_NS = 1798526254 * 10**9
 
 
 class Stored:
@@ -25,7 +25,7 @@ class Stored:
 
 
 async def test_the_first_snapshot_is_listed_pinned_and_read(tmp_path: Path) -> None:
-    with tarfile.open(Path(__file__).with_name("acfa8fe.tar.xz")) as archive:
+    with tarfile.open(Path(__file__).with_name("bd8d3e3.tar.xz")) as archive:
         for member in archive:
             (tmp_path / member.name).write_bytes(archive.extractfile(member).read())
     identity = bytes.fromhex((tmp_path / "format").read_text().split("\n")[1])
