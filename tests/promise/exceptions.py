@@ -2,6 +2,7 @@
 
 NEVER_WORKED = "PostMark counts in an int of C, and twice as many entries as files must fit into memory"
 LONGER = "51d6617 has one more field, and a tuple cannot unpack to both lengths"
+ONE_MORE_TIME = "the default is written with keep_max_s, which is new; the other times are as they were"
 RENAMED = "status, fromdir_wcc, todir_wcc, replaced, replaced_attributes, moved, moved_attributes"
 SET = "mode, uid, gid, size, atime, mtime, wrote, store, generation"
 
@@ -14,6 +15,10 @@ KEYS = {}
 PYTHON = {
     f"qunfs.nfs.types:RENAME3res unpacks to: was {RENAMED}, is {RENAMED}, unfit": (LONGER, "4934f9b"),
     f"qunfs.nfs.types:sattr3 unpacks to: was {SET}, is {SET}, when": (LONGER, "4934f9b"),
+    **{
+        f"{name}: times has another default": (ONE_MORE_TIME, "7074c879")
+        for name in ("qunfs.cluster:Cluster", "qunfs.cluster:create", "qunfs:Cluster", "qunfs:create_cluster")
+    },
 }
 SCENARIO = {}
 
