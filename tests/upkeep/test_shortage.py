@@ -82,7 +82,7 @@ def test_hurried_runs_look_for_nameless_files_once_in_a_period(house, monkeypatc
 @pytest.mark.parametrize("disks", [False, True])
 def test_upkeep_warns_when_it_has_deleted_before_the_grace(house, monkeypatch, disks):
     house.do(User.create, b"first")
-    done = Mock(files=1, servers=[Mock(deleted_bytes=1, waiting_bytes=0)], undone=lambda: "")
+    done = Mock(files=1, servers=[Mock(deleted_bytes=1, waiting_bytes=0)], pinned_bytes=lambda _: 0, undone=lambda: "")
     monkeypatch.setattr(upkeep_run, "ask_for_shortage", AsyncMock(return_value=Shortage(disks, quota=True)))
     monkeypatch.setattr(upkeep_run, "collect", AsyncMock(return_value=done))
     monkeypatch.setattr(upkeep_run, "log", log := Mock())
