@@ -6,6 +6,7 @@ from qunfs.cluster import file as cluster_file
 from qunfs.dump import lines as dump
 from qunfs.net import handshake
 from qunfs.nfsd.locks import monitor_list
+from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
 from qunfs.protocol.store import migration, versions
 from qunfs.registers import table as registers
 from qunfs.server import journal as replica_log
@@ -16,7 +17,7 @@ from qunfs.vfs import journal as mount_journal
 def formats() -> dict[str, str]:
     """For each thing, its format."""
     return {
-        "wire": _text(handshake.GREETING),
+        "wire": _text(handshake.GREETING) + (f" (also speaks {OLDEST})" if OLDEST < PROTOCOL else ""),
         "replica data": f"{_text(versions.FORMAT)} (takes over {_text(migration.RELEASED_FORMAT)})",
         "replica log": _text(replica_log.MAGIC),
         "registers": _text(registers.FORMAT),

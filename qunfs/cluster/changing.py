@@ -40,6 +40,7 @@ from qunfs.cluster.successor import require_same_key
 from qunfs.cluster.times import time_text
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.protocols import PROTOCOL
 
 
 def enable_contents(directory: Path | str, key_file: Path | None = None) -> Cluster:
@@ -52,6 +53,12 @@ def enable_contents(directory: Path | str, key_file: Path | None = None) -> Clus
         if key is not None and fingerprint_of(key) != cluster.key_fingerprint:
             raise LocalError(f"{cluster.directory} has another key already; make a cluster with local contents first")
         return cluster
+
+
+def raise_protocol(directory: Path | str) -> Cluster:
+    """Return a cluster with the newest protocol of this release.  One that has it stays as it is."""
+    with _changing(directory) as cluster:
+        return cluster if cluster.protocol == PROTOCOL else _commit(cluster, protocol=PROTOCOL)
 
 
 def set_quota(directory: Path | str, name: str, quota_bytes: int | None) -> Cluster:

@@ -31,6 +31,7 @@ from qunfs.cluster.tables import REMEDY, Table
 from qunfs.cluster.times import TIME_KEYS, Times
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.protocols import FIRST, PROTOCOL, PROTOCOL_END
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.model.recursive_quorum import RecursiveThresholdQuorums
 
@@ -50,6 +51,10 @@ NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 NAME_RULE: Final = "1 to 64 letters, digits, '.', '_' or '-', a letter or digit first"
 HOST: Final = re.compile(r"(?=.{1,253}$)[A-Za-z0-9_:%-]{1,63}(?:\.[A-Za-z0-9_:%-]{1,63})*\.?")
 """Python does not even look up a name with an empty or a longer part."""
+
+
+class ProgramTooOld(LocalError):
+    """The file has a later protocol than this program speaks."""
 
 
 def stamp_of(status: os.stat_result) -> Stamp:
@@ -107,6 +112,7 @@ def parse(path: Path, saved: bytes, stamp: Stamp | None = None) -> Cluster:
 
 
 def _cluster_of(top: Table, stamp: Stamp | None) -> Cluster:
+    protocol = _load_protocol(top)
     replicated = _is_replicated(top)
     _refuse_misplaced(top)
     servers = _load_servers(top, replicated)
@@ -133,6 +139,7 @@ def _cluster_of(top: Table, stamp: Stamp | None) -> Cluster:
         retired_index=top.integer("retired_index", 0, INDEX_MAX) if top.has("retired_index") else 0,
         times=_load_times(top),
         snapshots=_load_snapshots(top),
+        protocol=protocol,
     )
     try:
         _ = cluster.peers
@@ -141,6 +148,17 @@ def _cluster_of(top: Table, stamp: Stamp | None) -> Cluster:
     for table in (top, *_tables_below(top)):
         table.warn_of_unknown()
     return cluster
+
+
+def _load_protocol(top: Table) -> int:
+    """Read the protocol first, since a later one may explain whatever else is strange in the file."""
+    protocol = top.integer("protocol", FIRST, PROTOCOL_END - 1) if top.has("protocol") else FIRST
+    if protocol > PROTOCOL:
+        raise ProgramTooOld(
+            f"{top.path}: has protocol {protocol}, and this program is too old, since it speaks {PROTOCOL} at most; "
+            "install the release that the servers run"
+        )
+    return protocol
 
 
 def _is_replicated(top: Table) -> bool:
@@ -161,7 +179,7 @@ def _tables_below(top: Table) -> list[Table]:
 def _refuse_misplaced(top: Table) -> None:
     """A line of the top that TOML takes for part of a table would have no effect."""
     for table in _tables_below(top):
-        for name in ("local_sockets", "version", "contents", "reserve_bytes", "history", "retired_index"):
+        for name in ("local_sockets", "version", "contents", "reserve_bytes", "history", "retired_index", "protocol"):
             if table.has(name):
                 raise table.error(name, "at the top of the file, above [genesis]")
 
@@ -226,6 +244,7 @@ def text_of(cluster: Cluster) -> str:
         "# A qunfs cluster: every server and client needs this file, and it must be the same everywhere.",
         f"format = {FORMAT_REPLICATED if cluster.replicates_contents else FORMAT}",
         *([f"version = {cluster.version}"] if cluster.version > 1 else []),
+        *([f"protocol = {cluster.protocol}"] if cluster.protocol > FIRST else []),
         f'identity = "{cluster.identity.hex()}"',
         *_quorum_lines(cluster.quorums),
         *([] if cluster.local_sockets else ["local_sockets = false"]),

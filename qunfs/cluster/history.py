@@ -3,8 +3,8 @@
 A file lists the hashes of all versions that it was made from, so that a machine may skip some.  A command lists the
 version that it writes as well: whoever edits that file and increments its version has named the predecessor thereby.
 
-A hash is of who takes part, what they may do, and the times that are not the defaults; not of the text.  It guards
-against mistakes, and is no signature.
+A hash is of who takes part, what they may do, the protocol, and the times that are not the defaults; not of the text.
+It guards against mistakes, and is no signature.
 """
 
 import hashlib
@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from qunfs.cluster.model import Client, Cluster, Link
 from qunfs.cluster.times import TIME_KEYS
+from qunfs.protocol.model.protocols import FIRST
 
 _DIFFERENCES_MAX: Final = 8
 """That one line names."""
@@ -28,14 +29,18 @@ def link_of(cluster: Cluster) -> Link:
         for one in sorted(cluster.clients, key=lambda client: client.index)
     ]
     times = [changed for changed in (cluster.times.changed(), cluster.snapshots.changed()) if changed]
-    text = json.dumps([cluster.identity.hex(), (cluster.key_fingerprint or b"").hex(), servers, clients, *times])
+    later = [cluster.protocol] if cluster.protocol > FIRST else []
+    text = json.dumps(
+        [cluster.identity.hex(), (cluster.key_fingerprint or b"").hex(), servers, clients, *times, *later]
+    )
     return cluster.version, hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
 
 
 def next_version(members: Cluster, *predecessors: Cluster) -> Cluster:
     """A cluster as a version that follows all of these."""
     links = sorted({link for one in predecessors for link in (*one.history, link_of(one))})
-    new = replace(members, version=links[-1][0] + 1, retired_index=0)
+    protocol = max(one.protocol for one in (members, *predecessors))  # rows of the later one may exist
+    new = replace(members, version=links[-1][0] + 1, retired_index=0, protocol=protocol)
     if (highest := max(one.highest_index for one in predecessors)) > new.highest_index:
         new = replace(new, retired_index=highest)
     return replace(new, history=(*links, link_of(new)))
@@ -51,7 +56,7 @@ def is_altered(cluster: Cluster) -> bool:
 def follows(new: Cluster, old: Cluster) -> bool:
     """Whether a file is the old one or was made from it, as far as the two can tell."""
     link = link_of(old)
-    if new.version < old.version:
+    if new.version < old.version or new.protocol < old.protocol:
         return False
     if new.version == old.version:  # the first release knew no versions: its files are edited and stay version 1
         return link_of(new) == link or old.version == 1
@@ -78,6 +83,8 @@ def _differences(old: Cluster, new: Cluster) -> Iterator[str]:
             yield f"has another server {one.index}"
         elif (one.certificate_der, one.mac_public) != (other.certificate_der, other.mac_public):
             yield f"has other keys for server {one.index}"
+    if old.protocol != new.protocol:
+        yield f"has protocol {new.protocol} instead of {old.protocol}"
     if old.n != new.n:
         yield f"has {new.n} servers instead of {old.n}"
     if old.key_fingerprint != new.key_fingerprint:

@@ -19,6 +19,7 @@ from qunfs.cluster.times import DEFAULT_TIMES, Times, check_times
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.protocols import PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
 
@@ -62,7 +63,7 @@ def create(
         identity = os.urandom(16)
         servers = tuple(_create_server(directory, identity, i, *address) for i, address in enumerate(addresses))
         pinned = tuple(_create_client(directory, identity, i + 1, name) for i, name in enumerate(names))
-        cluster = Cluster(directory, identity, quorums, servers, pinned, genesis, times=times)
+        cluster = Cluster(directory, identity, quorums, servers, pinned, genesis, times=times, protocol=PROTOCOL)
         if contents == "replicated":
             cluster = with_contents(cluster)
         write_new(directory / FILE_NAME, text_of(cluster), 0o644)

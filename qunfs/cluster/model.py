@@ -18,6 +18,7 @@ from qunfs.cluster.times import DEFAULT_TIMES, Times
 from qunfs.net.tls import Peer, PeerDirectory, TlsIdentity
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
+from qunfs.protocol.model.protocols import FIRST
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica import admission
 
@@ -135,12 +136,14 @@ class Cluster:
     """The highest index of a client that is gone, if that is above all present ones."""
     times: Times = DEFAULT_TIMES
     snapshots: Snapshots = NO_SNAPSHOTS
+    protocol: int = FIRST
+    """Servers send and store only what this protocol has, even if their release knows a later one."""
 
     @cached_property
     def limits(self) -> Limits:
         """What replicas and clients go by."""
         limits = replace(DEFAULT_LIMITS, rest_after_s=self.times.rest_after_s, bury_after_s=self.times.bury_after_s)
-        return replace(limits, commit_within_s=self.times.gc_grace_s / 2)
+        return replace(limits, commit_within_s=self.times.gc_grace_s / 2, protocol=self.protocol)
 
     @property
     def highest_index(self) -> int:
@@ -242,7 +245,7 @@ class Cluster:
         """All principals by certificate."""
         servers = {Peer("server", server.index): server.certificate_der for server in self.servers}
         clients = {Peer("client", client.index): client.certificate_der for client in self.clients}
-        return PeerDirectory(servers | clients, self.version)
+        return PeerDirectory(servers | clients, self.version, self.protocol)
 
     def server_tls(self, server: int) -> TlsIdentity:
         """How a server shows itself.  Raises LocalError when its files are missing, open to others or not its own."""

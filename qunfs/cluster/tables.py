@@ -13,6 +13,7 @@ from qunfs.cluster.model import CLIENTS_MAX, ID_MAX, Link
 from qunfs.cluster.snapshots import Drop, Rule, parse_schedule
 from qunfs.cluster.times import TIME_KEYS, TIME_RULE, seconds_of
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.protocols import FIRST
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
 
@@ -21,7 +22,7 @@ log = logging.getLogger(__name__)
 KEYS: Final = {
     "": (
         *("format", "version", "identity", "b", "t", "levels", "local_sockets"),
-        *("contents", "key_fingerprint", "reserve_bytes", "history", "retired_index"),
+        *("contents", "key_fingerprint", "reserve_bytes", "history", "retired_index", "protocol"),
         *("genesis", "times", "snapshots", "server", "client"),
     ),
     "genesis": ("uid", "gid", "mode", "time_ns"),
@@ -48,6 +49,8 @@ def _is_note(key: str, value: object) -> bool:
         return not isinstance(value, list) or not any(_LINK.fullmatch(str(entry)) for entry in value)
     if key in ("times", "snapshots"):
         return not isinstance(value, dict)
+    if key == "protocol":
+        return type(value) is not int or value < FIRST
     if key == "replacement":
         return not re.fullmatch(r"[0-9a-fA-F]{16}", str(value).strip())
     if key == "contents":

@@ -12,7 +12,7 @@ from typing import Final
 
 from qunfs.base.paths import sync_directory
 from qunfs.cluster import keys
-from qunfs.cluster.file import has_changed, load, parse, read, text_of
+from qunfs.cluster.file import ProgramTooOld, has_changed, load, parse, read, text_of
 from qunfs.cluster.history import differences, follows, is_altered, link_of
 from qunfs.cluster.model import FILE_NAME, Cluster
 from qunfs.protocol.model.errors import LocalError
@@ -79,6 +79,8 @@ def others(cluster: Cluster) -> dict[Path, Cluster]:
             if saved not in seen:
                 seen.add(saved)
                 found[path] = parse(path, saved)
+        except ProgramTooOld:
+            raise
         except LocalError as error:
             raise LocalError(f"{error}; or remove it, if you know that {FILE_NAME} is the newest") from error
     ours = [(path, old) for path, old in found.items() if old.identity == cluster.identity]

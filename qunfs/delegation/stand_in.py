@@ -29,6 +29,7 @@ from qunfs.protocol.client.state_machine import BUFFERS, Client
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.operation import Answer, Call, Code, Credentials, Operation, Registry
 from qunfs.protocol.model.packing import new_tuple
+from qunfs.protocol.model.protocols import version_in
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.execution import Execution, run_method, run_query
 from qunfs.protocol.store.interface import Overlay
@@ -151,7 +152,8 @@ class StandIn(Client):
             return None
         if len(ids) > 1 or not copies.has(ids[0]) or (call.large and copies.is_large(ids[0])):
             return None
-        operation = Operation(ids, types, call.method, call.version, call.argument, call.credentials)
+        version = version_in(self._context.limits.protocol, call.version)
+        operation = Operation(ids, types, call.method, version, call.argument, call.credentials)
         run = run_query(method, operation, copies.views(ids))
         return run if run.code is Code.OK or run.code is Code.FAILED else None
 
@@ -168,7 +170,7 @@ class StandIn(Client):
     def _gather(self, call: Call, blocks: dict[bytes, bytes] | None, appended: bytes) -> bytes | None:
         """The answer of an update on the copies; None if it has to go to the replicas after all."""
         copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
-        member = as_member(call, self.wall_ns, self.tenure.lease)
+        member = as_member(call, self.wall_ns, self.tenure.lease, self._context.limits.protocol)
         if method is None or _needs_replicas(call) or (blocks is None and _names_blocks(call)):
             return None
         views = copies.views(member.objects)

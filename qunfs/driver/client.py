@@ -5,6 +5,7 @@ import random
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import Any, Final, cast
 
 import trio
@@ -13,6 +14,7 @@ from qunfs.cluster import Cluster
 from qunfs.driver.base import Driver
 from qunfs.driver.observing import Observed, Observer, tell
 from qunfs.driver.wall_clock import WALL
+from qunfs.net.connection import Connection
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.passes import View
@@ -22,6 +24,7 @@ from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.messages import Chore, Reply, StatusQuery, StatusReply
 from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Registry
+from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of
 
 REASONS_SHOWN: Final = 5
@@ -46,6 +49,9 @@ class QuClient(Driver[Client]):
         super().__init__(cluster, principal, client, cluster.n)
         self.observers: Final[list[Observer]] = []
         self._fastest_s, self._fastest_until = 0.0, 0.0
+        self._greeted = [OLDEST] * cluster.n
+        """Each server has last greeted with this protocol.  The client's own file may be ahead of the servers'."""
+        self._use_limits()
 
     @property
     def index(self) -> int:
@@ -160,7 +166,22 @@ class QuClient(Driver[Client]):
     def take_over(self, new: Cluster) -> None:
         """Go on by another version of the cluster, its times included.  Raises LocalError; then nothing has changed."""
         super().take_over(new)
-        self._client.use_limits(new.limits)
+        self._use_limits()
+
+    def on_connected(self, connection: Connection) -> None:
+        """A server has been reached."""
+        self._greeted[connection.peer.index] = connection.protocol
+        self._use_limits()
+        super().on_connected(connection)
+
+    def _use_limits(self) -> None:
+        """Send in the latest protocol that a quorum admits, so that machines may get the file in any order."""
+        limits, protocol = self._cluster.limits, PROTOCOL
+        while protocol > OLDEST and not self._cluster.quorums.contains_quorum(
+            mask_of([server for server, greeted in enumerate(self._greeted) if greeted >= protocol])
+        ):
+            protocol -= 1
+        self._client.use_limits(limits if protocol == limits.protocol else replace(limits, protocol=protocol))
 
     def _why_waiting(self, now: float, /) -> str:
         silent = self._client.rpc.silent(now)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from qunfs.net.frames import FrameDecoder, frame_header
+from qunfs.net.introductions import Caller
 from qunfs.net.limits import NetworkLimits
 from qunfs.net.tcp import CUT, is_cut
 from qunfs.net.tls import Peer, TlsChannel
@@ -71,10 +72,11 @@ class Connection:
         "_unsent",
         "bytes_in",
         "bytes_out",
+        "caller",
         "closed",
-        "file_version",
         "local",
         "peer",
+        "protocol",
         "sharers",
     )
 
@@ -89,8 +91,10 @@ class Connection:
         self.bytes_out = 0
         self.sharers = 1
         """How many connections the peer has: they share what one may have."""
-        self.file_version: int | None = None
-        """Which version of the cluster's file the peer says that it goes by, if it has called."""
+        self.caller: Caller | None = None
+        """The peer says this about itself, if it has called."""
+        self.protocol = 0
+        """The peer has greeted with this, if it was called."""
         self._owner = owner
         self._socket = sock
         self._fd = sock.fileno()
@@ -107,6 +111,11 @@ class Connection:
         self._receive = RECEIVE
         """The events that it waits for when there is nothing to send."""
         owner.watch(self._fd, RECEIVE, self._on_ready)
+
+    @property
+    def file_version(self) -> int | None:
+        """Which version of the cluster's file the peer says that it goes by, if it has called."""
+        return None if self.caller is None else self.caller.file_version
 
     def fileno(self) -> int:
         """The socket: readable when the peer has sent something."""

@@ -17,14 +17,14 @@ from typing import Any, Final, NamedTuple, Protocol
 from qunfs.net import tcp
 from qunfs.net.connection import RECEIVE, RECEIVE_AND_SEND, Connection, Owner
 from qunfs.net.frames import FrameDecoder, frame_header
+from qunfs.net.introductions import greeted_untrusted, greeting
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel
 from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.protocols import PROTOCOL
 
-GREETING: Final = b"qunfs 11"
-"""The first frame of the accepting side; the number is the version of everything that follows."""
+GREETING: Final = greeting(PROTOCOL, False)
+"""This is the first frame of the accepting side once an upgrade to this release is finished."""
 
-_LOCAL_GREETING: Final = GREETING + b" on this machine"
-"""The same on a Unix socket: who hears it over TLS knows that no other transport has been put between."""
 _PLAIN: Final = b"plain from here on"
 """The last frame that the dialling side of a Unix socket sends through TLS."""
 
@@ -234,12 +234,11 @@ class Handshake:
         # On a Unix socket one record alone, so that nothing of what is behind it is taken in.
         plaintext = self._channel.open_one_untrusted(received) if self.local else self._channel.open_untrusted(received)
         payloads = self._decoder.feed_untrusted(plaintext)
-        if payloads and payloads[0] != (_LOCAL_GREETING if self.local else GREETING):
-            raise MalformedMessage(_why_refused(payloads[0]))
         if payloads and self.dialled is not None:
+            protocol = greeted_untrusted(payloads[0], self._owner.peers.protocol, self.local)
             if self.local:
                 self._go_plain(sock, len(payloads) > 1)
-            self._establish(sock, self.dialled.peer, payloads[1:])
+            self._establish(sock, self.dialled.peer, payloads[1:], protocol)
         elif self._channel.ended:
             raise MalformedMessage("closed instead of a greeting")
 
@@ -280,19 +279,19 @@ class Handshake:
 
     def _greet(self, sock: socket.socket, peer: Peer) -> None:
         welcome = self._owner.may_connect(peer)
-        greeting = _LOCAL_GREETING if self.local else GREETING
+        words = greeting(self._owner.peers.protocol, self.local)
         if not welcome:
-            greeting = f"too many connections of {peer}".encode()
-        _send(sock, self._channel.seal(frame_header(len(greeting), self._owner.frame_bytes_max) + greeting))
+            words = f"too many connections of {peer}".encode()
+        _send(sock, self._channel.seal(frame_header(len(words), self._owner.frame_bytes_max) + words))
         if not welcome:
-            self.fail(greeting.decode())
+            self.fail(words.decode())
         elif self.local:
             self._peer = peer
             self._step = self._await_plain
         else:
             self._establish(sock, peer, [])
 
-    def _establish(self, sock: socket.socket, peer: Peer, payloads: list[bytes]) -> None:
+    def _establish(self, sock: socket.socket, peer: Peer, payloads: list[bytes], protocol: int = 0) -> None:
         if self._owner.peers.identify_untrusted(self._channel.peer_certificate()) != peer:
             raise MalformedMessage(f"{peer} has other keys by now")  # since it was identified
         self._end()
@@ -300,7 +299,7 @@ class Handshake:
         self._owner.unwatch(sock.fileno())
         channel = None if self.local else self._channel
         connection = Connection(self._owner, sock, channel, self._decoder, peer)
-        connection.file_version = self._channel.version_untrusted()
+        connection.caller, connection.protocol = self._channel.caller_untrusted(), protocol
         self._owner.established(self, connection)
         connection.resume(payloads)
 
@@ -318,15 +317,6 @@ def _call(address: Address) -> socket.socket:
         sock.close()
         raise OSError(code, os.strerror(code))
     return sock
-
-
-def _why_refused(greeting: bytes) -> str:
-    said = greeting[:200].decode("ascii", "replace")
-    if greeting in (GREETING, _LOCAL_GREETING):
-        return "greets as on another transport: something has been put between"
-    if greeting.startswith(b"qunfs "):
-        return f"speaks another protocol ({said}; this is {GREETING.decode()}): run the same release everywhere"
-    return f"refuses us: {said}"
 
 
 def _receive_untrusted(sock: socket.socket) -> bytes:

@@ -204,15 +204,19 @@ class Reactor:
         """Show this certificate from now on and know these peers.
 
         Connections end whose peers are not among them any more or have other certificates; with ``everyone`` all do.
+        When the protocol changes, those who have called are hung up on, so that they are greeted anew.
         Raises LocalError when the certificate or key of ``tls`` cannot be used, and then nothing has changed.
         """
         self._dialling, self._accepting = make_contexts(tls, peers)
+        is_raised = peers.protocol != self.peers.protocol
         gone, self.peers = self.peers.changed_in(peers), peers
         for connection in list(self._connections):
             if everyone or connection.peer in gone:
                 connection.close("its keys are not those of the cluster any more")
-        for handshake in list(self._handshakes) if everyone else ():
-            handshake.fail("this side has other keys by now")
+            elif is_raised and not connection.protocol:
+                connection.close("the cluster has another protocol now")
+        for handshake in list(self._handshakes if everyone else self._inbound if is_raised else ()):
+            handshake.fail("this side has other keys or another protocol by now")
 
     def flush(self) -> None:
         """Send what is queued on all connections, as far as the sockets take it."""

@@ -3,20 +3,18 @@
 Every principal of a cluster has one self-signed certificate that all others know by its exact bytes.  There is no
 authority and no host name check: the certificate a peer shows must be in the :class:`PeerDirectory`, and that names it.
 TLS runs between two :class:`ssl.MemoryBIO` and never touches a socket, so a handshake cannot block the reactor.
-
-Whoever calls says which version of the cluster's file it goes by, in the name that it calls a server by (RFC 6066
-section 3): names are of no other use here, and whoever has an older file hears of it.
 """
 
 import contextlib
-import re
 import ssl
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
+from qunfs.net.introductions import Caller, caller_untrusted, name_to_call
 from qunfs.protocol.model.errors import LocalError, MalformedMessage
+from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
 
 _READ_BYTES: Final = 16 * 1024
 """The plaintext of one TLS record (RFC 8446 section 5.1): SSL_read never returns more at once."""
@@ -27,7 +25,6 @@ _MEANINGS: Final = {
     "tlsv1 alert unknown ca": " (its cluster.toml does not name the keys of this machine)",
 }
 """What it mostly is that OpenSSL says."""
-_SERVER_NAME: Final = re.compile(r"version-([1-9][0-9]{0,15})\.qunfs")
 
 
 class Peer(NamedTuple):
@@ -52,9 +49,9 @@ class TlsIdentity:
 class PeerDirectory:
     """The certificates (DER) of all principals of a cluster, each naming its owner."""
 
-    def __init__(self, certificates: Mapping[Peer, bytes], version: int = 1) -> None:
-        """``version`` is that of the file which says so.  Raises LocalError when two principals share a certificate."""
-        self.version = version
+    def __init__(self, certificates: Mapping[Peer, bytes], version: int = 1, protocol: int = PROTOCOL) -> None:
+        """``version`` and ``protocol`` are those of the file.  Raises LocalError when two share a certificate."""
+        self.version, self.protocol = version, protocol
         self._peers = {der: peer for peer, der in certificates.items()}
         if len(self._peers) < len(certificates):
             raise LocalError("two principals of the cluster have the same certificate; give each its own")
@@ -79,8 +76,14 @@ class PeerDirectory:
 def make_contexts(identity: TlsIdentity, peers: PeerDirectory) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     """TLS 1.3 contexts (for dialling, for accepting) that show our certificate and demand a pinned one.
 
-    Raises LocalError when our files cannot be used.
+    Raises LocalError when our files cannot be used, or the cluster's protocol is one that this release has left.
     """
+    if peers.protocol < OLDEST:
+        raise LocalError(
+            f"cluster.toml has protocol {peers.protocol}, and this program is too new for that: bring the newest file "
+            f"here; if it is the newest, first upgrade to a release with protocol {peers.protocol + 1}, or stop all "
+            "servers and run: qunfs upgrade DIR --finish --force"
+        )
     dialling = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     dialling.check_hostname = False
     accepting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -113,7 +116,7 @@ class TlsChannel:
         """``version`` is what who calls says about its file."""
         outgoing = ssl.MemoryBIO()
         self._incoming = ssl.MemoryBIO()
-        name = None if version is None else f"version-{version}.qunfs"
+        name = None if version is None else name_to_call(version)
         self._tls = context.wrap_bio(self._incoming, outgoing, server_side=accepting, server_hostname=name)
         bare: Any = getattr(self._tls, "_sslobj", self._tls)
         """What an SSLObject wraps, whose read and write only pass their arguments on."""
@@ -144,8 +147,12 @@ class TlsChannel:
 
     def version_untrusted(self) -> int | None:
         """The version of the file that the caller says it goes by; only after the handshake."""
-        name = _SERVER_NAME.fullmatch(vars(self._tls).get("called_as") or "")
-        return None if name is None else int(name[1])
+        caller = self.caller_untrusted()
+        return None if caller is None else caller.file_version
+
+    def caller_untrusted(self) -> Caller | None:
+        """Return what the caller says about itself; only after the handshake."""
+        return caller_untrusted(vars(self._tls).get("called_as") or "")
 
     def outgoing(self) -> bytes:
         """Ciphertext to be sent, in order."""

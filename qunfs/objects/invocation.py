@@ -101,7 +101,7 @@ class Node:
 class Invocation:
     """One call of a method.  Raises TypeError for an argument of none of the shapes that the method takes."""
 
-    __slots__ = ("_nodes", "argument", "credentials", "lease", "now", "views")
+    __slots__ = ("_nodes", "argument", "credentials", "lease", "now", "protocol", "views")
 
     def __init__(self, views: Mapping[int, ObjectView], context: Context, takes: Shapes) -> None:
         argument: Any = context.argument
@@ -112,6 +112,7 @@ class Invocation:
         self.credentials: Credentials = context.credentials
         self.now: int = context.client_time
         self.lease: bytes = context.lease
+        self.protocol: int = context.protocol
         self._nodes: dict[int, Node] = {}
 
     @property

@@ -263,7 +263,7 @@ def _under(body: MethodBody) -> MethodBody:
         argument = context.argument
         if type(argument) is not tuple or not argument or shape_of(argument[0]) not in _NAME:
             raise TypeError("not a call of this method")
-        inner = Context(context.objects, argument[1:], context.credentials, context.client_time, context.lease)
+        inner = context.inner(context.objects, argument[1:])
         answer, view = body(views, inner), views[context.objects[0]]
         if view.get(CLAIM_ROWS + argument[0][: NAME_BYTES + 1]) is None and view.get(ATTRIBUTES_ROW) is not None:
             return MethodFailed(NO_CLAIM)

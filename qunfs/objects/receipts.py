@@ -146,7 +146,7 @@ def _register(name: str, place: int) -> None:
         first = _answer(view, key, now)
         if first is not None:
             return MethodFailed(first)
-        answer = body(views, Context(context.objects, argument, context.credentials, now, context.lease))
+        answer = body(views, context.inner(context.objects, argument))
         if isinstance(answer, bytes):
             _keep(view, key, answer, now)
         return answer

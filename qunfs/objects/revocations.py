@@ -149,7 +149,7 @@ def _unless(body: MethodBody) -> MethodBody:
             raise TypeError("not a call of this method")
         if len(argument[0]) % _CLAIM_BYTES != _COUNT_BYTES or context.objects[-1] != _ledger_for(context.lease):
             raise ValueError("not a guard and the caller's ledger")
-        inner = Context(objects, argument[1:], context.credentials, context.client_time, context.lease)
+        inner = context.inner(objects, argument[1:])
         answer = body({obj: views[obj] for obj in objects}, inner)
         return answer if _holds(argument[0], views[context.objects[-1]]) else MethodFailed(_REFUSAL)
 

@@ -11,6 +11,7 @@ from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeAlias, TypeV
 
 from qunfs.base.paths import read_small
 from qunfs.protocol.model.errors import LocalError, QunfsError
+from qunfs.protocol.model.protocols import PROTOCOL_END
 
 State: TypeAlias = MutableMapping[str, Any]
 """The state of one object: like a dict, with its keys in ascending order, and empty until an update fills it."""
@@ -69,7 +70,7 @@ class ObjectType:
             raise LocalError(f"type {name}: replicas run the file that defines it; give it its own, and import that")
         self._file: Final[str] = module["__file__"]
         self._source: Final = read_small(Path(self._file))
-        self._version: Final = int.from_bytes(blake2b(self._source, digest_size=4).digest())
+        self._version: Final = int.from_bytes(blake2b(self._source, digest_size=4).digest()) | PROTOCOL_END
         """Of all its methods: a replica with another file does not know them, and so cannot run other code."""
 
     def query(self, function: Callable[Concatenate[State, P], R]) -> OwnMethod[P, R]:

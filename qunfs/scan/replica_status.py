@@ -13,6 +13,7 @@ from qunfs.protocol.model.disk_space import Room
 HELD: Final = ("live_objects", "dead_objects", "tombstones", "bytes_used", "bytes_on_disk")
 _COUNTS: Final = (*HELD, "uptime_s", "method", "answered", "queries", "barrier", "copy", "adopted", "syncs")
 _TEXT_MAX: Final = 400
+_RELEASE_MAX: Final = 80
 
 
 class Stage(StrEnum):
@@ -44,6 +45,11 @@ class ReplicaStatus:
         self.file_version = version if type(version) is int and version > 0 else None
         self.file_hash = digest if isinstance(digest, str) else None
         """The hash and the version tell which cluster.toml the replica uses."""
+        self.release = str(self.values.get("release", "unknown"))[:_RELEASE_MAX]
+        self.protocol, self.newest_protocol = int(self.count("protocol")), int(self.count("newest_protocol"))
+        """The first is that of the replica's cluster.toml, and the second the latest that its release speaks."""
+        self.client_releases: list[tuple[int, str, int]] = _records(told.get("client_releases"), int, str, int)
+        """Each row has the newest protocol and the release of a connected program, and the number of its client."""
         ahead = self.values.pop("clock_ahead_s", None)
         self.clock_ahead_s = ahead if isinstance(ahead, int | float) else None
         """The asking client has measured this."""

@@ -19,6 +19,7 @@ from qunfs.cluster.successor import renewed_servers
 from qunfs.cluster.watcher import Watcher
 from qunfs.host.reloading import Word, give_word
 from qunfs.net.connection import Connection
+from qunfs.net.introductions import RELEASE
 from qunfs.net.reactor import Reactor
 from qunfs.net.stopping import Stopping, finish_requests_first
 from qunfs.net.tls import Peer
@@ -28,6 +29,7 @@ from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import DataLost, LocalError, MalformedMessage, NotThoughtOf, QunfsError, StorageError
 from qunfs.protocol.model.messages import Chore
+from qunfs.protocol.model.protocols import PROTOCOL
 from qunfs.protocol.replica.admission import Rights
 from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
@@ -58,6 +60,7 @@ REPLY_BYTES_AT_ONCE: Final = 8 << 20
 """Replies beyond this leave before the rest of a wake-up is looked at: short questions can have long answers."""
 _DAMAGED_NAMED: Final = 5
 """How many damaged objects the log names."""
+_RELEASES_NAMED: Final = 256
 
 _STILL_TAKEN: Final = {
     Room.SHORT: "asks clients to make nothing new",
@@ -471,6 +474,14 @@ class Service:
         peer = self._cluster.servers[server]
         self._reactor.dial(Peer("server", server), peer.host, peer.port, self._cluster.local_directory(server))
 
+    def _client_releases(self) -> list[tuple[int, str, int]]:
+        """Return the newest protocol, the release and the number of each connected client, the oldest first."""
+        told = set()
+        for connection in self._origins:
+            if connection.peer.kind == "client" and connection.caller is not None:
+                told.add((connection.caller.newest_protocol, connection.caller.release, connection.peer.index))
+        return sorted(told)[:_RELEASES_NAMED]
+
     def _describe(self) -> dict[str, Any]:
         times = os.times()
         return {
@@ -478,6 +489,10 @@ class Service:
             "pid": os.getpid(),
             "file_version": self._cluster.version,
             "file_hash": self._file_hash,
+            "release": RELEASE,
+            "protocol": self._cluster.protocol,
+            "newest_protocol": PROTOCOL,
+            "client_releases": self._client_releases(),
             "uptime_s": time.monotonic() - self._started,
             "durability": self._durability,
             "compiled": native.active(),

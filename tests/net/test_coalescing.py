@@ -46,6 +46,9 @@ class Echoes:
 
     disconnected = connected
 
+    def use_limits(self, limits: object) -> None:
+        """The driver tells."""
+
 
 @pytest.mark.pure
 def test_tasks_that_are_answered_together_ask_together(bench: Any, monkeypatch: pytest.MonkeyPatch) -> None:

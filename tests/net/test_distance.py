@@ -14,6 +14,7 @@ def after_query(monkeypatch):
     monkeypatch.setattr(driver, "time", SimpleNamespace(monotonic=lambda: now[0]))
     monkeypatch.setattr(driver.Driver, "__init__", lambda *_: None)
     monkeypatch.setattr(driver.QuClient, "_machine", lambda *_, **__: None)
+    monkeypatch.setattr(driver.QuClient, "_use_limits", lambda _: None)
     cluster = SimpleNamespace(client=lambda _: SimpleNamespace(index=1), quorums=None, limits=None, n=6)
     client = driver.QuClient(cluster, None, None)
     client._client = SimpleNamespace(counters=counters, submit_query=lambda *_: 1)

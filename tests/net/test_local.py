@@ -13,7 +13,7 @@ import pytest
 
 from qunfs.net.connection import Connection
 from qunfs.net.frames import frame_header
-from qunfs.net.handshake import _LOCAL_GREETING, _PLAIN
+from qunfs.net.handshake import _PLAIN, GREETING
 from qunfs.net.limits import NetworkLimits
 from qunfs.net.local import NAME, LocalListener, call_locally, is_trusted
 from qunfs.net.tls import TlsChannel, TlsIdentity, make_contexts
@@ -386,7 +386,7 @@ def test_more_than_a_greeting_is_not_believed(bench: Any, sealed: bool, early: b
         client.reactor.dial(server.peer, "127.0.0.1", bench.ports[server.peer], place.parent)
         with listener.accept()[0] as accepted:
             shake_hands(accepted, channel, client)
-            accepted.sendall(channel.seal(frame(_LOCAL_GREETING) + (early if sealed else b"")) + early)
+            accepted.sendall(channel.seal(frame(GREETING + b" on this machine") + (early if sealed else b"")) + early)
             bench.until(lambda: client.connected, client, server)
     assert not client.connected[0].local
     assert client.batches == []

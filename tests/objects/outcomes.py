@@ -23,6 +23,7 @@ from qunfs.objects.state import ACCESS, unpack_attributes, unpack_header
 from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object, new_lease, next_serial, object_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import FINAL_KEY, Credentials, MethodClass, Operation
+from qunfs.protocol.model.protocols import version_in
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
 from tests.support.local_qu import START_NS, State
 
@@ -100,17 +101,22 @@ class Tree:
         found = REGISTRY.find(method, 1)
         assert found is not None
         views = self.state.views(order)
-        packed = msgpack.packb(argument)
+        packed, version = msgpack.packb(argument), version_in(DEFAULT_LIMITS.protocol)
         following = next_serial(self.serial, self.serial < 4)
         if found.kind is MethodClass.QUERY:
-            execution = run_query(found, Operation(order, kinds, method, 1, packed, cred, lease=_lease(0)), views)
+            execution = run_query(found, Operation(order, kinds, method, version, packed, cred, lease=_lease(0)), views)
         else:
             now = START_NS + self.sequence
             has_lease = method.startswith(("lease.", UNLESS)) or method.endswith((PUBLISH, "lock.revoke"))
             lease = _lease(following if method == "lease.open" else self.serial) if has_lease else b""
             once = (now, order[0], b"\7" * 16, self.sequence, b"", lease, _lease(self.serial))
             execution = run_update(
-                found, Operation(order, kinds, method, 1, packed, cred, *once), 9, self.sequence, views, DEFAULT_LIMITS
+                found,
+                Operation(order, kinds, method, version, packed, cred, *once),
+                9,
+                self.sequence,
+                views,
+                DEFAULT_LIMITS,
             )
         if method == "lease.open" and execution.effective:
             self.serial = following

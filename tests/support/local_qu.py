@@ -23,6 +23,7 @@ from qunfs.protocol.model.operation import (
     Registry,
     parse_operation_untrusted,
 )
+from qunfs.protocol.model.protocols import version_in
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay
 
@@ -181,7 +182,7 @@ class LocalQu:
         if target is None:
             return Answer(execution.answer)
         obj, kind, name = target
-        followed = Operation((obj,), (kind,), name, 1, b"\xc0", call.credentials)
+        followed = Operation((obj,), (kind,), name, version_in(DEFAULT_LIMITS.protocol), b"\xc0", call.credentials)
         return Answer(execution.answer, self._run_query(self._method(followed, MethodClass.QUERY), followed).answer)
 
     def _run_query(self, method: Method, operation: Operation) -> Execution:
@@ -203,14 +204,20 @@ class LocalQu:
     def _operation(self, call: Call) -> Operation:
         objects, types = zip(*sorted(call.objects), strict=True)
         operation = Operation(
-            objects, types, call.method, call.version, call.argument, call.credentials, lease=call.lease
+            objects,
+            types,
+            call.method,
+            version_in(DEFAULT_LIMITS.protocol, call.version),
+            call.argument,
+            call.credentials,
+            lease=call.lease,
         )
         if call.home:
             operation = Operation(
                 objects,
                 types,
                 call.method,
-                call.version,
+                version_in(DEFAULT_LIMITS.protocol, call.version),
                 call.argument,
                 call.credentials,
                 call.time or self.state.now,

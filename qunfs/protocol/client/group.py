@@ -11,6 +11,7 @@ from qunfs.protocol.model.errors import NoRoom, QunfsError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import GROUP, MEMBERS_MAX, NO_SESSION, Call, Code, Operation, Registry, time_within
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocols import FIRST, protocol_of, version_in
 
 _OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max - 1
 """A chain has its home besides."""
@@ -20,11 +21,11 @@ BYTES_MAX: Final = DEFAULT_LIMITS.argument_bytes_max - _FRAMING_BYTES * (MEMBERS
 _LAST_ANSWERING: Final = int(Code.FAILED)
 
 
-def as_member(call: Call, wall_ns: int, lease: bytes = b"") -> Operation:
+def as_member(call: Call, wall_ns: int, lease: bytes = b"", protocol: int = FIRST) -> Operation:
     """A call as it travels in a group, which has the session and sequence number for all.  ``lease``: not its own."""
     ids, types = ids_and_types(call)
     time, lease = time_within(call.time, wall_ns), lease or call.lease
-    called = (call.method, call.version, call.argument, call.credentials)
+    called = (call.method, version_in(protocol, call.version), call.argument, call.credentials)
     return Operation(ids, types, *called, time, call.home, lease=lease, nonce=call.nonce)
 
 
@@ -54,7 +55,7 @@ class Group:
         return True
 
     def call(self, method: str, session: bytes = NO_SESSION, sequence: int = 0) -> Call:
-        """The update, a GROUP or a CHAIN; its home is that of the first member."""
+        """The update, a GROUP or a CHAIN; its home is that of the first member, and its protocol the latest."""
         first = self.members[0]
         return Call(
             method,
@@ -63,6 +64,7 @@ class Group:
             first.credentials,
             first.home,
             frozenset(self.fresh),
+            version=version_in(max([protocol_of(member.version) for member in self.members])),
             members=tuple(self.members),
             session=session,
             sequence=sequence,

@@ -12,6 +12,7 @@ from qunfs.protocol.client.repair import repair
 from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
 from qunfs.protocol.model.lease import leases_in, object_of
 from qunfs.protocol.model.operation import Call, Code, Operation
+from qunfs.protocol.model.protocols import version_in
 
 _QUICK_RETRIES: Final = 2
 """Rounds repeated without a back-off: a second read, or one by version, need not mean contention."""
@@ -108,7 +109,8 @@ def _item(context: ClientContext, call: Call) -> Item:
     if method is None:
         raise LocalError(f"no method {call.method} version {call.version}")
     ids, types = ids_and_types(call)
-    operation = Operation(ids, types, call.method, call.version, call.argument, call.credentials, lease=call.lease)
+    version = version_in(context.limits.protocol, call.version)
+    operation = Operation(ids, types, call.method, version, call.argument, call.credentials, lease=call.lease)
     return Item(call, method, operation)
 
 

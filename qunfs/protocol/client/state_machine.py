@@ -217,7 +217,7 @@ class Client:
         self._context.passes.view = view
 
     def use_limits(self, limits: Limits) -> None:
-        """Go by these from now on: the cluster's times have changed."""
+        """Go by these from now on: the cluster's times or its protocol have changed."""
         self._context.limits = limits
 
     def renewed(self, server: int, now: float) -> None:
@@ -441,7 +441,8 @@ class Client:
         call = work.call
         if call is None or work.has_asked or call.home != home or call.everyone or call.sequence or call.members:
             return False
-        joins = self._is_admitted(call) and group.add(as_member(call, self.wall_ns), call.fresh)
+        protocol = self._context.limits.protocol
+        joins = self._is_admitted(call) and group.add(as_member(call, self.wall_ns, protocol=protocol), call.fresh)
         if joins and call.only_if is not None:
             group.conditions.append(call.only_if)
         return joins

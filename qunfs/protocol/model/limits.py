@@ -2,6 +2,8 @@
 
 from dataclasses import dataclass
 
+from qunfs.protocol.model.protocols import PROTOCOL
+
 
 @dataclass(frozen=True, slots=True)
 class Limits:
@@ -103,6 +105,9 @@ class Limits:
 
     chores_per_second: float = 2.0
     """How often a replica can be asked to begin each chore.  ``qunfs compact`` asks three times at most."""
+
+    protocol: int = PROTOCOL
+    """A replica admits no update of a later protocol than this, and a client sends its operations in it."""
 
 
 DEFAULT_LIMITS = Limits()

@@ -17,6 +17,7 @@ from qunfs.protocol.model.lease import LEASE_BYTES, PASSES_MAX
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.private_ids import NONCE_BYTES
+from qunfs.protocol.model.protocols import FIRST, PROTOCOL, protocol_of, version_in
 
 RESERVED_PREFIX: Final = b"\x00"
 """Keys of an object's state that methods never see."""
@@ -100,17 +101,31 @@ class MethodFailed:
 class Context:
     """What a method may read besides its objects' state."""
 
-    __slots__ = ("argument", "client_time", "credentials", "lease", "objects")
+    __slots__ = ("argument", "client_time", "credentials", "lease", "objects", "protocol")
 
     def __init__(
-        self, objects: tuple[int, ...], argument: Any, credentials: Credentials, client_time: int, lease: bytes = b""
+        self,
+        objects: tuple[int, ...],
+        argument: Any,
+        credentials: Credentials,
+        client_time: int,
+        lease: bytes = b"",
+        protocol: int = FIRST,
     ) -> None:
-        """``client_time`` is the client's clock in nanoseconds since the epoch; zero in queries."""
+        """``client_time`` is the client's clock in nanoseconds since the epoch; zero in queries.
+
+        ``protocol`` is the operation's.  A method that has changed branches on it, and never on the replica's.
+        """
         self.objects: Final = objects
         self.argument: Final = argument
         self.credentials: Final = credentials
         self.client_time: Final = client_time
         self.lease: Final = lease
+        self.protocol: Final = protocol
+
+    def inner(self, objects: tuple[int, ...], argument: Any) -> "Context":
+        """Return the context for a method that another one wraps."""
+        return Context(objects, argument, self.credentials, self.client_time, self.lease, self.protocol)
 
 
 MethodBody = Callable[[Mapping[int, ObjectView], Context], bytes | MethodFailed]
@@ -183,11 +198,12 @@ class Registry:
         return other
 
     def register(self, method: Method) -> None:
-        """Add a method; a second one of the same name and version is a LocalError."""
+        """Add a method, for all protocols from its own on.  A second of the same name and version is a LocalError."""
         key = (method.name, method.version)
         if key in self._methods:
             raise LocalError(f"method {method.name} version {method.version} is registered twice")
-        self._methods[key] = method
+        for protocol in range(FIRST, PROTOCOL + 1):
+            self._methods[method.name, version_in(protocol, method.version)] = method
 
     def query(
         self, name: str, *, version: int = 1, follow: Callable[[bytes], tuple[int, str, str] | None] | None = None
@@ -322,6 +338,12 @@ class Operation:
             ids = _IDS[count].pack(*self.objects)
             self._wire = b"".join((fixed, header, since, stake, self.nonce, ids, self.argument))
         return self._wire
+
+    def context(self, argument: Any) -> Context:
+        """Return what the method gets to see, given the unpacked argument."""
+        return Context(
+            self.objects, argument, self.credentials, self.client_time, self.lease, protocol_of(self.version)
+        )
 
     def __eq__(self, other: object) -> bool:
         return self is other or (isinstance(other, Operation) and self.wire == other.wire)
@@ -524,6 +546,7 @@ class Call:
     large: bool = False
     """For queries: the answer may be long; one replica sends it whole and the others a digest."""
     version: int = 1
+    """This is the version with which the method was registered.  The client sends it in the cluster's protocol."""
     time: int = 0
     """For updates: when it has happened, in ns of the wall clock; 0, or long ago: now."""
     lease: bytes = b""

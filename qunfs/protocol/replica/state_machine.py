@@ -77,6 +77,7 @@ from qunfs.protocol.replica.admission import (
     Rights,
     can_be_remembered,
     in_time,
+    is_early,
     is_overdue,
     lease_refusal,
     may_hurry,
@@ -456,6 +457,8 @@ class Replica:
             return UpdateReply(Status.BUSY)
         if request.operation is None:
             return self._throttled(rights, origin.principal, [view.obj for view in request.views], now)
+        if is_early(request.operation, self.limits):  # other replicas may have the newer cluster.toml already
+            return UpdateReply(Status.BUSY)
         text = refusal(rights, request.operation) or lease_refusal(origin.principal, request.operation)
         if text is not None:
             return UpdateReply(Status.REFUSED, answer=text.encode())

@@ -35,6 +35,9 @@ class PbftDriver(QuClient):
         )
         self._client = cast(Client, core)  # it has what the driver asks of one
 
+    def _use_limits(self) -> None:
+        """The baseline has only one protocol."""
+
 
 @asynccontextmanager
 async def open_client(

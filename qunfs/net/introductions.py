@@ -1,0 +1,68 @@
+"""Both ends of a connection tell each other which protocols they speak, and the caller decides whether that will do.
+
+The caller does so in the name that it calls a server by (RFC 6066 section 3), since names are of no other use here.
+The server does so in its greeting.  Neither form may ever change, because all releases must understand each other's.
+"""
+
+import re
+from typing import Final, NamedTuple
+
+from qunfs.base import release
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
+
+RELEASE: Final = release.version()
+"""This is read once, because the package may be replaced under a running process."""
+
+_LOCAL: Final = b" on this machine"
+"""Who hears this through TLS on a Unix socket knows that no other transport has been put between."""
+_GREETING: Final = re.compile(rb"qunfs ([0-9]{1,5})(?: up to ([0-9]{1,5}))?(%s)?" % _LOCAL)
+_NAME: Final = re.compile(r"version-([1-9][0-9]{0,15})(?:\.protocol-([0-9]{1,5})\.([A-Za-z0-9.-]{1,60}))?\.qunfs")
+
+
+class Caller(NamedTuple):
+    """A caller says this about itself."""
+
+    file_version: int
+    newest_protocol: int
+    release: str
+
+
+def name_to_call(file_version: int) -> str:
+    """Return the name that tells a server about this process."""
+    label = ".".join(filter(None, re.sub(r"[^A-Za-z0-9.]", "-", RELEASE)[:60].split("."))) or "unknown"
+    return f"version-{file_version}.protocol-{PROTOCOL}.{label}.qunfs"
+
+
+def caller_untrusted(name: str) -> Caller | None:
+    """Return what a name says, or None if it says nothing."""
+    found = _NAME.fullmatch(name)
+    return None if found is None else Caller(int(found[1]), int(found[2] or 0), (found[3] or "").replace("-", "+", 1))
+
+
+def greeting(protocol: int, local: bool) -> bytes:
+    """Return the first frame of a server whose cluster.toml has this protocol."""
+    return b"qunfs %d" % protocol + (b" up to %d" % PROTOCOL) * (protocol < PROTOCOL) + _LOCAL * local
+
+
+def greeted_untrusted(payload: bytes, protocol: int, local: bool) -> int:
+    """Return the protocol of a server's cluster.toml.  ``protocol`` is that of the caller's.
+
+    Raises MalformedMessage, with the remedy, when the two cannot work together.
+    """
+    found, said = _GREETING.fullmatch(payload), payload[:200].decode("ascii", "replace")
+    if found is None:
+        raise MalformedMessage(f"refuses us: {said}")
+    theirs, their_newest = int(found[1]), int(found[2] or found[1])
+    if theirs > PROTOCOL:
+        remedy = "this program is too old, so install the servers' release here and start it again"
+    elif their_newest < protocol:
+        remedy = "that server is too old, so install this release there and restart it"
+    elif theirs < OLDEST:
+        remedy = "bring it the newest cluster.toml, and run qunfs reload there"
+    elif bool(found[3]) != local:
+        raise MalformedMessage("greets as on another transport: something has been put between")
+    else:
+        return theirs
+    ours = greeting(protocol, False).decode()
+    raise MalformedMessage(f"speaks another protocol ({said.removesuffix(_LOCAL.decode())}; this is {ours}): {remedy}")
