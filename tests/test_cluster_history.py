@@ -252,9 +252,9 @@ def test_replicas_of_another_line_are_named_and_stop_a_change(forked: tuple[Path
     answers = [{"file_version": 2, "file_hash": link_of(theirs)[1]}]
     assert ["a fork" in one.text for one in older(ClusterStatus(ours, answers), ())] == [True]
     assert older(ClusterStatus(theirs, answers), ()) == []
-    members._require_newest(ClusterStatus(theirs, answers))
+    members.require_newest_of(ClusterStatus(theirs, answers))
     with pytest.raises(LocalError, match="not made from the file of replica 0"):
-        members._require_newest(ClusterStatus(ours, answers))
+        members.require_newest_of(ClusterStatus(ours, answers))
 
 
 def test_the_hashes_of_a_written_file_stay_what_they_are(tmp_path: Path) -> None:

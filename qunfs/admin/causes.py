@@ -6,13 +6,14 @@ import re
 from typing import Final
 
 CLOCK: Final = "clock"
+OTHER_RELEASE: Final = "another release"
 _OTHER: Final = "unreachable"
 _SIGNS: Final = {
     "refused": os.strerror(errno.ECONNREFUSED),
     "time-out": "no answer|timed out",
     "wrong certificate": "certificate verify failed|shows the certificate of|certificate is not in the cluster",
     "another cluster.toml": "alert (unknown ca|bad certificate|certificate unknown|decrypt error)",
-    "another release": "speaks another protocol",
+    OTHER_RELEASE: "speaks another protocol",
     "unknown host": "cannot look up the name",
     "malformed reply": "malformed message",
 }
@@ -22,6 +23,7 @@ REMEDIES: Final = {
     "time-out": "its host is down or overloaded, its process hangs, or a firewall drops packets",
     "wrong certificate": "if it has new keys, fetch the newest cluster.toml; else see who has its port",
     "another cluster.toml": "bring it the newest file and run qunfs reload, unless this client was removed",
+    OTHER_RELEASE: "it, or this program, is too old for the cluster's protocol; see: qunfs upgrade DIR",
     "unknown host": "check the name in cluster.toml, and the name service",
     _OTHER: "check the network, and its log",
 }

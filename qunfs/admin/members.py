@@ -92,10 +92,11 @@ def require_newest(directory: Path) -> None:
         status = cluster_status(loaded)
     except LocalError:  # no client's keys are here
         return
-    _require_newest(status)
+    require_newest_of(status)
 
 
-def _require_newest(status: ClusterStatus) -> None:
+def require_newest_of(status: ClusterStatus) -> None:
+    """Do what :func:`require_newest` does, with a status that is at hand."""
     loaded, latest, forks = status.cluster, newest(status), forked(status)
     if latest > loaded.version:
         what = f"is version {loaded.version}, and replicas use version {latest}"
@@ -111,7 +112,7 @@ def _require_newest(status: ClusterStatus) -> None:
 def require_others(loaded: Cluster, server: int) -> None:
     """Raises LocalError when operations would wait while a server is out of reach, as far as that is known here."""
     status = steady_status(loaded)
-    _require_newest(status)
+    require_newest_of(status)
     if not status.replicas and not running_here(loaded):
         return  # the cluster is stopped
     others = mask_of([one for one in range(loaded.n) if one != server])

@@ -55,6 +55,13 @@ def start_upkeep() -> str | None:
     return None
 
 
+def restart_upkeep() -> bool:
+    """Restart upkeep if it has a unit and runs, and return whether it has one.  Raises LocalError."""
+    if _UPKEEP.exists():
+        _systemctl("try-restart", [_UPKEEP.stem])
+    return _UPKEEP.exists()
+
+
 def stop_upkeep(cluster: Cluster) -> None:
     """Stop upkeep if it has a unit.  Raises LocalError."""
     if are_installed(cluster) and _UPKEEP.exists():

@@ -49,6 +49,17 @@ def stop(cluster: Cluster) -> None:
         processes.wait_gone([pid], processes.STOP_SECONDS_MAX)
 
 
+def restart(cluster: Cluster) -> bool:
+    """Start upkeep again with the options that it has, and return whether it ran.  Raises LocalError."""
+    if units.are_installed(cluster):
+        return units.restart_upkeep()
+    words = processes.arguments_of(pid_of(cluster) or 0)
+    if words:
+        stop(cluster)
+        _spawn(cluster, *words[-2:])
+    return bool(words)
+
+
 def pid_of(cluster: Cluster) -> int | None:
     """Return the process that :func:`start` has started, if it runs."""
     with suppress(OSError, ValueError), _opened(_pid_file(cluster), os.O_RDONLY) as file:

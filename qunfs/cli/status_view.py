@@ -17,6 +17,7 @@ from qunfs.admin.litter import litter_objects, littering, littering_lines
 from qunfs.admin.older import newest, older, steady_status
 from qunfs.admin.rebuilding import progress
 from qunfs.admin.suspects import suspects
+from qunfs.admin.upgrade import Releases
 from qunfs.base.words import counted, plain
 from qunfs.cli.output import Status, console
 from qunfs.cli.replica_view import FIGURES, ROOM, accusations, explanations, figures, headline, room_cells
@@ -52,7 +53,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     records, abandoned = mounts.running_and_abandoned(loaded)
     waiting, behind, litter = what_is_missing(status), older(status, records), littering(status, time.time_ns())
     suspected, rows = suspects(status, records, contents.suspects() if contents else ()), status.rows()
-    noted = lost_bytes.remembered(loaded)
+    noted, releases = lost_bytes.remembered(loaded), Releases(status)
     if noted and waiting is None:
         noted = lost_bytes.still_noted(loaded, client, noted)
     if as_json:
@@ -72,6 +73,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
             "litter": litter_objects(loaded, litter),
             "lost_bytes": lost_bytes.as_objects(noted),
             "file_version": newest(status),
+            "upgrade": releases.as_object(),
             "older": [{"who": one.who, "version": one.version} for one in behind],
         }
         print(json.dumps(told | (contents.as_object() if contents else {}), indent=2))
@@ -84,6 +86,8 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
         print("replicas then need qunfs reload:")
         for one in behind:
             tell(f"  {one.text}")
+    if releases.is_unfinished:
+        tell(f"an upgrade is unfinished; the next step is shown by: qunfs upgrade {shlex.quote(str(directory))}")
     _tell_of_space(status)
     if contents:
         contents.tell_of_blocks()

@@ -37,7 +37,8 @@ def compose(cluster: Cluster, image: str, client: str | None = None) -> Deployme
         steps.append(_NO_KEEPER)
     values = {"project": _project(cluster), "image": image, "uid": owner.st_uid, "gid": owner.st_gid}
     text = filled("compose/compose.yaml", subnet=subnet, servers=servers, **values)
-    return _with_image(image, {"compose.yaml": text}, steps)
+    roll = filled("compose/roll.sh", servers=" ".join(map(str, range(cluster.n))))
+    return _with_image(image, {"compose.yaml": text, "roll.sh": roll}, steps)
 
 
 def kubernetes(cluster: Cluster, image: str, client: str | None = None) -> Deployment:
@@ -74,8 +75,9 @@ def kubernetes(cluster: Cluster, image: str, client: str | None = None) -> Deplo
     elif cluster.replicates_contents:
         steps.append(_NO_KEEPER)
     text = filled("kubernetes/qunfs.yaml", project=_project(cluster), needed=cluster.n - min(cluster.t, 1), sets=sets)
+    roll = filled("kubernetes/roll.sh", names=" ".join(names))
     last = ["in qunfs.yaml, say whom the NFS server admits: --export", "kubectl apply -f qunfs.yaml"]
-    return _with_image(image, {"qunfs.yaml": text}, [*steps, *last])
+    return _with_image(image, {"qunfs.yaml": text, "roll.sh": roll}, [*steps, *last])
 
 
 def _with_image(image: str, files: dict[str, str], steps: list[str]) -> Deployment:

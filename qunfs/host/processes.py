@@ -61,6 +61,15 @@ def arguments_of(pid: int) -> list[str]:
     return [os.fsdecode(word) for word in raw.split(b"\0")[:-1]]
 
 
+def variable_of(pid: int, name: str) -> str | None:
+    """Return an environment variable that a process was started with."""
+    with contextlib.suppress(OSError):
+        for entry in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0"):
+            if entry.startswith(prefix := os.fsencode(f"{name}=")):
+                return os.fsdecode(entry.removeprefix(prefix))
+    return None
+
+
 def canonical(path: str | Path, start: str | Path = ".") -> Path:
     """An absolute path without links, found without touching its last part: that may be a mount that hangs."""
     if not os.path.isabs(path):
@@ -248,6 +257,15 @@ def _ended(cluster: "Cluster", server: int, how: str, log_start: int) -> LocalEr
     log = server_log(cluster, server)
     reason = tail_of(log, log_start).removeprefix("qunfs: ")
     return LocalError(f"server {server} {how}: {reason} (log: {log})")
+
+
+def options_of(pid: int) -> list[str] | None:
+    """Return the ``arguments`` that :func:`start` gave a replica, or None if something else has started it."""
+    words, called = arguments_of(pid), ["-m", *SERVE.split()]
+    match words[1 + len(called) :]:
+        case [_, "--server", _, *options] if words[1 : 1 + len(called)] == called:
+            return options
+    return None
 
 
 def stop(cluster: "Cluster", servers: Sequence[int], seconds_max: float = STOP_SECONDS_MAX) -> dict[int, bool]:

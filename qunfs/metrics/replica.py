@@ -35,6 +35,8 @@ _REPLICA: Final[page.Table] = {
     "longest_stall_seconds": ("stall_s_max", "The longest checkpoint or slice of the sweep since the start."),
     "unnoted": ("unnoted", "1 while it serves although too few others have noted how recent its data is."),
     "config_version": ("file_version", "The version of cluster.toml in use."),
+    "protocol": ("protocol", "The protocol of its cluster.toml."),
+    "newest_protocol": ("newest_protocol", "The latest protocol that its release speaks."),
 }
 _BLOCKS: Final[page.Table] = {
     "stored": ("blocks", "Blocks on the disk."),

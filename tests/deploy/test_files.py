@@ -161,3 +161,26 @@ def test_root_leaves_logs_to_the_owner_and_writes_through_none_of_their_links(ma
         paths.open_log(made / "log/linked.log")
     mounts.write_record(cluster.load(made), mounts.MountRecord(7, "/m", "client-1", "", "", 0))
     assert not (tmp_path / "elsewhere").exists()
+
+
+@pytest.mark.parametrize(
+    ("kind", "host", "engine", "restart"),
+    [
+        (Kind.COMPOSE, "172.28.0.1{}", "docker", "--force-recreate server-{}"),
+        (Kind.KUBERNETES, "qunfs-{}", "kubectl", "delete pod qunfs-{}-0"),
+    ],
+)
+def test_roll_restarts_in_turn_and_stops_at_a_server_that_is_not_back(
+    tmp_path: Path, kind: Kind, host: str, engine: str, restart: str
+) -> None:
+    made = cluster.create(tmp_path / "c", addresses=[(host.format(server), 9000) for server in range(6)])
+    deploy(kind, made.directory, tmp_path)
+    (tmp_path / engine).write_text('#!/bin/sh\necho "$*"\ncase "$*" in *"--wait --server 2") exit 1;; esac\n')
+    (tmp_path / engine).chmod(0o755)
+    ended = subprocess.run(
+        ["sh", tmp_path / "roll.sh"], env={"PATH": f"{tmp_path}:{os.defpath}"}, capture_output=True, text=True
+    )
+    assert ended.returncode == 1
+    steps = re.findall(rf"(?:upgrade /cluster --wait.*|{restart.format('.')})$", ended.stdout, re.MULTILINE)
+    waiting = "upgrade /cluster --wait"
+    assert steps == [step for one in range(3) for step in (waiting, restart.format(one), f"{waiting} --server {one}")]

@@ -1,5 +1,7 @@
 """Processes in the background: where they listen, what they tell on SIGUSR1, and how they are found."""
 
+import sys
+
 from tests.deploy.site import Site
 from tests.support.programs import eventually, needs_fuse
 
@@ -58,6 +60,21 @@ def test_upkeep_with_a_unit_comes_and_goes_with_the_servers(site: Site) -> None:
     eventually(lambda: "gc: 0 files" in site.run("admin", "cat /var/log/qunfs-upkeep.log"))
     assert "upkeep stops" in site.run("admin", "qunfs down /srv/c; cat /var/log/qunfs-upkeep.log")
     assert site.run("admin", "find /srv/c ! -user daemon -o -name 'upkeep.*'") == ""
+
+
+def test_units_are_restarted_in_turn_and_one_of_another_installation_is_noticed(site: Site) -> None:
+    site.run("admin", "mkdir -p /run/systemd/system; qunfs init /srv/c -b 0 -t 1 --contents replicated")
+    site.run("admin", "chown -R daemon: /srv/c; qunfs deploy systemd /srv/c -o /etc/systemd/system; qunfs up /srv/c")
+    pids = "cat /srv/c/run/server-?.pid /var/log/qunfs-upkeep"
+    before = site.run("admin", pids).split()
+    assert site.run("admin", "qunfs upgrade /srv/c --restart").count("systemd starts") == 4
+    after = site.run("admin", pids).split()
+    assert len(set(before + after)) == 10
+    other = "import qunfs.net.introductions as i, qunfs.cli.main as m; i.RELEASE = '9'; m.main()"
+    ended = site.attempt("admin", f'{sys.executable} -c "{other}" upgrade /srv/c --restart')
+    assert ended.returncode == 1
+    assert "names another installation" in ended.stdout
+    assert site.run("admin", pids).split()[1:] == after[1:]
 
 
 def test_a_server_with_a_unit_is_started_and_stopped_by_systemd(site: Site) -> None:

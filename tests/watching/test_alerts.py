@@ -21,6 +21,8 @@ OF_REPLICAS = {
     "qunfs_replica_damaged_objects": "0",
     "qunfs_replica_clock_seconds": "2+60",
     "qunfs_replica_config_version": "2",
+    "qunfs_replica_protocol": "12",
+    "qunfs_replica_newest_protocol": "12",
     "qunfs_blocks_up": "1",
     "qunfs_blocks_losses": "0",
     "qunfs_blocks_free_bytes": "11",
@@ -88,7 +90,7 @@ def evaluate(cases: list[dict[str, Any]], folder: Path) -> None:
 
 
 def test_each_alert_fires_on_its_fault(tmp_path: Path) -> None:
-    expected = {name for alerts, _, _ in FAULTS for name in alerts.split()}
+    expected = {name for alerts, _, _ in FAULTS for name in alerts.split()} | {"UpgradeUnfinished"}
     assert expected == set(re.findall(r"alert: Qunfs(\w+)", RULES.read_text()))
     evaluate([case(*one) for one in FAULTS], tmp_path)
 
@@ -102,6 +104,20 @@ def test_each_alert_fires_on_a_fault_that_is_there_at_the_first_scrape(tmp_path:
                 series["values"] = "0x32"
         cases.append(one | {"promql_expr_test": [firing("31m" if "Learning" in alerts else "20m", alerts)]})
     evaluate(cases, tmp_path)
+
+
+def test_an_upgrade_may_take_a_day(tmp_path: Path) -> None:
+    def story(protocol: str, alerts: str) -> dict[str, Any]:
+        values = {
+            'qunfs_replica_protocol{filesystem="f",server="0"}': protocol,
+            'qunfs_replica_newest_protocol{filesystem="f",server="0"}': "12x400",
+            'qunfs_replica_newest_protocol{filesystem="f",server="1"}': "13x400",
+        }
+        series = [{"series": name, "values": one} for name, one in values.items()]
+        asked = [firing("23h", ""), firing("25h", alerts)]
+        return {"interval": "4m", "input_series": series, "promql_expr_test": asked}
+
+    evaluate([story("12x400", "UpgradeUnfinished"), story("12x300 13x100", "")], tmp_path)
 
 
 def test_refusals_at_the_start_of_a_mount_are_told_once(tmp_path: Path) -> None:

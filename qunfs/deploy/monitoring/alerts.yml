@@ -72,6 +72,14 @@ groups:
           summary: The clock of replica {{ $labels.server }} is off.
           description: Set it. At ten minutes the replica refuses updates.
 
+      - alert: QunfsUpgradeUnfinished
+        expr: min by (filesystem) (qunfs_replica_protocol) < max by (filesystem) (qunfs_replica_newest_protocol)
+        for: 1d
+        labels: {severity: warning}
+        annotations:
+          summary: An upgrade was begun more than a day ago, and is not finished.
+          description: Run qunfs upgrade, which shows the next step.
+
       - alert: QunfsOlderConfiguration
         expr: >-
           qunfs_replica_config_version

@@ -1,0 +1,138 @@
+"""``qunfs upgrade``: bring a cluster to another release while it works."""
+
+import json
+import shlex
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, finite
+from qunfs.cli.output import Status, say
+
+if TYPE_CHECKING:
+    from qunfs.admin.rolling import Roll
+    from qunfs.cluster import Cluster
+
+
+def upgrade(
+    directory: ClusterDirectory,
+    restart: Annotated[bool, typer.Option("--restart", help="Restart this machine's servers in turn.")] = False,
+    wait: Annotated[bool, typer.Option("--wait", help="Return when the next server may stop.")] = False,
+    finish: Annotated[bool, typer.Option("--finish", help="Raise the protocol, which cannot be undone.")] = False,
+    server: Annotated[
+        list[int] | None,
+        typer.Option("--server", min=0, metavar="I", help="Restart only this server, or wait until it is back."),
+    ] = None,
+    force: Annotated[
+        bool, typer.Option("--force", help="Finish although some are old, or restart although operations will wait.")
+    ] = False,
+    timeout: Annotated[
+        float, typer.Option(min=1.0, callback=finite, metavar="SECONDS", help="How long each wait for a server takes.")
+    ] = 300.0,
+    client: ClientName = None,
+    as_json: AsJson = False,
+) -> None:
+    """Upgrade a cluster one server at a time.
+
+    It shows which servers and connected clients run which release, whether the next server may stop, and the next
+    step.  It works with a client's keys or with a server's.
+
+    --restart restarts this machine's servers and upkeep with the release that runs this command, which may also be
+    the older one.  They keep their options.  It waits for health between two servers, and stops at the first that does
+    not come back.  Run it on one machine at a time.
+
+    --finish gives the cluster this release's protocol.  The older release cannot take part after that, so it refuses
+    while a server or a connected client runs that, or a server does not answer.
+
+    \b
+    Example:
+      qunfs upgrade c
+      qunfs upgrade c --restart
+      qunfs upgrade c --finish
+
+    Exit codes: 0 shown or done, 1 not done (one line says why), 2 wrong usage.
+    """
+    from qunfs import cluster
+    from qunfs.admin.rolling import Roll
+    from qunfs.cluster import taken
+
+    if restart + wait + finish + as_json > 1:
+        raise typer.BadParameter("give only one of --restart, --wait, --finish and --json")
+    if (server and not (restart or wait)) or (force and not (restart or finish)):
+        raise typer.BadParameter("--server goes with --restart or --wait, and --force with --restart or --finish")
+    loaded = taken.checked(cluster.load(directory))
+    for number in server or ():
+        loaded.server_directory(number)  # this refuses a number that the cluster does not have
+    with Status() as line:
+        roll = Roll(loaded, client, timeout, line.show)
+        if finish:
+            _finish(loaded, client, force)
+        elif restart:
+            _restart(loaded, roll, server or (), force, line)
+        elif wait:
+            for number in server or ():
+                roll.await_back(number)
+            roll.await_others()
+        else:
+            _show(loaded, client, as_json)
+
+
+def _show(loaded: "Cluster", client: str | None, as_json: bool) -> None:
+    from qunfs.admin.upgrade import Readiness, Releases, next_step
+    from qunfs.cli.screen import columns, tell, tell_whole
+    from qunfs.net.introductions import RELEASE
+    from qunfs.protocol.model.protocols import PROTOCOL
+
+    now = Readiness(loaded, client)
+    releases, obstacle = Releases(now.status), now.against_stopping()
+    told, step = releases.as_object(), next_step(releases, RELEASE, shlex.quote(str(loaded.directory)))
+    if as_json:
+        told |= {"release": RELEASE, "newest_protocol": PROTOCOL, "may_stop": obstacle is None}
+        print(json.dumps(told | {"why_not": obstacle, "next_step": step}, indent=2))
+        return
+    rows = [
+        (f"server {one['server']}", one["release"], one["protocol"], one["newest_protocol"]) for one in told["servers"]
+    ]
+    rows += [(one.client, one.release, None, one.newest_protocol) for one in releases.programs]
+    print(*columns(("who", "release", "protocol", "speaks up to"), rows, texts=2, needed=4), "", sep="\n")
+    tell(f"the cluster has protocol {releases.protocol}; this program is {RELEASE}, and speaks up to {PROTOCOL}")
+    if obstacle is not None:
+        tell_whole(f"no server may stop now: {obstacle}")
+    else:
+        print("the next server may stop" + ("" if loaded.t else ", but with t = 0 operations wait until it is back"))
+    tell_whole(f"next step: {step}")
+
+
+def _restart(loaded: "Cluster", roll: "Roll", wanted: Sequence[int], force: bool, line: Status) -> None:
+    from qunfs.admin import upkeep_beside
+    from qunfs.net.introductions import RELEASE
+
+    servers = roll.servers_here(wanted)
+    if not loaded.t:
+        say("this cluster tolerates no fault, so operations wait during each restart")
+    for place, server in enumerate(servers, 1):
+        if not force:
+            roll.await_others(server)
+        roll.restart(server)
+        line.clear()
+        say(f"server {server} is back with {RELEASE} ({place} of {len(servers)})")
+    if not wanted and upkeep_beside.restart(loaded):
+        say("upkeep is restarted")
+    say(f"the next step is shown by: qunfs upgrade {shlex.quote(str(loaded.directory))}")
+
+
+def _finish(loaded: "Cluster", client: str | None, force: bool) -> None:
+    from qunfs.admin.upgrade import require_may_finish
+    from qunfs.cli.members import RECONNECT_SECONDS, take_over, tell_others
+    from qunfs.cluster import changing
+    from qunfs.protocol.model.protocols import PROTOCOL
+
+    if warning := require_may_finish(loaded, client, force):
+        say(warning)
+    finished = changing.raise_protocol(loaded.directory)
+    since = "already" if loaded.protocol == PROTOCOL else f"from version {finished.version} of cluster.toml on"
+    say(f"the cluster has protocol {PROTOCOL} {since}, which is the newest that this program speaks")
+    if loaded.protocol < PROTOCOL:
+        say("after the servers, bring that file to the clients' machines")
+    tell_others(finished, take_over(finished, RECONNECT_SECONDS))
