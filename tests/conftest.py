@@ -40,6 +40,7 @@ LONGEST: Final = (
     "tests/fsck/test_cluster.py",
     "tests/nfsd/test_linux_",
     "tests/mutants/",
+    "tests/rolling/",
     "tests/bench/test_liars_found_out.py",
     "posix mount",
     "posix replicated",
@@ -67,6 +68,7 @@ COLLECTED: Final = pytest.StashKey[list[str]]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--quick", dest="tier", action="store_const", const=int(QUICK), help="run the first tier")
     parser.addoption("--full", dest="tier", action="store_const", const=int(FULL), help="run what CI runs")
     parser.addoption("--long", dest="tier", action="store_const", const=int(LONG), help="run every test")
     parser.addoption("--rewrite-golden", action="store_true", help="write the golden transcripts anew")

@@ -1,0 +1,132 @@
+"""In the previous release's protocol, this checkout answers, sends and stores what that release does."""
+
+import ast
+import os
+import re
+import subprocess
+import sys
+from collections import Counter
+from hashlib import blake2b
+from pathlib import Path
+
+import pytest
+
+from qunfs.objects import REGISTRY
+from qunfs.protocol.model.protocols import FIRST, version_in
+from tests.objects.outcomes import ARGUMENTS, outcomes
+from tests.rolling import releases
+from tests.rolling.releases import SAME_BYTES, THIS
+
+REMEDY = "put the change behind a new protocol, as docs/internals/testing.md says"
+RECORDED = (
+    "nfs",
+    "objects",
+    "delegation",
+    "locks",
+    "dump",
+    "fsck",
+    "rolling/test_promise.py::test_arguments_of_all_kinds_reach_every_method",
+)
+"""The first tier of these runs while calls are recorded."""
+DEFINES_BYTES = re.compile(r"Struct\(|struct\.pack|^_?(\w+_)?(FORMAT|MAGIC)\b|CREATE TABLE", re.MULTILINE)
+ALSO = (
+    *("blocks/names", "blocks/sealing", "block_server/losses", "net/handshake", "net/introductions", "cluster/history"),
+    *("protocol/model/packing", "protocol/model/private_ids", "protocol/store/resting", "nfsd/locks/monitor_list"),
+    *("objects/genesis", "snapshots/table", "upkeep/notices", "upkeep/records", "nfsd/handles"),
+)
+"""These define formats without the usual signs."""
+NOT_OURS = ("bench/", "cli/", "compat/", "fuse_client/", "nfsd/", "net/tcp", "net/local", "scan/", "upkeep/inventory")
+"""These have the kernel's formats, those of NFS, and temporary files."""
+
+
+def code_of_formats(release):
+    """Return a digest of each file that defines a message or a stored format, without its comments and imports."""
+    found = {}
+    for path in sorted((release.folder / "qunfs").rglob("*.py")):
+        name, text = str(path.relative_to(release.folder / "qunfs").with_suffix("")), path.read_text()
+        if name in ALSO or (DEFINES_BYTES.search(text) and not name.startswith(NOT_OURS)):
+            tree = ast.parse(text)
+            for node in ast.walk(tree):
+                if isinstance(getattr(node, "body", None), list):
+                    node.body = [one for one in node.body if not _says_nothing(one)] or [ast.Pass()]
+            found[name] = blake2b(ast.unparse(tree).encode(), digest_size=8).hexdigest()
+    return found
+
+
+def _says_nothing(node):
+    is_text = isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
+    return is_text or isinstance(node, ast.Import | ast.ImportFrom)
+
+
+def unchecked(old, new):
+    """Return the lines that same_bytes.txt lacks."""
+    before, now, checked = code_of_formats(old), code_of_formats(new), SAME_BYTES.read_text().splitlines()
+    lines = [f"{name} {now.get(name, 'gone')}" for name in sorted(before | now) if before.get(name) != now.get(name)]
+    return [line for line in lines if line not in checked]
+
+
+def test_a_release_has_the_previous_protocol_or_the_next(previous):
+    assert THIS.protocol - previous.protocol in (0, 1)
+    assert set(ALSO) <= set(code_of_formats(THIS))
+
+
+def test_no_format_changes_without_a_new_protocol(previous):
+    lines = [] if THIS.protocol > previous.protocol else unchecked(previous, THIS)
+    assert not lines, f"{REMEDY}; if no byte changes, add to {SAME_BYTES}:\n" + "\n".join(lines)
+
+
+def test_a_changed_format_is_noticed_and_a_changed_comment_is_not(tmp_path):
+    changed = releases.copy(tmp_path)
+    changed.edit("qunfs/blocks/messages.py", '"""What became of a request."""', '"""A request ends so."""')
+    assert not unchecked(THIS, changed)
+    changed.edit("qunfs/blocks/messages.py", "WRONG_NAME = 6", "WRONG_NAME = 7")
+    changed.edit("qunfs/vfs/journal.py", 'b"3 "', 'b"4 "')
+    (tmp_path / "qunfs/server/new.py").write_text('ROW = Struct(">Q")\n')
+    assert [line.split()[0] for line in unchecked(THIS, changed)] == ["blocks/messages", "server/new", "vfs/journal"]
+
+
+def test_arguments_of_all_kinds_reach_every_method():
+    """The recording gets its odd calls from here."""
+    reached = {line.split()[0] for line in outcomes(1, 6000 if "QUNFS_RECORD" in os.environ else 2000)}
+    assert reached == set(ARGUMENTS)
+
+
+@pytest.fixture(scope="module")
+def recorded(previous, tmp_path_factory):
+    """Record today's tests in each released protocol.  Those that need a later one fail, which does not matter."""
+    calls = tmp_path_factory.mktemp("recorded") / "calls"
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST", "QUNFS_TEST"))}
+    words = ["-p", "tests.rolling.recording", "-p", "no:cacheprovider", "--quick", "-q"]
+    for protocol in range(FIRST, previous.protocol + 1):
+        ended = subprocess.run(
+            [sys.executable, "-m", "pytest", *words, *(f"tests/{one}" for one in RECORDED)],
+            env=environment | {"QUNFS_RECORD": str(calls), "QUNFS_RECORD_PROTOCOL": str(protocol)},
+            cwd=THIS.folder,
+            capture_output=True,
+            text=True,
+        )
+        assert ended.returncode in (0, 1), ended.stdout + ended.stderr
+    return calls
+
+
+def replayed(release, calls):
+    script = Path(__file__).with_name("replay.py")
+    return subprocess.check_output([sys.executable, "-P", script, calls], text=True, **release.how).splitlines()
+
+
+def differences(before, now):
+    return Counter(new.split()[0] for old, new in zip(before, now, strict=True) if old != new)
+
+
+def test_recorded_calls_and_messages_mean_the_same_to_both_releases(previous, recorded):
+    before, now = replayed(previous, recorded), replayed(THIS, recorded)
+    assert not differences(before, now), REMEDY
+    methods = {name for name, version in REGISTRY._methods if version == version_in(FIRST)}
+    assert not methods - {line.split()[0] for line in now}, "these methods are missing from the recording"
+
+
+def test_the_replay_notices_a_change_unless_it_has_a_new_protocol(previous, successor, recorded, tmp_path):
+    before, careless = replayed(previous, recorded), releases.copy(tmp_path)
+    assert not differences(before, replayed(successor, recorded))
+    releases.change_symlinks(careless, FIRST)
+    assert "dir.symlink" in differences(before, replayed(careless, recorded))
