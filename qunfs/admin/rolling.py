@@ -9,20 +9,29 @@ from typing import Final
 from qunfs.admin import starting, units
 from qunfs.admin.upgrade import Readiness
 from qunfs.cluster import Cluster
-from qunfs.cluster.model import LISTEN
+from qunfs.cluster.model import LISTEN, TCP_ONLY
 from qunfs.driver.base import REDIAL_MAX_S
 from qunfs.host import processes
+from qunfs.native import PURE
 from qunfs.net.introductions import RELEASE
 from qunfs.protocol.model.errors import LocalError
 
 _LOOK_S: Final = 0.3
+_VARIABLES_KEPT: Final = (LISTEN, TCP_ONLY, PURE, "QUNFS_LOG_MB")
 
 
 class Roll:
-    """Each wait takes ``seconds`` at most, and ``show`` hears what it is for."""
+    """Each wait takes ``seconds`` at most.  ``show`` hears what it is for, and ``warn`` what the operator must read."""
 
-    def __init__(self, loaded: Cluster, client: str | None, seconds: float, show: Callable[[str], None]) -> None:
-        self._loaded, self._client, self._seconds, self._show = loaded, client, seconds, show
+    def __init__(
+        self,
+        loaded: Cluster,
+        client: str | None,
+        seconds: float,
+        show: Callable[[str], None],
+        warn: Callable[[str], None],
+    ) -> None:
+        self._loaded, self._client, self._seconds, self._show, self._warn = loaded, client, seconds, show, warn
         self._directory = shlex.quote(str(loaded.directory))
 
     def servers_here(self, wanted: Sequence[int]) -> list[int]:
@@ -52,24 +61,28 @@ class Roll:
 
     def restart(self, server: int) -> None:
         """Stop a server, start it with this release and its old options, and await it.  Raises LocalError."""
-        options = self._options(server)
-        listen = processes.variable_of(processes.replica_pid(self._loaded, server) or 0, LISTEN)
-        os.environ[LISTEN] = listen or ""
+        options, pid = self._options(server), processes.replica_pid(self._loaded, server) or 0
+        for name in _VARIABLES_KEPT:
+            os.environ.pop(name, None)
+            if (value := processes.variable_of(pid, name)) is not None:
+                os.environ[name] = value
+        renew = f"qunfs deploy systemd {self._directory} -o /etc/systemd/system --force && systemctl daemon-reload"
         self._show(f"server {server} restarts")
         units.stop(self._loaded, [server])
         try:
-            starting.start(self._loaded, [server], options, lambda _: None, self._show)
+            starting.start(self._loaded, [server], options, lambda _: None, self._warn)
             release = self.await_back(server).status.replicas[server].release
         except LocalError as error:
-            again = f"qunfs up {self._directory} {shlex.join([*options, *(['--listen', listen] if listen else [])])}"
+            listen = ["--listen", os.environ[LISTEN]] if os.environ.get(LISTEN) else []
+            again = f"qunfs up {self._directory} {shlex.join([*options, *listen])}".strip()
+            first = f"{renew}; then " if units.are_installed(self._loaded) else ""
             raise LocalError(
-                f"{error}; no further server was stopped. Before the finish, use the old release to go back: with "
-                f"--restart if the server runs, and otherwise with: {again.strip()}"
+                f"{error}; no further server was stopped. Before the finish, use the old release to go back: {first}"
+                f"--restart if the server runs, and otherwise: {again}"
             ) from error
         if release != RELEASE:
             raise LocalError(
-                f"server {server} has come back with {release}, since its unit names another installation; run: "
-                f"qunfs deploy systemd {self._directory} -o /etc/systemd/system --force && systemctl daemon-reload"
+                f"server {server} has come back with {release}, since its unit names another installation; run: {renew}"
             )
 
     def _options(self, server: int) -> list[str]:

@@ -55,11 +55,10 @@ def start_upkeep() -> str | None:
     return None
 
 
-def restart_upkeep() -> bool:
-    """Restart upkeep if it has a unit and runs, and return whether it has one.  Raises LocalError."""
+def restart_upkeep() -> None:
+    """Restart upkeep if it has a unit and runs.  Raises LocalError."""
     if _UPKEEP.exists():
         _systemctl("try-restart", [_UPKEEP.stem])
-    return _UPKEEP.exists()
 
 
 def stop_upkeep(cluster: Cluster) -> None:

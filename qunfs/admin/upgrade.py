@@ -158,7 +158,7 @@ def next_step(releases: Releases, release: str, directory: str) -> str:
         return (
             f"for {named('server', other)}, install this release and run with it: qunfs upgrade {directory} --restart"
         )
-    if old := sorted({one.client for one in releases.old_programs()}):
+    if old := sorted({one.client for one in releases.programs if one.release != release}):
         return f"restart the mounts, NFS servers and upkeep of these clients with this release: {', '.join(old)}"
     if releases.protocol < PROTOCOL:
         return f"when you no longer want to go back: qunfs upgrade {directory} --finish"

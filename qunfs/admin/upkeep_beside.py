@@ -49,15 +49,13 @@ def stop(cluster: Cluster) -> None:
         processes.wait_gone([pid], processes.STOP_SECONDS_MAX)
 
 
-def restart(cluster: Cluster) -> bool:
-    """Start upkeep again with the options that it has, and return whether it ran.  Raises LocalError."""
+def restart(cluster: Cluster) -> None:
+    """If upkeep runs, start it again with the options that it has.  Raises LocalError."""
     if units.are_installed(cluster):
-        return units.restart_upkeep()
-    words = processes.arguments_of(pid_of(cluster) or 0)
-    if words:
+        units.restart_upkeep()
+    elif words := processes.arguments_of(pid_of(cluster) or 0):
         stop(cluster)
         _spawn(cluster, *words[-2:])
-    return bool(words)
 
 
 def pid_of(cluster: Cluster) -> int | None:

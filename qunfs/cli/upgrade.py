@@ -65,7 +65,12 @@ def upgrade(
     for number in server or ():
         loaded.server_directory(number)  # this refuses a number that the cluster does not have
     with Status() as line:
-        roll = Roll(loaded, client, timeout, line.show)
+
+        def warn(text: str) -> None:
+            line.clear()
+            say(text)
+
+        roll = Roll(loaded, client, timeout, line.show, warn)
         if finish:
             _finish(loaded, client, force)
         elif restart:
@@ -117,8 +122,8 @@ def _restart(loaded: "Cluster", roll: "Roll", wanted: Sequence[int], force: bool
         roll.restart(server)
         line.clear()
         say(f"server {server} is back with {RELEASE} ({place} of {len(servers)})")
-    if not wanted and upkeep_beside.restart(loaded):
-        say("upkeep is restarted")
+    if not wanted:
+        upkeep_beside.restart(loaded)
     say(f"the next step is shown by: qunfs upgrade {shlex.quote(str(loaded.directory))}")
 
 

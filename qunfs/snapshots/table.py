@@ -25,6 +25,7 @@ from qunfs.objects.state import ENTRY_ROWS, pack_entry
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Answer, Call, Context, MethodClass, MethodFailed
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocols import PROTOCOL
 
 Row = tuple[bytes, bytes]
 
@@ -207,7 +208,9 @@ class Frozen:
         method, objects = REGISTRY.find(call.method, call.version), tuple(obj for obj, _ in call.objects)
         if method is None or method.kind is not MethodClass.QUERY:
             raise OperationRefused(f"{call.method} is no query")
-        context = Context(objects, msgpack.unpackb(call.argument, use_list=False), call.credentials, 0)
+        context = Context(
+            objects, msgpack.unpackb(call.argument, use_list=False), call.credentials, 0, protocol=PROTOCOL
+        )
         try:
             answer = method.body({obj: _View(obj, self._top, node) for obj in objects}, context)
         except Exception as error:  # A node is lacking, or the rows are such as no method has written.

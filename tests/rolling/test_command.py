@@ -53,16 +53,19 @@ def test_nothing_is_done_to_a_stopped_cluster(c, successor):
     assert (c / "cluster.toml").read_text() == before
 
 
-def test_a_server_keeps_its_options_and_needs_no_clients_keys(c, successor):
+def test_a_server_keeps_its_options_and_needs_no_clients_keys(c, successor, monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
-    THIS.said("up", c, "--durability", "async", "--metrics", port, "--listen", "127.0.0.1")
+    with monkeypatch.context() as patch:
+        patch.setenv("QUNFS_LOG_MB", "0")
+        THIS.said("up", c, "--durability", "async", "--metrics", port, "--listen", "127.0.0.1")
     shutil.rmtree(c / "clients")
     before = pid_in(c)
     options = processes.options_of(before)
     successor.said("upgrade", c, "--restart")
     assert pid_in(c) != before
     assert "async" in options
+    assert processes.variable_of(pid_in(c), "QUNFS_LOG_MB") == "0"
     assert (processes.options_of(pid_in(c)), processes.variable_of(pid_in(c), LISTEN)) == (options, "127.0.0.1")
     socket.create_connection(("127.0.0.1", port)).close()
     assert told(successor, c)["unfinished"]
@@ -129,6 +132,7 @@ def test_an_old_mount_holds_the_finish_up_and_waits_after_a_forced_one(c, succes
     successor.said("up", c)
     THIS.said("mount", c, mounted, "--client", "laptop")
     try:
+        assert told(successor, c)["next_step"].endswith("with this release: laptop")
         assert "client laptop runs" in successor.said("upgrade", c, "--finish", code=1)
         assert "client laptop runs" in successor.said("upgrade", c, "--finish", "--force")
         with subprocess.Popen(["mkdir", mounted / "new"]) as making:

@@ -33,6 +33,10 @@ ALSO = (
     *("blocks/names", "blocks/sealing", "block_server/losses", "net/handshake", "net/introductions", "cluster/history"),
     *("protocol/model/packing", "protocol/model/private_ids", "protocol/store/resting", "nfsd/locks/monitor_list"),
     *("objects/genesis", "snapshots/table", "upkeep/notices", "upkeep/records", "nfsd/handles"),
+    *("delegation/backlog", "delegation/commits", "own_types/running", "own_types/values", "own_types/ids"),
+    *(f"protocol/replica/{one}" for one in ("startup", "litter", "learning_rule", "queries", "object_sync")),
+    *("protocol/replica/state_machine", "nfsd/duplicates", "locks/locker", "host/mounts", "host/reloading"),
+    *("upkeep/presence", "upkeep/collecting", "upkeep/scrubbing", "cluster/tables"),
 )
 """These define formats without the usual signs."""
 NOT_OURS = ("bench/", "cli/", "compat/", "fuse_client/", "nfsd/", "net/tcp", "net/local", "scan/", "upkeep/inventory")
@@ -71,8 +75,9 @@ def test_a_release_has_the_previous_protocol_or_the_next(previous):
 
 
 def test_no_format_changes_without_a_new_protocol(previous):
-    lines = [] if THIS.protocol > previous.protocol else unchecked(previous, THIS)
-    assert not lines, f"{REMEDY}; if no byte changes, add to {SAME_BYTES}:\n" + "\n".join(lines)
+    """A raised number is not enough, since a second change could go by it unnoticed."""
+    lines = unchecked(previous, THIS)
+    assert not lines, f"{REMEDY}; if no byte of a released protocol changes, add to {SAME_BYTES}:\n" + "\n".join(lines)
 
 
 def test_a_changed_format_is_noticed_and_a_changed_comment_is_not(tmp_path):
@@ -121,7 +126,7 @@ def differences(before, now):
 def test_recorded_calls_and_messages_mean_the_same_to_both_releases(previous, recorded):
     before, now = replayed(previous, recorded), replayed(THIS, recorded)
     assert not differences(before, now), REMEDY
-    methods = {name for name, version in REGISTRY._methods if version == version_in(FIRST)}
+    methods = {name for name, version in REGISTRY._methods if version == version_in(previous.protocol)}
     assert not methods - {line.split()[0] for line in now}, "these methods are missing from the recording"
 
 
