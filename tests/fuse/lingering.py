@@ -30,6 +30,6 @@ if __name__ == "__main__":
         patch("qunfs.daemons.client_process.RECORD_SECONDS", 0.1),
         patch("qunfs.protocol.model.operation.AGO_MAX_NS", int(os.environ.get(AGO_MAX, AGO_MAX_NS))),
         patch("qunfs.fuse_client.prefetch.FAR_S", 0.0) if FAR in os.environ else nullcontext(),
-        patch("qunfs.protocol.client.query._not_covered", lambda *_: []) if OBSERVES in os.environ else nullcontext(),
+        patch("qunfs.protocol.client.query.not_covered", lambda *_: []) if OBSERVES in os.environ else nullcontext(),
     ):
         main()
