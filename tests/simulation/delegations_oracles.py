@@ -26,7 +26,8 @@ from tests.simulation.objects import unpack
 from tests.simulation.oracles import Violation
 from tests.simulation.watched import Change, HistoryChanged
 
-NUMBERS: Final = range(2, 1000)
+NUMBERS: Final = range(100_002, 101_000)
+"""These versions stand for no protocol."""
 GRACE_S: Final = 2.0
 """What a holder is promised, from a recall or from a reader's step on, to send what it has gathered."""
 _LEASE_ROW: Final = b"\x00s"
