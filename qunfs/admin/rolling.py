@@ -11,13 +11,13 @@ from qunfs.admin.upgrade import Readiness
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import LISTEN, TCP_ONLY
 from qunfs.driver.base import REDIAL_MAX_S
-from qunfs.host import processes
+from qunfs.host import log_file, processes
 from qunfs.native import PURE
 from qunfs.net.introductions import RELEASE
 from qunfs.protocol.model.errors import LocalError
 
 _LOOK_S: Final = 0.3
-_VARIABLES_KEPT: Final = (LISTEN, TCP_ONLY, PURE, "QUNFS_LOG_MB")
+_VARIABLES_KEPT: Final = (LISTEN, TCP_ONLY, PURE, log_file.LIMIT_VARIABLE)
 
 
 class Roll:

@@ -125,7 +125,7 @@ def require_may_finish(loaded: Cluster, client: str | None, force: bool) -> str 
                 f"nothing changed: to skip a protocol, first stop {named('server', running)} and all others"
             )
         return None
-    releases = Releases(Readiness(loaded, client).status)
+    releases = Releases(status_as(loaded, _keys_here(loaded, client), range(loaded.n)))
     require_newest_of(releases.status)
     if loaded.protocol == PROTOCOL:
         if loaded.quorums.exceeds_malevolent(mask_of(ahead := releases.newer_servers())):

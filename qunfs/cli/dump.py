@@ -88,12 +88,14 @@ def dump(
 
 
 def _tell(written: "Written", is_snapshot: bool) -> None:
+    from qunfs.dump.copy import ASIDE
+
     directories = "1 directory" if written.directories == 1 else f"{written.directories} directories"
     say(f"{directories}, {counted(written.files, 'other object')}, {counted(written.names, 'name')}")
     if not (written.moment or is_snapshot):
         say("the tree is complete, but not as it was at one moment: files were changed all the time")
     if written.set_aside:
-        say(f"{counted(written.set_aside, 'object')} in /.moved-during-snapshot: moved all the time, or without a name")
+        say(f"{counted(written.set_aside, 'object')} in /{ASIDE.decode()}: moved all the time, or without a name")
     if written.left_out or written.mended:
         done = f"{counted(written.left_out, 'name')} left out, {written.mended} counts and places set right"
         say(f"the namespace has faults: {done}; qunfs fsck says which")

@@ -49,7 +49,7 @@ class Written:
     left_out: int = 0
     mended: int = 0
     litter: dict[int, int] = field(default_factory=dict)
-    """By a client's number, how many objects it has littered at least."""
+    """This maps a client's number to how many objects it has littered at least."""
     set_aside: int = 0
     """So many objects were moved all the time, or have no name.  They are in a directory of their own."""
 

@@ -59,7 +59,7 @@ class Taker:
         self._unstored_bytes = self._new_bytes = 0
 
     async def take(self, keep_s: float, label: str = "", still_s: float | None = None) -> Taken:
-        """With ``still_s``, a moment in which nothing changes is awaited for so long.  Raises LocalError."""
+        """Take the snapshot, and wait up to ``still_s`` seconds for a still tree.  Raises LocalError."""
         began_ns = time.time_ns()
         await self._begin(keep_s)
         with closing(Rows()) as rows:
