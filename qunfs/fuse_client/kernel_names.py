@@ -317,7 +317,7 @@ class Paths:
         self._service, self._files, self._dentries, self.checks = service, files, dentries, checks
         self._now = files.inodes.now
         self._retries: OrderedDict[int, _Retry] = OrderedDict()
-        self.leaving: Final[set[Dentry]] = set()
+        self.leaving: Final[dict[Dentry, trio.Event]] = {}
         """This mount is renaming these directories.  Their old names count until the kernel has the answer."""
 
     # --- second attempts ----------------------------------------------------------------------------------------------
@@ -510,12 +510,28 @@ class Paths:
     def renaming(self, *names: tuple[int, bytes]) -> Iterator[None]:
         """Within the block, it may be this mount's own doing that these names are gone."""
         known = [self._dentries.at(*name) for name in names]
-        directories = {dentry for dentry in known if dentry is not None and is_directory(dentry.object)}
-        self.leaving.update(directories)
+        directories, over = {each for each in known if each is not None and is_directory(each.object)}, trio.Event()
+        self.leaving.update(dict.fromkeys(directories, over))
         try:
             yield
         finally:
-            self.leaving.difference_update(directories)
+            over.set()
+            for dentry in directories:
+                dentry.left = self._now()
+                self.leaving.pop(dentry, None)
+
+    async def was_renamed(self, dentry: Dentry, arrival: float) -> bool:
+        """Return whether this mount has renamed a directory since a LOOKUP of its name arrived.
+
+        That LOOKUP is about the kernel's entry, which must not be refused.  It waits until the kernel has moved the
+        entry, or its caller's next one could cross the rename's answer.
+        """
+        if dentry in self.leaving:
+            await self.leaving[dentry].wait()
+        if dentry.left < arrival or self._dentries.has(dentry):
+            return False
+        await trio.sleep(2 * JUST_NOW_S)
+        return True
 
 
 async def together(*jobs: Job, in_order: bool = False) -> None:

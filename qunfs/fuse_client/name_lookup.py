@@ -99,19 +99,22 @@ class NameLookup:
     async def lookup(self, parent: int, name: bytes, who: Credentials, thread: int) -> pyfuse3.EntryAttributes:
         """Return the entry of a name.  Raises StatusError, or FUSEError(ESTALE) if the kernel has to walk again."""
         paths, dentries, arrival = self._paths, self._dentries, self._inodes.now()
-        if dentries.at(parent, name) in paths.leaving and (kept := await self.kept(parent, name)):
-            return kept
+        had = dentries.at(parent, name)
         self._directories.looked_up(parent)
         walks_again = paths.walks_again(thread)
         try:
             cached = None if walks_again else await self._cached(parent, name, who, thread)
             found = cached or await self._from_service(parent, name, who, thread)
         except StatusError as error:
+            if had and await paths.was_renamed(had, arrival) and (kept := await self._entry_of(had.object, parent)):
+                return kept
             if error.status is nfsstat3.NFS3ERR_NOENT:
                 dentries.refuse(parent, name)
             if walks_again:
                 paths.arrived(thread, None)
             raise
+        if had and await paths.was_renamed(had, arrival) and (kept := await self._entry_of(had.object, parent)):
+            return kept
         obj, timeout = found.attributes.fileid, 0.0
         if name == b"..":
             return self._attributes.entry(found.attributes, found.asked)
@@ -236,8 +239,9 @@ class NameLookup:
         """
         dentry = self._dentries.at(parent, name)
         obj = self._names.object_at(parent, name) if dentry is None else dentry.object
-        if obj is None or not is_directory(obj):
-            return None
+        return await self._entry_of(obj, parent) if obj is not None and is_directory(obj) else None
+
+    async def _entry_of(self, obj: int, parent: int) -> pyfuse3.EntryAttributes | None:
         try:
             with interruptible(NO_THREAD):
                 attributes, asked = await self._attributes.get(obj, self._own)

@@ -41,6 +41,8 @@ class Dentry:
     """This is when a LOOKUP last gave the name to a system call."""
     lease: bytes = b""
     """The object was delegated under this lease when the name was confirmed, so no other client has renamed it."""
+    left: float = -math.inf
+    """This is when this mount's last rename of the directory at this name ended."""
     opener: tuple[int, bool] | None = None
     """The last LOOKUP has asked the replicas for this thread, which is sure to open the name next or only may."""
 
