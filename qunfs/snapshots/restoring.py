@@ -5,7 +5,7 @@ whatever has a final name is whole, and a restore that was killed finds its draf
 """
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -16,6 +16,7 @@ from qunfs.blocks.messages import NAMES_MAX
 from qunfs.dump.lines import Item
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_NOREPLACE, CREATE3res, createmode3, ftype3, nfsstat3, sattr3
+from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import is_directory
 from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
@@ -113,9 +114,12 @@ class Restore:
         """Restore what a path leads to in the snapshot.  ``along`` has the objects on that path."""
         target, self._is_in_place = path if to is None else to, to is None
         await self._old.read(along[-1])
-        await self._find_hurt_files()
         found = await follow(self._live.core, target)
-        if len(found) <= len(target):
+        there = found[-1] if len(found) > len(target) else None
+        if there is not None:
+            await self._live.read(there)
+        await self._find_hurt_files(along[-1], there)
+        if there is None:
             if not is_directory(found[-1]) or (to is not None and len(found) < len(target)):
                 raise LocalError(
                     f"{path_text(target[:-1])} is no directory; make it, or choose another --to ({FROM_THE_ROOT})"
@@ -124,22 +128,37 @@ class Restore:
                 found.append(await self._make_parent(found[-1], target[:depth], along[depth]))
             place = _Place(found[-1], target[-1], None)
         else:
-            await self._live.read(found[-1])
             self._find_links(along[-1], found[-1])
             place = _Place(found[-2], target[-1], found[-1]) if target else _Place(found[0], b"", found[0])
         self._path = list(target[:-1])
         await (self._restore_tree if is_directory(along[-1]) else self._restore_file)(along[-1], place)
         return self.done
 
-    async def _find_hurt_files(self) -> None:
-        """Ask for all blocks first, so that no file is replaced by one that cannot be read."""
-        inventory, scrub = self._survey.inventory, Scrub(self._survey, quick=True, dry_run=True)
-        for obj, root in self._old.roots():
+    async def _find_hurt_files(self, old: int, live: int | None) -> None:
+        """Ask for all blocks first, so that no file is replaced by one that cannot be read.
+
+        A server notices rot only when it reads a block.  So the blocks that are to replace others are read.
+        """
+        await self._check_blocks(self._replacing(old, live), quick=False)
+        await self._check_blocks(self._old.roots(), quick=True)
+        self._hurt = set(self._survey.inventory.hurt(-1))
+
+    async def _check_blocks(self, roots: Iterable[tuple[int, bytes]], *, quick: bool) -> None:
+        inventory, scrub = self._survey.inventory, Scrub(self._survey, quick=quick, dry_run=True)
+        for obj, root in roots:
             inventory.take_root(obj, root)
         await self._survey.read_trees()
+        seen, total = 0, inventory.blocks()
         for names in inventory.names(NAMES_MAX):
-            await scrub.check(names)
-        self._hurt = set(inventory.hurt(-1))
+            await scrub.check(names, seen, total)
+            seen += len(names)
+
+    def _replacing(self, old: int, live: int | None) -> Iterator[tuple[int, bytes]]:
+        """Yield the files that are to replace other contents, with their roots."""
+        for a, b in pairs(self._old, self._live, (old, live), []) if self._overwrite else ():
+            was, there = self._old.item(a), self._live.item(b)
+            if a and was and there and was.attributes.store == REPLICATED and was.target not in (b"", there.target):
+                yield a, was.target
 
     def _find_links(self, old: int, live: int) -> None:
         """Find the files with several names of which one is there already."""

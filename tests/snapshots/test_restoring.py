@@ -1,12 +1,14 @@
 """These tests compare and restore."""
 
 import itertools
+import os
 import time
 
 import pytest
 import trio
 
 from qunfs import cluster
+from qunfs.blocks.sealing import Seal
 from qunfs.cluster.times import parse_times
 from qunfs.driver.client import QuClient
 from qunfs.nfs.service import MetadataService
@@ -162,6 +164,21 @@ def test_a_file_whose_blocks_are_lost_replaces_none(small: Site) -> None:
     assert small.json("snapshot restore", "latest", "/", "--overwrite", code=4)["left"] == 1
     assert small.do(User.read, b"f") == b"good"
     assert "cannot be read in full" in small.text("snapshot restore", "latest", "/f", "--to", "/g", code=4)
+
+
+def test_a_file_whose_blocks_have_rotted_unnoticed_replaces_none(small: Site) -> None:
+    small.do(User.write, b"f", b"rots" * 100)
+    small.take()
+    sealed = Seal(small.cluster.contents_key()).seal(b"rots" * 100)
+    rotten = 0
+    for segment in small.cluster.directory.glob("servers/*/blocks/*.segment"):
+        if (at := segment.read_bytes().find(sealed)) >= 0:
+            with segment.open("r+b") as file:
+                rotten += os.pwrite(file.fileno(), bytes([sealed[0] ^ 1]), at)
+    assert rotten
+    small.do(User.write, b"f", b"good")
+    assert small.json("snapshot restore", "latest", "/", "--overwrite", code=4)["left"] == 1
+    assert small.do(User.read, b"f") == b"good"
 
 
 def test_links_hold_in_whatever_order_their_names_come_back(small: Site) -> None:
