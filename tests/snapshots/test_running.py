@@ -177,7 +177,9 @@ def test_lost_segments_show_and_make_upkeep_scrub(tmp_path: Path, monkeypatch) -
         assert not upkeep_run.look(made, "client-1", "scrub").has_run
         for segment in made.directory.glob("servers/[01]/blocks/*.segment"):
             segment.unlink()
-        assert [line[:30] for line in problems(made)] == [f"block server {s}: has lost block" for s in (0, 1)]
+        told = {line[:30] for line in problems(made)}
+        told -= {f"block server {s}: did not return" for s in (0, 1)}  # Its own block may be among the lost.
+        assert told == {f"block server {s}: has lost block" for s in (0, 1)}
         assert "has lost blocks" in (made.directory / "log/server-0.log").read_text()
         assert upkeep_run.look(made, "client-1", "scrub").has_run
         assert not problems(made)
