@@ -32,6 +32,7 @@ from qunfs.protocol.model.errors import OperationRefused, WrongType
 from qunfs.protocol.model.operation import Answer, Call, Credentials, QueryUpdate
 from qunfs.scan.litter import SAMPLE
 from qunfs.scan.namespace_database import Book, State
+from qunfs.scan.pace import Pace
 
 SUPERUSER: Final = Credentials(0, 0)
 
@@ -53,6 +54,7 @@ class Walk:
     def __init__(self, core: QueryUpdate, book: Book, n: int, on_progress: Callable[[str], None]) -> None:
         self._core, self._book, self._n, self._on_progress = core, book, n, on_progress
         self._seen = 0
+        self.pace = Pace()
         self.mistyped: list[int] = []
         """These are some of the nameless objects that are of another type than their ids say."""
 
@@ -97,6 +99,7 @@ class Walk:
                 alike = list(group)
                 for start in range(0, len(alike), together):
                     nursery.start_soon(work, alike[start : start + together])
+        await self.pace.step()
 
     async def _unreadable(self, obj: int, via: int) -> None:
         """Record an object that cannot be read.

@@ -18,6 +18,7 @@ from qunfs.dump.settling import Settling
 from qunfs.dump.writing import Lines, Written
 from qunfs.objects.state import ROOT_ROW
 from qunfs.protocol.model.errors import LocalError
+from qunfs.scan.pace import Pace
 from qunfs.snapshots.catalog import FORMAT, Catalog, Head, Snapshot
 from qunfs.snapshots.keeping import Keeper
 from qunfs.snapshots.rows import Rows
@@ -35,6 +36,8 @@ HOW_TO_FREE: Final = (
 _UNSTORED_BYTES_MAX: Final = 4 << 20
 _SIZE_MAX: Final = (1 << 63) - 1
 _SHOWN_MAX: Final = 20
+_RESTS: Final = 1.0
+"""The walk rests for as long as it has worked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +99,9 @@ class Taker:
     async def _read(self, rows: Rows, still_s: float | None) -> Written:
         core, quorums = self._survey.core, self._holders.quorums
         with Copy(quorums.n) as copy:
-            settling = Settling(core, core, quorums, copy, Reader(core, copy, quorums.n, self._say), self._say)
+            reader = Reader(core, copy, quorums.n, self._say)
+            reader.pace = Pace(_RESTS if still_s is None else 0.0)  # A slow walk would seldom find a still tree.
+            settling = Settling(core, core, quorums, copy, reader, self._say)
             moment = await settling.run(still_s)
             read = await Lines(copy, rows.put, self._say, moment).give()
         read.set_aside, self._survey.litter = settling.set_aside, settling.litter
