@@ -68,7 +68,7 @@ def with_client(loaded: Cluster, client: str | None, work: Callable[[QuClient], 
     """Run work with a new client.  An error is raised as itself, and not in a group."""
 
     async def run() -> T:
-        async with open_client(loaded, client, REGISTRY, view=View.REPLICAS) as core:
+        async with open_client(loaded, client, REGISTRY, view=View.REPLICAS, follows=False) as core:
             return await work(core)
 
     try:

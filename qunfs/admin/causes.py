@@ -5,10 +5,16 @@ import os
 import re
 from typing import Final
 
+from qunfs.cluster import gate
+
 CLOCK: Final = "clock"
 OTHER_RELEASE: Final = "another release"
+SEALED: Final = "sealed"
+CLOSED: Final = "not open yet"
 _OTHER: Final = "unreachable"
 _SIGNS: Final = {
+    SEALED: gate.SEALED,
+    CLOSED: gate.CLOSED,
     "refused": os.strerror(errno.ECONNREFUSED),
     "time-out": "no answer|timed out",
     "wrong certificate": "certificate verify failed|shows the certificate of|certificate is not in the cluster",
@@ -19,6 +25,8 @@ _SIGNS: Final = {
 }
 """Each cause has a pattern, which matches the reason for which a connection has failed."""
 REMEDIES: Final = {
+    SEALED: "a resize is switching to other servers, or has done so; see below",
+    CLOSED: "it is a new server of a resize, and lacks the last cluster.toml",
     "refused": "nothing listens at that address; start the server there, or see its log",
     "time-out": "its host is down or overloaded, its process hangs, or a firewall drops packets",
     "wrong certificate": "if it has new keys, fetch the newest cluster.toml; else see who has its port",

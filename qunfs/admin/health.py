@@ -18,6 +18,7 @@ from qunfs.admin.disks import are_too_full
 from qunfs.admin.older import forked, newest
 from qunfs.admin.probing import probe_blocks, probe_names
 from qunfs.admin.rebuilding import STARTING
+from qunfs.admin.resize_status import ResizeStatus, Stage
 from qunfs.admin.suspects import suspects
 from qunfs.base.exception_groups import main_error
 from qunfs.base.system_errors import is_expected
@@ -87,6 +88,10 @@ class _Check:
                 nursery.start_soon(self._news.ask, self._client.name, self._seconds)
             status, liars = await self._try_replicas()
         problems = tuple(self._problems(status, liars))
+        if self._failure and self._loaded.resize is not None:
+            resize = await trio.to_thread.run_sync(ResizeStatus, status, self._client.name)
+            if resize.stage is not Stage.COPYING:
+                return Verdict(Health.DOWN if resize.stage is Stage.SEALED else Health.UNKNOWN, resize.line())
         if failure := self._failure or self._what_cannot_be_written(status):
             return Verdict(Health.DOWN, failure, problems)
         if problems:
@@ -111,7 +116,7 @@ class _Check:
             self._failure = await probe_names(core, self._client, self._seconds)
 
         async with (
-            open_client(self._loaded, self._client.name, REGISTRY, view=View.REPLICAS) as core,
+            open_client(self._loaded, self._client.name, REGISTRY, view=View.REPLICAS, follows=False) as core,
             trio.open_nursery() as nursery,
         ):
             nursery.start_soon(probe)

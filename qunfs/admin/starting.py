@@ -46,7 +46,7 @@ def start(
     """
 
     def launch(some: Sequence[int]) -> None:
-        if units.are_installed(loaded):
+        if units.are_installed(loaded) and not (loaded.is_new_set and _has_old_servers(loaded)):
             units.start(some, warn)
             return
         if some and is_root_visiting(loaded.directory):
@@ -59,6 +59,12 @@ def start(
     lost = require_may_start_empty(loaded, empty) if 0 < len(empty) < loaded.n else []
     launch(empty)
     return lost
+
+
+def _has_old_servers(loaded: Cluster) -> bool:
+    """Return whether this machine is in both sets of a resize.  Its units then belong to the old one."""
+    old = loaded.sets()[0]
+    return any(old.server_directory(server).is_dir() for server in range(old.n))
 
 
 def has_lost_data(directory: Path, server: int) -> str:

@@ -47,7 +47,8 @@ def run_as(
 
     async def run() -> T | None:
         result: T | None = None
-        async with open_client(loaded, name, REGISTRY, OBJECTS_KEPT, view) as core, trio.open_nursery() as nursery:
+        opened = open_client(loaded, name, REGISTRY, OBJECTS_KEPT, view, follows=False)  # A census counts servers.
+        async with opened as core, trio.open_nursery() as nursery:
             nursery.start_soon(cancel_on_signal, nursery.cancel_scope, signal.SIGINT, signal.SIGTERM)
             service = MetadataService(core, loaded.n, secrets.randbits)
             await read_root(core, service, SUPERUSER, wait, on_progress)

@@ -84,7 +84,8 @@ class Liar(Answerer):
 def lying(cluster: Cluster, server: int, kind: str) -> Iterator[int]:
     """Within the block a liar listens in place of a block server; its process number."""
     arguments = [str(cluster.directory), "--server", str(server), "--kind", kind]
-    with subprocess.Popen([sys.executable, "-m", __name__, *arguments], stdin=subprocess.DEVNULL) as child:
+    env = {**os.environ, processes.SERVER_SET: str(cluster.server_set)}
+    with subprocess.Popen([sys.executable, "-m", __name__, *arguments], stdin=subprocess.DEVNULL, env=env) as child:
         try:
             end = time.monotonic() + processes.START_SECONDS_MAX
             while (pid := block_pid(cluster, server)) != child.pid:
@@ -108,7 +109,7 @@ def main() -> int:
         "--while", dest="cue", type=Path, metavar="FILE", help="lie only while FILE exists, and count in its size"
     )
     given = parser.parse_args()
-    cluster = load(given.directory)
+    cluster = processes.set_to_serve(load(given.directory), given.server)
     if (honest := block_pid(cluster, given.server)) is not None:
         processes.send_signal(honest, signal.SIGKILL)
         processes.wait_gone([honest], processes.STOP_SECONDS_MAX)

@@ -290,7 +290,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error(f"--kind {given.kind} lies from the beginning: leave out {'--once' if lasts else '--while'}")
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     try:
-        loaded = cluster.load(given.directory)
+        loaded = processes.set_to_serve(cluster.load(given.directory), given.server)
         loaded.data_directory(given.server)
         with processes.registered(loaded, given.server):
             return _run(loaded, given.server, given.durability, _factory(given.kind, cue, lasts))

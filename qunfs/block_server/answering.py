@@ -6,7 +6,20 @@ from typing import Final
 
 from qunfs.block_server.store import BlockStore, log
 from qunfs.blocks import messages
-from qunfs.blocks.messages import GET, MORE, PUT, QUESTION, Left, Request, Status, Verb
+from qunfs.blocks.messages import (
+    CARRIED_ROW,
+    GET,
+    MORE,
+    PROMISE,
+    PUT,
+    QUESTION,
+    Entered,
+    Left,
+    Promise,
+    Request,
+    Status,
+    Verb,
+)
 from qunfs.blocks.names import name_of
 from qunfs.blocks.placing import share_of
 from qunfs.cluster.model import Client, Cluster, is_keeper
@@ -14,6 +27,7 @@ from qunfs.protocol.model.quorum import QuorumSystem
 
 Answer = tuple[Status, bytes]
 _FOR_ALL: Final = (Verb.USAGE, Verb.HAS, Verb.CONDITION, Verb.CATALOG)
+_MOVING: Final = (Verb.NEWS, Verb.CARRY, Verb.CARRY_ROW)
 _KEEPING: Final = (Verb.PIN, Verb.ENTER, Verb.ENTER_COPY)
 
 
@@ -21,6 +35,8 @@ def may_ask(client: Client, request: Request) -> bool:
     """Whether a client has the right to a request.  Lists are not for all: a name is enough to read a block."""
     if request.kind == PUT:
         return client.rights == "rw"
+    if request.kind == QUESTION and request.detail in _MOVING:
+        return client.moves and (request.detail == Verb.NEWS or client.rights == "rw")
     return request.kind == GET or request.detail in _FOR_ALL or is_keeper(client)
 
 
@@ -101,6 +117,13 @@ class Answerer:
                 return messages.pack_listing(store.page(names[0] if names else b""))
             case Verb.CATALOG:
                 return messages.pack_catalog([r._replace(head=shown_head(client, r.head)) for r in store.catalog()])
+            case Verb.NEWS:
+                return messages.pack_news(store.news(b"".join(names)))
+            case Verb.CARRY:
+                pairs = zip(names[::2], names[1::2], strict=True)
+                yes = store.carry({name: Promise(*PROMISE.unpack(promise)) for name, promise in pairs})
+            case Verb.CARRY_ROW:
+                yes = set(names) if store.carry_row(Entered(*CARRIED_ROW.unpack(b"".join(names)))) else set()
             case Verb.CONDITION:
                 return messages.pack_condition(store.condition())
             case Verb.SCRUBBED:

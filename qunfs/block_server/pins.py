@@ -29,6 +29,8 @@ COMMIT;
 """
 _EXTEND: Final = """INSERT INTO pins VALUES (?1, ?2, ?3) ON CONFLICT (name)
     DO UPDATE SET until = ?3, since = iif(until < ?2, ?2, since) WHERE until < ?3"""
+_CARRY: Final = """INSERT INTO pins VALUES (?1, ?2, ?3) ON CONFLICT (name)
+    DO UPDATE SET since = min(since, ?2), until = max(until, ?3)"""
 _ENTER: Final = """INSERT INTO catalog VALUES (?, ?, ?, ?, ?) ON CONFLICT (head, client)
     DO UPDATE SET until = max(until, excluded.until)"""
 
@@ -61,6 +63,17 @@ class Pins:
         """Pin blocks at least until a time."""
         with self._transaction():
             self._db.executemany(_EXTEND, [(name, now_ns, until_ns) for name in sorted(names)])
+
+    def of(self, name: bytes, now_ns: int) -> tuple[int, int]:
+        """Return since and until when a block is pinned, or two zeros if it is not."""
+        with self._minding_damage():
+            query = "SELECT since, until FROM pins WHERE name = ? AND until >= ?"
+            return self._db.execute(query, (name, now_ns)).fetchone() or (0, 0)
+
+    def carry(self, pins: Iterable[tuple[bytes, int, int]]) -> None:
+        """Take over pins that other servers have made, each with the times since and until when it holds."""
+        with self._transaction():
+            self._db.executemany(_CARRY, pins)
 
     def forget(self, deleted: Iterable[bytes]) -> None:
         """Remove the ended pins of blocks that were deleted."""

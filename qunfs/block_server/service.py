@@ -21,6 +21,7 @@ from qunfs.block_server.store import log
 from qunfs.blocks import messages
 from qunfs.blocks.messages import GET, MORE, PUT, QUESTION, WATCH, Status, Verb
 from qunfs.cluster import Cluster
+from qunfs.cluster.gate import Gate
 from qunfs.cluster.successor import renewed_servers
 from qunfs.cluster.watcher import LOOK_S, Watcher
 from qunfs.net.connection import Connection
@@ -46,6 +47,7 @@ class BlockService:
         self.reactor: Final = Reactor(self, tls, cluster.peers, messages.LIMITS, network=messages.NETWORK)
         self._waiting: dict[Connection, deque[bytes]] = {}
         self._paused: set[Connection] = set()
+        self._callers: set[Connection] = set()
         self._unsynced: list[tuple[Connection, Status]] = []
         self._sync_at = math.inf
         self._served: Counter[int] = Counter()
@@ -98,6 +100,19 @@ class BlockService:
         connection.widen(messages.SOCKET_BYTES)
         if connection.peer.kind != "client":
             connection.close("blocks are for clients")
+            return
+        self._callers.add(connection)
+        try:
+            self._gate.let_in(connection.peer)
+        except OSError as error:
+            log.error("block server %d cannot note a step of the resize: %s", self._server, error)
+            connection.close("the step is not noted")
+        self._hang_up_on_others()
+
+    def _hang_up_on_others(self) -> None:
+        for connection in list(self._callers):
+            if connection.peer.index not in self._gate.admitted:
+                connection.close("it is not admitted any more")
 
     def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
         """Requests wait for their turn."""
@@ -110,6 +125,7 @@ class BlockService:
         self._waiting.pop(connection, None)
         self._watches.pop(connection, None)
         self._paused.discard(connection)
+        self._callers.discard(connection)
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
         """A block server calls nobody."""
@@ -135,7 +151,7 @@ class BlockService:
             connection.close(f"malformed message: {error}")
             return
         self._served[request.kind] += 1
-        answer = self._answerer.answer(self._clients[connection.peer.index], request)
+        answer = self._answerer.answer(self._gate.admitted[connection.peer.index], request)
         if answer is None:
             return
         status, body = answer
@@ -165,7 +181,7 @@ class BlockService:
             disk_bytes = self._answerer.store.free() // self._sharing if watches else 0
             for watch in list(watches):
                 if not watch.connection.closed:
-                    watch.tell(self._answerer.left(self._clients[watch.connection.peer.index], disk_bytes))
+                    watch.tell(self._answerer.left(self._gate.admitted[watch.connection.peer.index], disk_bytes))
         self.reactor.flush()
 
     def _pause(self, connection: Connection, paused: bool) -> None:
@@ -184,13 +200,17 @@ class BlockService:
                 raise LocalError("it has another address now")
 
     def _renew(self, new: Cluster) -> None:
+        if new.server_set != self._cluster.server_set:
+            raise LocalError("a resize has ended, and this server is not among those that go on")
         is_renewed = self._server in renewed_servers(self._cluster, new)
         self.reactor.renew(new.server_tls(self._server), new.peers, everyone=is_renewed)
         self._use(new)
 
     def _use(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._clients = {client.index: client for client in cluster.clients}
+        self._gate = Gate(cluster, self._server)
+        self.reactor.gate = self._gate.refusal
+        self._hang_up_on_others()
         self._answerer.follow(cluster)
         self._sharing = sum(other.host == cluster.servers[self._server].host for other in cluster.servers)
         """Servers of one host are taken to share a disk."""

@@ -10,7 +10,7 @@ import os
 import sqlite3
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -22,9 +22,10 @@ from qunfs.block_server.index import Entry, Index
 from qunfs.block_server.log import SEGMENT_BYTES, SUFFIX, Log, Record, footprint
 from qunfs.block_server.losses import Losses
 from qunfs.block_server.pins import Pins
-from qunfs.blocks.messages import Condition, Draw, Entered, Left, Listed, Status, Usage
-from qunfs.blocks.names import name_of
+from qunfs.blocks.messages import PROMISE, Condition, Draw, Entered, Left, Listed, Promise, Status, Usage
+from qunfs.blocks.names import NAME_BYTES, name_of
 from qunfs.protocol.model.errors import StorageError
+from qunfs.protocol.model.news import ChangeLog, News
 
 log = logging.getLogger("qunfs.blocks")
 
@@ -86,6 +87,7 @@ class BlockStore:
             raise
         self._with_room(folder.upgrade)
         self._recent: dict[bytes, Entry] = {}
+        self._change_log = ChangeLog(NAME_BYTES)
         self._owes_pardon = False
         self._segment = -1
         self._new_segments: set[int] = set()
@@ -128,6 +130,7 @@ class BlockStore:
             if record.place // SEGMENT_BYTES != self._segment:
                 self._segment = record.place // SEGMENT_BYTES
                 self._new_segments.add(self._segment)
+        self._change_log.note(name)
         return Status.OK
 
     def commit(self) -> None:
@@ -222,6 +225,8 @@ class BlockStore:
         here = {entry.record.name for entry in self._entries(names) if self._is_here(entry)}
         self._with_room(lambda: self._pins.extend(here, self._clock(), until_ns))
         self._awaited[client] = set(names) - here
+        for name in here:
+            self._change_log.note(name)
         return here
 
     def is_pinned(self, name: bytes) -> bool:
@@ -244,6 +249,33 @@ class BlockStore:
             self._with_room(lambda: self._pins.drop(since_ns, version, self._clock()))
             log.warning("the snapshots since %s are dropped", time.ctime(since_ns // 10**9))
 
+    def news(self, cursor: bytes) -> News:
+        """Tell a resize of the blocks that were put or pinned since a cursor."""
+
+        def listing(after: bytes) -> list[bytes]:
+            return [self._news_of(listed.name) for listed in self.page(after)]
+
+        return self._change_log.news(cursor, self._clock(), listing, self._news_of)
+
+    def carry(self, promises: Mapping[bytes, Promise]) -> set[bytes]:
+        """Take over what the old servers have promised for some blocks, and return those that are here.
+
+        An owner of 0 leaves a block's owner as it is.
+        """
+        self._folder.require(*_DATABASES)
+        here = {entry.record.name: entry for entry in self._entries(list(promises)) if self._is_here(entry)}
+        owners = {name: promises[name].owner or entry.record.owner for name, entry in here.items()}
+        changed = [entry for name, entry in here.items() if owners[name] != entry.record.owner]
+        self._save([entry._replace(record=entry.record._replace(owner=owners[entry.record.name])) for entry in changed])
+        self._count()
+        if pinned := [(name, *promises[name][1:]) for name in sorted(here) if promises[name].until_ns]:
+            self._with_room(lambda: self._pins.carry(pinned))
+        return set(here)
+
+    def carry_row(self, row: Entered) -> bool:
+        """List a snapshot with the taker and the times that the old servers had.  Return whether there was room."""
+        return self._with_room(lambda: self._pins.enter(row))
+
     def now(self) -> int:
         """Return the time by the store's clock."""
         return self._clock()
@@ -253,6 +285,10 @@ class BlockStore:
         self._index.close()
         self._pins.close()
         self._log.close()
+
+    def _news_of(self, name: bytes) -> bytes:
+        entry = self._find(name)
+        return b"" if entry is None else name + PROMISE.pack(entry.record.owner, *self._pins.of(name, self._clock()))
 
     def _is_here(self, entry: Entry) -> bool:
         """A crash during a deletion leaves entries of erased blocks.  Those are marked, and have no pin."""

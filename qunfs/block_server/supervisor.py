@@ -32,7 +32,13 @@ class Supervisor:
     def __init__(self, cluster: Cluster, server: int, durability: str, line: socket.socket | None = None) -> None:
         """``line`` becomes its standard input, on which it is asked for its figures."""
         self._server, self._input = server, line.fileno() if line else subprocess.DEVNULL
-        arguments = [str(cluster.directory), str(server), durability, str(os.getpid()), *(["asked"] if line else [])]
+        arguments = [
+            str(cluster.directory),
+            cluster.label(server),
+            durability,
+            str(os.getpid()),
+            *(["asked"] if line else []),
+        ]
         self._command = [sys.executable, "-m", _MODULE, *arguments]
         self._lock, self._stopping = threading.Lock(), threading.Event()
         self._child = self._start()
@@ -90,7 +96,7 @@ def end_with(parent: int) -> None:
 
 def pid_file(cluster: Cluster, server: int) -> Path:
     """Where a block server writes its number once it listens."""
-    return cluster.run_directory / f"blocks-{server}.pid"
+    return cluster.run_directory / f"blocks-{cluster.label(server)}.pid"
 
 
 def block_pid(cluster: Cluster, server: int) -> int | None:

@@ -4,7 +4,7 @@ import contextlib
 import errno
 import os
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import trio
@@ -12,15 +12,16 @@ import trio
 from qunfs.blocks import messages
 from qunfs.blocks.dispatcher import FEW, Dispatcher
 from qunfs.blocks.lanes import SILENT_S, Job
-from qunfs.blocks.messages import GET, NAMES_MAX, PUT, QUESTION, Condition, Draw, Entered, Listed, Usage, Verb
+from qunfs.blocks.messages import GET, NAMES_MAX, PUT, QUESTION, Condition, Draw, Entered, Listed, Promise, Usage, Verb
 from qunfs.blocks.names import NAME_BYTES, SEALED_BYTES_MAX
 from qunfs.blocks.placing import lack_of_space, preference, usable_room
 from qunfs.cluster import Cluster
 from qunfs.driver.base import Driver
 from qunfs.net.connection import Connection
 from qunfs.net.tls import Peer
-from qunfs.protocol.model.errors import LocalError, OperationGivenUp
+from qunfs.protocol.model.errors import LocalError, Moved, OperationGivenUp
 from qunfs.protocol.model.evidence import Finding, Ground
+from qunfs.protocol.model.news import News
 
 __all__ = ["BlockClient", "Listed", "Usage"]
 
@@ -30,6 +31,7 @@ class BlockClient(Driver[Dispatcher]):
 
     _noun = "block server"
     _awake_s = 0.0  # looking again and again would take the processor from servers of lower priority
+    _tells_of_resize = False
 
     def __init__(self, cluster: Cluster, name: str | None = None) -> None:
         if not cluster.replicates_contents:
@@ -40,13 +42,13 @@ class BlockClient(Driver[Dispatcher]):
 
     async def put(self, blocks: Mapping[bytes, bytes], /, draw: Draw = Draw.NOTHING) -> None:
         """Return when t+b+1 servers have each block on disk.  Raises OSError when they refuse."""
-        n = self._cluster.n
-        await self._run([Job(PUT, name, block, preference(name, n), draw=draw) for name, block in blocks.items()])
+        await self._run_anywhere(
+            lambda n: [Job(PUT, name, block, preference(name, n), draw=draw) for name, block in blocks.items()]
+        )
 
     async def get(self, names: Sequence[bytes], /) -> list[memoryview]:
         """The blocks of these names, checked.  Raises OSError when one is gone for certain."""
-        n = self._cluster.n
-        return await self._run([Job(GET, name, b"", preference(name, n)) for name in names])
+        return await self._run_anywhere(lambda n: [Job(GET, name, b"", preference(name, n)) for name in names])
 
     def room(self) -> tuple[int, int] | None:
         """Total and free bytes for contents as of some seconds ago; servers of one host are taken to share a disk."""
@@ -67,7 +69,7 @@ class BlockClient(Driver[Dispatcher]):
 
         async def ask(server: int) -> None:
             nonlocal owed
-            with contextlib.suppress(OSError, OperationGivenUp):
+            with contextlib.suppress(OSError, OperationGivenUp, Moved):
                 await self._ask(server, Verb.USAGE, time_ns=messages.WATCH)
                 owed -= 1
             if not owed:
@@ -152,6 +154,21 @@ class BlockClient(Driver[Dispatcher]):
         """Tell it that what it had lost before a time of its clock has been seen to."""
         await self._ask(server, Verb.SCRUBBED, time_ns=began_ns)
 
+    async def news(self, server: int, cursor: bytes) -> News:
+        """Return the blocks that were put or pinned since a cursor.  This and the next two are only for a resize."""
+        news: News = await self._ask(server, Verb.NEWS, [cursor])
+        return news
+
+    async def carry(self, server: int, promises: Mapping[bytes, Promise]) -> list[bool]:
+        """Have it take over what the old servers have promised for some blocks, and return whether it has each."""
+        names = [part for name, promise in promises.items() for part in (name, messages.PROMISE.pack(*promise))]
+        return (await self._ask_of_each(server, Verb.CARRY, names))[::2]
+
+    async def carry_row(self, server: int, row: Entered) -> bool:
+        """Have it list a snapshot as the old servers did, and return whether it does."""
+        answers: list[bool] = await self._ask(server, Verb.CARRY_ROW, [messages.CARRIED_ROW.pack(*row)])
+        return answers[0]
+
     async def _ask_of_each(self, server: int, verb: Verb, names: Sequence[bytes], time_ns: int = 0) -> list[bool]:
         answers: list[bool] = []
         for at in range(0, len(names), NAMES_MAX):
@@ -163,6 +180,12 @@ class BlockClient(Driver[Dispatcher]):
         return (await self._run([Job(QUESTION, b"", question, [server], verb, direct=True)]))[0]
 
     # ---- driving
+
+    async def _run_anywhere(self, jobs_for: Callable[[int], list[Job]]) -> list[Any]:
+        """Run the jobs for so many servers, and again if a resize has ended meanwhile."""
+        while True:
+            with contextlib.suppress(Moved):
+                return await self._run(jobs_for(self._cluster.n))
 
     async def _run(self, jobs: list[Job]) -> list[Any]:
         if self._is_closed:
@@ -210,6 +233,9 @@ class BlockClient(Driver[Dispatcher]):
     def _why_waiting(self, _now: float, /) -> str:
         missing = "; ".join(self._down.get(s, f"server {s}: no answer") for s in self._client.missing())
         return f"block servers are missing: {missing}" if missing else "the block servers answer, but slowly"
+
+    def _moved(self, _now: float) -> None:
+        self._client = self._client.successor(self._cluster.quorums)
 
     def _renewed(self, server: int, _now: float) -> None:
         self._client.evidence.forget(server)

@@ -16,7 +16,7 @@ from qunfs.blocks.lanes import Job, Lane
 from qunfs.blocks.messages import GET, KINDS, MORE, NOTICE, PUT, QUESTION, Left, Status, Usage, Verb
 from qunfs.blocks.names import name_of
 from qunfs.protocol.client.state_machine import Completion, Output
-from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.errors import MalformedMessage, Moved
 from qunfs.protocol.model.evidence import Evidence, Ground
 from qunfs.protocol.model.quorum import QuorumSystem
 
@@ -81,6 +81,14 @@ class Dispatcher:
             job.ticket, job.began = self._ticket, now
             self._advance(job, urgent=len(jobs) <= FEW)
         return self._ticket
+
+    def successor(self, quorums: QuorumSystem) -> "Dispatcher":
+        """Return a dispatcher for other servers.  It completes this one's operations with Moved."""
+        new = Dispatcher(quorums)
+        new._ticket = self._ticket
+        new.counters.update(self.counters)
+        new._completions = [Completion(ticket, None, Moved()) for ticket in self._operations]
+        return new
 
     def cancel(self, ticket: int, _now: float, /) -> None:
         """Nobody waits for an operation any more."""

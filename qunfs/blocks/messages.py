@@ -16,6 +16,7 @@ from qunfs.blocks.names import NAME_BYTES, SEALED_BYTES_MAX
 from qunfs.net.limits import NetworkLimits
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.news import CURSOR_BYTES, News, news_untrusted
 
 PUT, GET, QUESTION = KINDS = range(3)
 NOTICE: Final = 3
@@ -43,6 +44,9 @@ _LISTED: Final = Struct(">32sIq")
 _NOTICE: Final = Struct(">BBQ")
 _ENTERED: Final = Struct(">32sI?qq")
 _CONDITION: Final = Struct(">qQQ")
+PROMISE: Final = Struct(">Iqq12x")
+CARRIED_ROW: Final = Struct(">32sI?qq11x")
+NEWS_ROW_BYTES: Final = NAME_BYTES + PROMISE.size
 
 
 class Status(IntEnum):
@@ -75,6 +79,12 @@ class Verb(IntEnum):
     CATALOG = 10
     CONDITION = 11
     SCRUBBED = 12
+    NEWS = 13
+    """This and the following are only for a resize.  The two names are a cursor."""
+    CARRY = 14
+    """Each block's name is followed by another name that holds its :class:`Promise`."""
+    CARRY_ROW = 15
+    """The two names hold a row of the catalog."""
 
 
 class Draw(IntEnum):
@@ -134,6 +144,14 @@ class Entered(NamedTuple):
     until_ns: int
 
 
+class Promise(NamedTuple):
+    """A server keeps this with a block: whose quota it counts against, and since and until when it is pinned."""
+
+    owner: int
+    since_ns: int
+    until_ns: int
+
+
 class Condition(NamedTuple):
     """A server tells its time, how many losses wait for a scrub, and the ``drop_version`` of its last drop."""
 
@@ -160,6 +178,8 @@ def parse_request_untrusted(payload: bytes) -> Request:
     count, rest = divmod(len(payload) - start, NAME_BYTES)
     if kind != QUESTION or detail >= len(Verb) or rest or count > NAMES_MAX:
         raise MalformedMessage("no request about blocks")
+    if (detail in (Verb.NEWS, Verb.CARRY_ROW) and count != 2) or (detail == Verb.CARRY and count % 2):
+        raise MalformedMessage("a question of a resize with a wrong number of names")
     names = [payload[at : at + NAME_BYTES] for at in range(start, len(payload), NAME_BYTES)]
     return Request(kind, detail, names, time_ns=_TIME.unpack_from(payload, HEAD_BYTES)[0])
 
@@ -203,7 +223,12 @@ def pack_condition(condition: Condition) -> bytes:
     return _CONDITION.pack(*condition)
 
 
-def parse_answer_untrusted(verb: int, question: bytes, body: memoryview) -> Usage | Condition | list[Any]:
+def pack_news(news: News) -> bytes:
+    """Return the answer to NEWS, whose rows are names with their promises."""
+    return news.cursor + bytes((news.more,)) + news.rows
+
+
+def parse_answer_untrusted(verb: int, question: bytes, body: memoryview) -> Usage | Condition | News | list[Any]:
     """The answer to a question: for most verbs, yes or no for each name.  Raises MalformedMessage."""
     names = question[_TIME.size :]
     if verb == Verb.USAGE:
@@ -212,6 +237,9 @@ def parse_answer_untrusted(verb: int, question: bytes, body: memoryview) -> Usag
         return _listing_untrusted(names, body)
     if verb == Verb.CATALOG:
         return [Entered(*row) for row in _rows_untrusted(_ENTERED, body)]
+    if verb == Verb.NEWS:
+        cursor, more, rows = body[:CURSOR_BYTES], body[CURSOR_BYTES : CURSOR_BYTES + 1], body[CURSOR_BYTES + 1 :]
+        return news_untrusted(bytes(rows), bytes(cursor), any(more), NEWS_ROW_BYTES)
     if verb == Verb.CONDITION:
         if len(body) != _CONDITION.size:
             raise MalformedMessage("a condition of a wrong length")

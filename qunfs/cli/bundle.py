@@ -24,6 +24,10 @@ def bundle(
     output: Annotated[
         Path | None, typer.Option("--output", "-o", metavar="FILE", help="The archive; - is standard output.")
     ] = None,
+    new_servers: Annotated[
+        list[int] | None,
+        typer.Option("--new-server", min=0, metavar="I", help="A new server of a resize; may be repeated."),
+    ] = None,
 ) -> None:
     """Pack what another machine needs.
 
@@ -41,10 +45,11 @@ def bundle(
     from qunfs.cluster import bundling
 
     who = [f"server {server}" for server in servers or ()] + [f"client {name}" for name in clients or ()]
+    who += [f"new server {server}" for server in new_servers or ()]
     if not who:
         raise typer.BadParameter("name who is on that machine: --server I, --client NAME or both")
     loaded = cluster.load(directory)
-    packed = bundling.bundle(loaded, servers or (), clients or ())
+    packed = bundling.bundle(loaded, servers or (), clients or (), new_servers or ())
     if output == Path("-"):
         if sys.stdout.isatty():
             raise LocalError("the archive is not for a terminal; give a file with --output")

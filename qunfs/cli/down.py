@@ -24,11 +24,13 @@ def down(directory: ClusterDirectory) -> None:
     """
     from qunfs import cluster
     from qunfs.admin import units, upkeep_beside
-    from qunfs.host import mounts
+    from qunfs.host import mounts, processes
 
     loaded = cluster.load(directory)
     upkeep_beside.stop(loaded)
     stopped = units.stop(loaded, range(loaded.n))
+    for new in loaded.sets()[1:]:
+        say(f"{counted(len(processes.stop(new, range(new.n))), 'new replica')} stopped")
     killed = [str(server) for server, needed_kill in stopped.items() if needed_kill]
     say(f"{counted(len(stopped), 'replica')} stopped" + (f"; SIGKILL needed for {', '.join(killed)}" if killed else ""))
     for record in mounts.records(loaded):

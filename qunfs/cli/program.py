@@ -14,7 +14,7 @@ GROUPS: Final = ("client", "server", "contents", "snapshot", "bench")
 COMMANDS: Final = (
     *("init", "up", "down", "reload", "serve", "mount", "umount", "nfs", "status", "top", "inspect", "trace"),
     *("locks", "rebuild", "fsck", "compact", "dump", "load", "handover", "upkeep", "bundle", "deploy", "demo"),
-    *("upgrade", "completion"),
+    *("upgrade", "resize", "completion"),
     *GROUPS,
 )
 """Each is a module of this package; if it is no group, the command is a function of the same name in it."""

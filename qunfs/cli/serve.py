@@ -1,5 +1,6 @@
 """``qunfs serve``: run one replica."""
 
+import os
 import sys
 from typing import Annotated
 
@@ -17,6 +18,10 @@ def serve(
     ] = False,
     listen: ListenOption = None,
     metrics: MetricsAddress = None,
+    server_set: Annotated[
+        int | None,
+        typer.Option("--set", min=1, metavar="N", help="During a resize, its set of servers; needed if both are here."),
+    ] = None,
 ) -> None:
     """Run one replica.
 
@@ -32,6 +37,9 @@ def serve(
     Exit codes: 0 stopped on request, 1 could not start or had to stop (one line says why), 2 wrong usage.
     """
     from qunfs.daemons.serve_process import ServeRequest, be_replica
+    from qunfs.host.processes import SERVER_SET
 
     listen_on(listen)
+    if server_set is not None:
+        os.environ[SERVER_SET] = str(server_set)
     sys.exit(be_replica(ServeRequest(directory, server, durability.value, accept_loss, metrics)))

@@ -16,6 +16,7 @@ from qunfs.admin.disks import full_disks
 from qunfs.admin.litter import litter_objects, littering, littering_lines
 from qunfs.admin.older import newest, older, steady_status
 from qunfs.admin.rebuilding import progress
+from qunfs.admin.resize_status import ResizeStatus
 from qunfs.admin.suspects import suspects
 from qunfs.admin.upgrade import Releases
 from qunfs.base.words import counted, plain
@@ -54,6 +55,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     waiting, behind, litter = what_is_missing(status), older(status, records), littering(status, time.time_ns())
     suspected, rows = suspects(status, records, contents.suspects() if contents else ()), status.rows()
     noted, releases = lost_bytes.remembered(loaded), Releases(status)
+    resize = None if loaded.resize is None else ResizeStatus(status, client)
     if noted and waiting is None:
         noted = lost_bytes.still_noted(loaded, client, noted)
     if as_json:
@@ -74,11 +76,14 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
             "lost_bytes": lost_bytes.as_objects(noted),
             "file_version": newest(status),
             "upgrade": releases.as_object(),
+            "resize": resize and resize.as_object(),
             "older": [{"who": one.who, "version": one.version} for one in behind],
         }
         print(json.dumps(told | (contents.as_object() if contents else {}), indent=2))
         return
     _tell_of_replicas(status, rows)
+    if resize is not None:
+        tell_whole(resize.line())
     for text in unsent.complaints(loaded, records, abandoned):
         tell_whole(text)
     if behind:

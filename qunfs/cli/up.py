@@ -3,6 +3,7 @@
 import shlex
 from collections.abc import Sequence
 from itertools import pairwise
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -49,14 +50,31 @@ def up(
     machine, 2 wrong usage.
     """
     from qunfs import cluster
-    from qunfs.admin import upkeep_beside
-    from qunfs.admin.starting import has_lost_data, of_this_machine, start
     from qunfs.cluster import taken
-    from qunfs.daemons.listening import loopback_warnings
-    from qunfs.host import processes
 
     listen_on(listen)
     loaded = taken.checked(cluster.load(directory))
+    sets = [one for one in loaded.sets() if any(map(one.is_here, range(one.n)))] or [loaded]
+    for place, one in enumerate(sets):
+        if len(sets) > 1:
+            say(f"the {'new' if place else 'old'} servers of the resize:")
+        _up(one, directory, durability, accept_loss, listen, None if place else metrics)
+
+
+def _up(
+    loaded: "Cluster",
+    directory: Path,
+    durability: Durability,
+    accept_loss: bool,
+    listen: str | None,
+    metrics: str | None,
+) -> None:
+    """Start this machine's replicas of one set."""
+    from qunfs.admin import upkeep_beside
+    from qunfs.admin.starting import has_lost_data, of_this_machine, start
+    from qunfs.daemons.listening import loopback_warnings
+    from qunfs.host import processes
+
     here, running = of_this_machine(loaded)
     missing = [server for server in here if server not in running]
     started: list[int] = []
@@ -86,7 +104,7 @@ def up(
             )
             break
     older = _tell_of_older_files(loaded, running)
-    if running or len(here) < loaded.n:  # those just started have this machine's clock
+    if not loaded.is_new_set and (running or len(here) < loaded.n):  # those just started have this machine's clock
         from qunfs.admin.clocks import clocks_of
 
         for line in clocks_of(loaded):

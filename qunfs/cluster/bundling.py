@@ -15,19 +15,25 @@ from qunfs.cluster.model import CONTENTS_KEY, FILE_NAME, Cluster, keys_directory
 from qunfs.protocol.model.errors import LocalError
 
 
-def bundle(cluster: Cluster, servers: Sequence[int], clients: Sequence[str]) -> bytes:
+def bundle(cluster: Cluster, servers: Sequence[int], clients: Sequence[str], new_servers: Sequence[int] = ()) -> bytes:
     """A tar archive, to be unpacked in the cluster's directory on the machine where these servers and clients run.
 
     Raises LocalError when their keys are not here, or are not those that cluster.toml names, and for an older
     file or a fork.
     """
     cluster = taken.checked(cluster)
+    if new_servers and cluster.resize is None:
+        raise LocalError("no resize is under way, so there are no new servers; give --server")
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w", format=tarfile.PAX_FORMAT) as archive:
         for server in servers:
-            cluster.server_tls(server), cluster.pair_keys(server)
-            own = cluster.server_directory(server)
-            _add_keys(archive, cluster, own, keys_directory(own, cluster.servers[server].certificate_der))
+            _add_server(archive, cluster, server)
+        for server in new_servers:
+            _add_server(archive, new := cluster.sets()[-1], server)
+            for file in sorted(new.types_directory(server).glob("*.py")):
+                place = file.relative_to(cluster.directory)
+                _add(archive, str(place.parent), 0o700, None)
+                _add(archive, str(place), 0o600, file.read_bytes())
         for name in clients:
             cluster.client_tls(name)
             own = cluster.client_directory(name)
@@ -46,6 +52,12 @@ def write(path: Path, content: bytes) -> None:
             file.write(content)
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}; choose another file with --output") from error
+
+
+def _add_server(archive: tarfile.TarFile, cluster: Cluster, server: int) -> None:
+    cluster.server_tls(server), cluster.pair_keys(server)
+    own = cluster.server_directory(server)
+    _add_keys(archive, cluster, own, keys_directory(own, cluster.servers[server].certificate_der))
 
 
 def _add_keys(archive: tarfile.TarFile, cluster: Cluster, own: Path, keys: Path) -> None:

@@ -49,7 +49,7 @@ def enable_contents(directory: Path | str, key_file: Path | None = None) -> Clus
     with _changing(directory) as cluster:
         if not cluster.replicates_contents:
             new = with_contents(cluster, key)
-            return _commit(cluster, servers=new.servers, key_fingerprint=new.key_fingerprint)
+            return commit(cluster, servers=new.servers, key_fingerprint=new.key_fingerprint)
         if key is not None and fingerprint_of(key) != cluster.key_fingerprint:
             raise LocalError(f"{cluster.directory} has another key already; make a cluster with local contents first")
         return cluster
@@ -58,7 +58,7 @@ def enable_contents(directory: Path | str, key_file: Path | None = None) -> Clus
 def raise_protocol(directory: Path | str) -> Cluster:
     """Return a cluster with the newest protocol of this release.  One that has it stays as it is."""
     with _changing(directory) as cluster:
-        return cluster if cluster.protocol == PROTOCOL else _commit(cluster, protocol=PROTOCOL)
+        return cluster if cluster.protocol == PROTOCOL else commit(cluster, protocol=PROTOCOL)
 
 
 def set_quota(directory: Path | str, name: str, quota_bytes: int | None) -> Cluster:
@@ -68,7 +68,7 @@ def set_quota(directory: Path | str, name: str, quota_bytes: int | None) -> Clus
             raise LocalError("quotas are for replicated contents; turn those on with: qunfs contents enable")
         old = cluster.client(name)
         new = replace(old, quota_bytes=quota_bytes)
-        return _commit(cluster, clients=tuple(new if client is old else client for client in cluster.clients))
+        return commit(cluster, clients=tuple(new if client is old else client for client in cluster.clients))
 
 
 def set_schedule(directory: Path | str, schedule: tuple[Rule, ...] | None, keep_max_s: float | None = None) -> Cluster:
@@ -84,14 +84,14 @@ def set_schedule(directory: Path | str, schedule: tuple[Rule, ...] | None, keep_
                 f"the schedule keeps snapshots for {time_text(longest_s)}: give a --keep-max that is no less"
             )
         times = replace(cluster.times, keep_max_s=keep_max_s or max(longest_s, cluster.times.keep_max_s))
-        return _commit(cluster, snapshots=snapshots, times=times)
+        return commit(cluster, snapshots=snapshots, times=times)
 
 
 def drop_snapshots(directory: Path | str, since: int) -> Cluster:
     """Return a cluster whose block servers give up the snapshots from a time on, in seconds since the epoch."""
     with _changing(directory) as cluster:
         version = next_version(cluster, cluster, *taken.others(cluster).values()).version
-        return _commit(cluster, snapshots=cluster.snapshots.with_drop(Drop(version, since)))
+        return commit(cluster, snapshots=cluster.snapshots.with_drop(Drop(version, since)))
 
 
 def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:
@@ -114,7 +114,7 @@ def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:
             certificate_der = new_certificate(fresh, common_name(cluster.identity, Peer("client", index)))
             if cluster.replicates_contents:
                 give_key(fresh.parent, any_key(cluster))
-            return _commit(cluster, clients=(*cluster.clients, Client(index, name, certificate_der, **allowed)))
+            return commit(cluster, clients=(*cluster.clients, Client(index, name, certificate_der, **allowed)))
 
 
 def remove_client(directory: Path | str, name: str) -> Cluster:
@@ -124,7 +124,7 @@ def remove_client(directory: Path | str, name: str) -> Cluster:
         left = tuple(client for client in cluster.clients if client is not removed)
         if not left:
             raise LocalError(f"{name} is the only client: add another one first, with: qunfs client add")
-        changed = _commit(cluster, clients=left)
+        changed = commit(cluster, clients=left)
         with contextlib.suppress(OSError, LocalError):  # they are of no use to anybody any more
             shutil.rmtree(own / FRESH, ignore_errors=True)
             for file in PRIVATE:
@@ -143,7 +143,7 @@ def rotate_client(directory: Path | str, name: str) -> Cluster:
             new = replace(
                 old, certificate_der=new_certificate(fresh, common_name(cluster.identity, Peer("client", old.index)))
             )
-            return _commit(cluster, clients=tuple(new if client is old else client for client in cluster.clients))
+            return commit(cluster, clients=tuple(new if client is old else client for client in cluster.clients))
 
 
 def rotate_server(
@@ -163,7 +163,7 @@ def rotate_server(
             replacement = os.urandom(8) if anew else old.replacement
             new = Server(server, host, port, certificate_der, new_mac_key(fresh), block_port, replacement)
             servers = tuple(new if other is old else other for other in cluster.servers)
-            return _commit(cluster, servers=with_block_ports(servers) if cluster.replicates_contents else servers)
+            return commit(cluster, servers=with_block_ports(servers) if cluster.replicates_contents else servers)
 
 
 def overrule(directory: Path | str) -> Cluster:
@@ -172,12 +172,12 @@ def overrule(directory: Path | str) -> Cluster:
     The newest of those is kept as ``cluster.toml.overruled``.  It may have other quorums or another genesis, by an
     edit that is now to be undone.
     """
-    with _locked(directory) as cluster:
+    with locked(directory) as cluster:
         for old in list(taken.others(cluster).values())[:1]:
             require_same_key(cluster, old)
             path = cluster.directory / FILE_NAME
             keys.replace(path.with_name(f"{FILE_NAME}.overruled"), text_of(old), path.stat().st_mode & 0o777)
-        return _commit(cluster)
+        return commit(cluster)
 
 
 def set_data_aside(cluster: Cluster, server: int) -> Path | None:
@@ -195,13 +195,17 @@ def set_data_aside(cluster: Cluster, server: int) -> Path | None:
 
 @contextlib.contextmanager
 def _changing(directory: Path | str) -> Iterator[Cluster]:
-    """Like :func:`_locked`; but no change is built on an older file or a fork."""
-    with _locked(directory) as cluster:
-        yield taken.checked(cluster)
+    """Like :func:`locked`; but no change is built on an older file or a fork, or during a resize."""
+    with locked(directory) as cluster:
+        if (cluster := taken.checked(cluster)).resize is not None:
+            raise LocalError(
+                "nothing changed: a resize is under way; finish it with qunfs resize DIR, or give --cancel"
+            )
+        yield cluster
 
 
 @contextlib.contextmanager
-def _locked(directory: Path | str) -> Iterator[Cluster]:
+def locked(directory: Path | str) -> Iterator[Cluster]:
     """The cluster in a directory, which nobody else changes within the block; errors of the disk are LocalErrors."""
     cluster = load(directory)
     try:
@@ -256,7 +260,7 @@ def _settle(own: Path) -> None:
     shutil.rmtree(fresh, ignore_errors=True)
 
 
-def _commit(cluster: Cluster, **changes: Any) -> Cluster:
+def commit(cluster: Cluster, **changes: Any) -> Cluster:
     """Replace cluster.toml in one step, and keep the old one beside it."""
     path = cluster.directory / FILE_NAME
     changed = next_version(replace(cluster, **changes), cluster, *taken.others(cluster).values())

@@ -15,14 +15,18 @@ from qunfs.cluster.model import (
     CLIENTS_MAX,
     FILE_NAME,
     ID_MAX,
+    KEY_NAMES,
     RESERVE_BYTES,
     Client,
     Cluster,
     Genesis,
+    Resize,
     Rights,
     Server,
+    ServerSet,
     Squash,
     Stamp,
+    resize_key,
 )
 from qunfs.cluster.saved_text import parsed
 from qunfs.cluster.snapshots import Snapshots
@@ -31,7 +35,7 @@ from qunfs.cluster.tables import REMEDY, Table
 from qunfs.cluster.times import TIME_KEYS, Times
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.protocols import FIRST, PROTOCOL, PROTOCOL_END
+from qunfs.protocol.model.protocols import FIRST, PROTOCOL, PROTOCOL_END, RESIZING
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.model.recursive_quorum import RecursiveThresholdQuorums
 
@@ -118,6 +122,9 @@ def _cluster_of(top: Table, stamp: Stamp | None) -> Cluster:
     servers = _load_servers(top, replicated)
     quorums = top.quorums(len(servers))
     root = top.table("genesis")
+    has_sets = protocol >= RESIZING  # In an older file, such a key is somebody's note.
+    server_set = top.integer("server_set", 1, VERSION_MAX) if has_sets and top.has("server_set") else 1
+    old = ServerSet(server_set, quorums, servers)
     cluster = Cluster(
         directory=top.path.parent,
         identity=top.hexadecimal("identity", 16),
@@ -140,14 +147,29 @@ def _cluster_of(top: Table, stamp: Stamp | None) -> Cluster:
         times=_load_times(top),
         snapshots=_load_snapshots(top),
         protocol=protocol,
+        server_set=server_set,
+        resize=_load_resize(top.table("resize"), old, replicated) if has_sets and top.has("resize") else None,
     )
     try:
-        _ = cluster.peers
+        _ = [one.peers for one in cluster.sets()]
     except LocalError as error:
         raise LocalError(f"{top.path}: {error}; {REMEDY}") from error
     for table in (top, *_tables_below(top)):
         table.warn_of_unknown()
     return cluster
+
+
+def _load_resize(table: Table, old: ServerSet, replicated: bool) -> Resize:
+    servers, keys = _load_servers(table, replicated), table.tables("key", len(KEY_NAMES))
+    if len(keys) < len(KEY_NAMES):
+        raise table.error("key", f"given {len(KEY_NAMES)} times, as qunfs resize has written it")
+    new = ServerSet(table.integer("server_set", old.number + 1, VERSION_MAX), table.quorums(len(servers)), servers)
+    named = zip(keys, KEY_NAMES, strict=True)
+    return Resize(
+        old,
+        new,
+        *[resize_key(key.integer("index", 1, INDEX_MAX), name, key.certificate("certificate")) for key, name in named],
+    )
 
 
 def _load_protocol(top: Table) -> int:
@@ -240,6 +262,7 @@ def _load_clients(top: Table) -> tuple[Client, ...]:
 
 def text_of(cluster: Cluster) -> str:
     """cluster.toml's text; :func:`load` reads it back."""
+    cluster = cluster.sets()[0]
     lines = [
         "# A qunfs cluster: every server and client needs this file, and it must be the same everywhere.",
         f"format = {FORMAT_REPLICATED if cluster.replicates_contents else FORMAT}",
@@ -247,6 +270,7 @@ def text_of(cluster: Cluster) -> str:
         *([f"protocol = {cluster.protocol}"] if cluster.protocol > FIRST else []),
         f'identity = "{cluster.identity.hex()}"',
         *_quorum_lines(cluster.quorums),
+        *([f"server_set = {cluster.server_set}"] if cluster.server_set > 1 else []),
         *([] if cluster.local_sockets else ["local_sockets = false"]),
         *_contents_lines(cluster),
         *([f"retired_index = {cluster.retired_index}"] if cluster.retired_index else []),
@@ -263,11 +287,7 @@ def text_of(cluster: Cluster) -> str:
         lines += ["", "[times]", *(f'{key} = "{text}"' for key, text in changed.items())]
     if changed_snapshots := cluster.snapshots.changed():
         lines += ["", "[snapshots]", *(f"{key} = {json.dumps(value)}" for key, value in changed_snapshots.items())]
-    for server in cluster.servers:
-        lines += ["", "[[server]]", f"index = {server.index}", f'host = "{server.host}"', f"port = {server.port}"]
-        lines += [f"block_port = {server.block_port}"] if server.block_port else []
-        lines += [f'replacement = "{server.replacement.hex()}"'] if server.replacement else []
-        lines += [f'mac_public = "{server.mac_public.hex()}"', _toml_certificate(server.certificate_der)]
+    lines += _server_lines(cluster.servers, "server")
     lines += [
         "",
         '# rights: "rw" or "ro"; squash: "none", "root" or "all"; uids and gids: [lowest, highest] it may act as.',
@@ -281,7 +301,28 @@ def text_of(cluster: Cluster) -> str:
             *([] if client.quota_bytes is None else [f"quota_bytes = {client.quota_bytes}"]),
             _toml_certificate(client.certificate_der),
         ]
-    return "\n".join(lines) + "\n"
+    return "\n".join([*lines, *_resize_lines(cluster.resize)]) + "\n"
+
+
+def _server_lines(servers: tuple[Server, ...], table: str) -> list[str]:
+    lines = []
+    for server in servers:
+        lines += ["", f"[[{table}]]", f"index = {server.index}", f'host = "{server.host}"', f"port = {server.port}"]
+        lines += [f"block_port = {server.block_port}"] if server.block_port else []
+        lines += [f'replacement = "{server.replacement.hex()}"'] if server.replacement else []
+        lines += [f'mac_public = "{server.mac_public.hex()}"', _toml_certificate(server.certificate_der)]
+    return lines
+
+
+def _resize_lines(resize: Resize | None) -> list[str]:
+    if resize is None:
+        return []
+    lines = ["", "# The cluster is moving to these servers.  Only qunfs resize may change or remove what follows."]
+    lines += ["[resize]", f"server_set = {resize.new.number}", *_quorum_lines(resize.new.quorums)]
+    lines += _server_lines(resize.new.servers, "resize.server")
+    for key in resize.keys:
+        lines += ["", f"[[resize.key]]  # {key.name}", f"index = {key.index}", _toml_certificate(key.certificate_der)]
+    return lines
 
 
 def _contents_lines(cluster: Cluster) -> list[str]:

@@ -23,13 +23,21 @@ _DIFFERENCES_MAX: Final = 8
 
 def link_of(cluster: Cluster) -> Link:
     """What later versions name this one by.  Files hold these hashes, so what goes into them must never change."""
-    servers = [[one.certificate_der.hex(), (one.mac_public + one.replacement).hex()] for one in cluster.servers]
+    cluster, *new = cluster.sets()
+    servers = [
+        [one.certificate_der.hex(), (one.mac_public + one.replacement).hex()]
+        for some in (cluster, *new)
+        for one in some.servers
+    ]
     clients = [
         [one.index, one.name, one.certificate_der.hex(), one.rights, one.squash, one.uids, one.gids, one.quota_bytes]
         for one in sorted(cluster.clients, key=lambda client: client.index)
     ]
     times = [changed for changed in (cluster.times.changed(), cluster.snapshots.changed()) if changed]
-    later = [cluster.protocol] if cluster.protocol > FIRST else []
+    later: list[Any] = [cluster.protocol] if cluster.protocol > FIRST else []
+    if cluster.resize is not None or cluster.server_set > 1:
+        later += [[[one.server_set, one.b, one.t] for one in (cluster, *new)]]
+        later += [[key.index, key.certificate_der.hex()] for key in (cluster.resize.keys if cluster.resize else ())]
     text = json.dumps(
         [cluster.identity.hex(), (cluster.key_fingerprint or b"").hex(), servers, clients, *times, *later]
     )
@@ -67,7 +75,7 @@ def follows(new: Cluster, old: Cluster) -> bool:
 
 def differences(old: Cluster, new: Cluster) -> str:
     """What the new file does to members that the old one does not; empty for nothing."""
-    found = list(_differences(old, new))
+    found = list(_differences(old.sets()[0], new.sets()[0]))
     more = len(found) - _DIFFERENCES_MAX
     return ", ".join(found[:_DIFFERENCES_MAX]) + (f", and {more} more" if more > 0 else "")
 
@@ -78,7 +86,11 @@ def _differences(old: Cluster, new: Cluster) -> Iterator[str]:
     yield from (f"lacks client {name}" for name in before if name not in now)
     for name, client in now.items():
         yield from _of_client(before.get(name, client), client)
-    for one, other in zip(old.servers, new.servers, strict=False):
+    if old.server_set != new.server_set:
+        yield f"has other servers, with b={new.b} and t={new.t}"
+    elif old.resize != new.resize:
+        yield "has no resize under way" if new.resize is None else "begins a resize"
+    for one, other in zip(old.servers, new.servers if old.server_set == new.server_set else (), strict=False):
         if one.replacement != other.replacement:
             yield f"has another server {one.index}"
         elif (one.certificate_der, one.mac_public) != (other.certificate_der, other.mac_public):

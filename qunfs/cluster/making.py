@@ -5,7 +5,7 @@ import random
 import re
 import shutil
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
@@ -53,8 +53,9 @@ def create(
     quorums = threshold(b, t, n) if levels is None else recursive_threshold(levels, n)
     _check_counts(quorums, clients if isinstance(clients, int) else len(clients))
     names = [f"client-{i + 1}" for i in range(clients)] if isinstance(clients, int) else list(clients)
-    addresses = _free_addresses(quorums.n) if addresses is None else addresses
-    _check_arguments(names, addresses)
+    addresses = free_addresses(quorums.n) if addresses is None else addresses
+    _check_names(names)
+    check_servers(quorums, addresses)
     check_times(times)
     if contents not in CONTENTS:
         raise LocalError(f"contents {contents!r}: choose {' or '.join(CONTENTS)}")
@@ -72,19 +73,24 @@ def create(
 
 def _check_counts(quorums: QuorumSystem, clients: int) -> None:
     """Before anything is made so many times."""
-    if quorums.n > DEFAULT_LIMITS.servers_max:
-        raise LocalError(
-            f"{quorums.n} servers are too many; choose b and t so that 3t+2b+1 is at most {DEFAULT_LIMITS.servers_max}"
-        )
+    check_servers(quorums, ())
     if not 1 <= clients <= CLIENTS_MAX:
         raise LocalError(_CLIENTS_RULE)
 
 
-def _check_arguments(names: Sequence[str], addresses: Sequence[tuple[str, int]]) -> None:
+def _check_names(names: Sequence[str]) -> None:
     if len(set(names)) < len(names):
         raise LocalError(_CLIENTS_RULE)
     for name in names:
         check_name(name)
+
+
+def check_servers(quorums: QuorumSystem, addresses: Sequence[tuple[str, int]]) -> None:
+    """Raises LocalError for too many servers, and for addresses that they cannot have."""
+    if quorums.n > DEFAULT_LIMITS.servers_max:
+        raise LocalError(
+            f"{quorums.n} servers are too many; choose b and t so that 3t+2b+1 is at most {DEFAULT_LIMITS.servers_max}"
+        )
     for host, port in addresses:
         check_address(host, port)
     if len(set(addresses)) < len(addresses):
@@ -117,12 +123,12 @@ def _port_range(count: int) -> range:
     return ports
 
 
-def _free_addresses(count: int) -> list[tuple[str, int]]:
+def free_addresses(count: int, used: Container[tuple[str, int]] = ()) -> list[tuple[str, int]]:
     """Neighbouring loopback ports that nobody listens on."""
     ports = _port_range(count)
     for _ in range(200):
         first = random.randrange(ports.start, ports.stop - count + 1)  # noqa: S311 - only to avoid other clusters
-        if all(is_free(port) for port in range(first, first + count)):
+        if all(is_free(port) and ("127.0.0.1", port) not in used for port in range(first, first + count)):
             return [("127.0.0.1", port) for port in range(first, first + count)]
     raise LocalError(
         f"no {count} free neighbouring ports from {ports.start} to {ports.stop - 1}; give --servers host:port"

@@ -43,6 +43,9 @@ CONTENTS_KEY: Final = "contents.key"
 RESERVE_BYTES: Final = 256 << 20
 """What blocks leave free on their disk by default: far more than the 32 MiB at which a replica begins to refuse."""
 
+KEY_NAMES: Final = ("copy", "seal", "open")
+"""A resize has three keys, which only its command holds."""
+
 Rights = Literal["rw", "ro"]
 Squash = Literal["none", "root", "all"]
 Stamp = tuple[int, int, int, int]
@@ -84,11 +87,13 @@ class Client:
     gids: tuple[int, int] = (0, ID_MAX)
     quota_bytes: int | None = None
     """How much it may store of replicated contents, not counting copies."""
+    moves: bool = False
+    """This is true only for the keys of a resize."""
 
     @property
     def granted(self) -> admission.Rights:
         """What it may do, as replicas take it."""
-        return admission.Rights(self.rights == "rw", admission.Squash(self.squash), self.uids, self.gids)
+        return admission.Rights(self.rights == "rw", admission.Squash(self.squash), self.uids, self.gids, self.moves)
 
     @property
     def may_act_for_root(self) -> bool:
@@ -99,6 +104,40 @@ class Client:
 def is_keeper(client: Client) -> bool:
     """Whether a client is an admin client: one that may write as root, and so could remove every file anyway."""
     return client.rights == "rw" and client.may_act_for_root
+
+
+@dataclass(frozen=True, slots=True)
+class ServerSet:
+    """The number of a set of servers is the version of cluster.toml that first named them."""
+
+    number: int
+    quorums: QuorumSystem
+    servers: tuple[Server, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Resize:
+    """A resize moves a cluster from one set of servers to another.  Servers know its keys as clients."""
+
+    old: ServerSet
+    new: ServerSet
+    copy: Client
+    seal: Client
+    open: Client
+
+    @property
+    def keys(self) -> tuple[Client, ...]:
+        return self.copy, self.seal, self.open
+
+
+def resize_key(index: int, name: str, certificate_der: bytes) -> Client:
+    """Return a key of a resize.  It may only read, unless a server's gate grants it more."""
+    return Client(index, name, certificate_der, "ro", moves=True)
+
+
+def label_of(server_set: int, server: int) -> str:
+    """Return what a server's folder, log and pid file are named after, since two sets may share a machine."""
+    return str(server) if server_set == 1 else f"{server_set}.{server}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,6 +177,36 @@ class Cluster:
     snapshots: Snapshots = NO_SNAPSHOTS
     protocol: int = FIRST
     """Servers send and store only what this protocol has, even if their release knows a later one."""
+    server_set: int = 1
+    """``quorums`` and ``servers`` are those of the set with this number."""
+    resize: Resize | None = None
+
+    def with_set(self, number: int) -> "Cluster":
+        """Return the cluster as it is with one of the two sets of a resize.  Another number changes nothing."""
+        for one in (self.resize.old, self.resize.new) if self.resize and number != self.server_set else ():
+            if one.number == number:
+                return replace(self, server_set=number, quorums=one.quorums, servers=one.servers)
+        return self
+
+    def require_set(self, number: int) -> "Cluster":
+        """Do as :meth:`with_set` does, but raise LocalError if the file has no such set."""
+        if (found := self.with_set(number)).server_set != number:
+            numbers = " and ".join(str(one.server_set) for one in self.sets())
+            raise LocalError(f"{self._toml}: has no servers of set {number}, but of set {numbers}")
+        return found
+
+    def sets(self) -> "list[Cluster]":
+        """Return the cluster once for each set of servers.  The first is what the file has at its top."""
+        return [self.with_set(one.number) for one in (self.resize.old, self.resize.new)] if self.resize else [self]
+
+    @property
+    def is_new_set(self) -> bool:
+        """Return whether these are the servers that a resize leads to."""
+        return self.resize is not None and self.server_set == self.resize.new.number
+
+    def label(self, server: int) -> str:
+        """Return what the files of a server are named after."""
+        return label_of(self.server_set, server)
 
     @cached_property
     def limits(self) -> Limits:
@@ -148,7 +217,11 @@ class Cluster:
     @property
     def highest_index(self) -> int:
         """That a client has had.  Answers, leases, quotas and blame go by the index, so none is given out twice."""
-        return max(self.retired_index, *(client.index for client in self.clients))
+        return max(self.retired_index, *(client.index for client in self._callers))
+
+    @property
+    def _callers(self) -> tuple[Client, ...]:
+        return (*self.clients, *(self.resize.keys if self.resize else ()))
 
     @property
     def replicates_contents(self) -> bool:
@@ -244,7 +317,7 @@ class Cluster:
     def peers(self) -> PeerDirectory:
         """All principals by certificate."""
         servers = {Peer("server", server.index): server.certificate_der for server in self.servers}
-        clients = {Peer("client", client.index): client.certificate_der for client in self.clients}
+        clients = {Peer("client", client.index): client.certificate_der for client in self._callers}
         return PeerDirectory(servers | clients, self.version, self.protocol)
 
     def server_tls(self, server: int) -> TlsIdentity:
@@ -305,11 +378,16 @@ class Cluster:
         """A server's private directory.  Raises LocalError when there is no such server."""
         if not 0 <= server < self.n:
             raise LocalError(f"{self._toml}: no server {server}; choose one from 0 to {self.n - 1}")
-        return self.directory / "servers" / str(server)
+        return self.directory / "servers" / self.label(server)
 
     def client_directory(self, name: str) -> Path:
         """A client's private directory.  Raises LocalError when there is no such client."""
-        return self.directory / "clients" / self.client(name).name
+        return (self.resize_directory if self.client(name).moves else self.directory / "clients") / name
+
+    @property
+    def resize_directory(self) -> Path:
+        """The command of a resize keeps its keys and notes here."""
+        return self.directory / "resize"
 
 
 def keys_directory(own: Path, pinned_der: bytes) -> Path:

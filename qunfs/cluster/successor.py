@@ -11,14 +11,17 @@ def successor(cluster: Cluster) -> Cluster:
     """The cluster by the file as it is now.
 
     Raises LocalError when it is older or a fork, or differs in what all who take part must agree on as long as any of
-    them runs.
+    them runs.  It has the same set of servers, unless a resize has left that.
     """
-    new = taken.checked(load(cluster.directory))
+    new = taken.checked(load(cluster.directory)).with_set(cluster.server_set)
     path = new.directory / FILE_NAME
     if new.identity != cluster.identity:
         raise LocalError(f"{path}: is that of another cluster; restore the file")
-    if (new.quorums, new.genesis) != (cluster.quorums, cluster.genesis):
-        raise LocalError(f"{path}: the number of servers, b, t, levels and genesis cannot change; restore the file")
+    if new.genesis != cluster.genesis or (new.server_set == cluster.server_set and new.quorums != cluster.quorums):
+        raise LocalError(
+            f"{path}: the number of servers, b, t, levels and genesis cannot change by an edit; restore the file, "
+            "and see: qunfs resize --help"
+        )
     require_same_key(new, cluster)
     taken.require_follows(new, cluster)
     taken.remember(new)

@@ -22,14 +22,16 @@ log = logging.getLogger(__name__)
 KEYS: Final = {
     "": (
         *("format", "version", "identity", "b", "t", "levels", "local_sockets"),
-        *("contents", "key_fingerprint", "reserve_bytes", "history", "retired_index", "protocol"),
-        *("genesis", "times", "snapshots", "server", "client"),
+        *("contents", "key_fingerprint", "reserve_bytes", "history", "retired_index", "protocol", "server_set"),
+        *("genesis", "times", "snapshots", "server", "client", "resize"),
     ),
     "genesis": ("uid", "gid", "mode", "time_ns"),
     "times": TIME_KEYS,
     "snapshots": ("schedule", "drops"),
     "server": ("index", "host", "port", "block_port", "mac_public", "certificate", "replacement"),
     "client": ("index", "name", "rights", "squash", "uids", "gids", "quota_bytes", "certificate"),
+    "resize": ("server_set", "b", "t", "server", "key"),
+    "key": ("index", "certificate"),
 }
 """Of each kind of table."""
 REMEDY: Final = "correct it or restore the file"
@@ -47,8 +49,10 @@ def _is_note(key: str, value: object) -> bool:
     """Whether a line was somebody's remark to the first release, which did not know these keys."""
     if key == "history":
         return not isinstance(value, list) or not any(_LINK.fullmatch(str(entry)) for entry in value)
-    if key in ("times", "snapshots"):
+    if key in ("times", "snapshots", "resize"):
         return not isinstance(value, dict)
+    if key == "server_set":
+        return type(value) is not int
     if key == "protocol":
         return type(value) is not int or value < FIRST
     if key == "replacement":

@@ -34,6 +34,7 @@ async def block_access(
         yield None, None
         return
     seal, blocks = Seal(cluster.contents_key(client)), BlockClient(cluster, client)
+    blocks.follows = True
 
     def may_write() -> bool:
         return blocks.cluster.client(client).rights == "rw"

@@ -1,4 +1,4 @@
-"""The process of one block server.  Replicas start it, with directory, server, durability and their own number."""
+"""The process of one block server.  Replicas start it, with directory, label, durability and their own number."""
 
 import signal
 import socket
@@ -22,8 +22,9 @@ def main(directory: str, server: str, durability: str, parent: str, asked: str =
     log_to_standard_error()
     line = socket.socket(fileno=0) if asked else None
     try:
-        loaded = taken.checked(cluster.load(directory))
-        return process.run(loaded, int(server), durability == "sync", line=line)
+        server_set, _, index = server.rpartition(".")
+        loaded = taken.checked(cluster.load(directory)).require_set(int(server_set or 1))
+        return process.run(loaded, int(index), durability == "sync", line=line)
     except Exception as error:
         if not is_expected(error):
             raise

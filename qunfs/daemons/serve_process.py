@@ -114,13 +114,13 @@ def be_replica(request: ServeRequest) -> int:
     from qunfs.daemons.listening import loopback_warnings
     from qunfs.host import processes, whereabouts
 
-    loaded = cluster.load(request.directory)
+    loaded = processes.set_to_serve(cluster.load(request.directory), request.server)
     loaded.data_directory(request.server)  # refuses a number that the cluster does not have
     with processes.registered(loaded, request.server):
         from qunfs.server import service
 
         throttle = log_to_standard_error()
-        loaded = taken.checked(loaded)
+        loaded = taken.checked(loaded).require_set(loaded.server_set)
         whereabouts.hold(loaded.run_directory)
         if not empty_start.has_data(loaded, request.server):
             empty_start.require_may_start_empty(loaded, [request.server])

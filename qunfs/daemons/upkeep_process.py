@@ -20,7 +20,7 @@ from typing import Final
 from qunfs import cluster
 from qunfs.block_server import priority
 from qunfs.cluster import Cluster
-from qunfs.cluster.file import stamp_of
+from qunfs.cluster.file import has_changed, stamp_of
 from qunfs.host import processes, whereabouts
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.notifying import tell_ready
@@ -133,9 +133,10 @@ def keep(loaded: Cluster, client: str, metrics: str | None, with_replicas: bool 
 
 
 def _has_replicas(loaded: Cluster) -> bool:
-    with suppress(OSError):
+    with suppress(OSError, LocalError):
         here = replace(loaded, directory=whereabouts.now(loaded.run_directory).parent)
-        return any(processes.replica_pid(here, server) is not None for server in range(loaded.n))
+        sets = (cluster.load(here.directory) if has_changed(here) else here).sets()  # A resize brings other servers.
+        return any(processes.replica_pid(one, server) is not None for one in sets for server in range(one.n))
     return True
 
 

@@ -145,6 +145,10 @@ class StandIn(Client):
             answers.append(new_tuple(Answer, (run.answer, None)))
         return answers
 
+    def move(self, quorums: QuorumSystem, now: float) -> None:
+        self.sender.n = quorums.n
+        super().move(quorums, now)
+
     def _query_copy(self, call: Call) -> Execution | None:
         copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
         ids, types = ids_and_types(call)

@@ -28,7 +28,8 @@ def compose(cluster: Cluster, image: str, client: str | None = None) -> Deployme
     servers, steps = "", ["docker compose up -d"]
     for server in cluster.servers:
         cluster.server_tls(server.index)  # the engine would put an empty directory in place of a missing one
-        servers += filled("compose/server.part", directory=directory, index=server.index, host=server.host)
+        own = {"index": server.index, "label": cluster.label(server.index), "host": server.host}
+        servers += filled("compose/server.part", directory=directory, **own)
     if cluster.replicates_contents and (keeper := keeper_here(cluster, cluster.client(client).name)):
         used = {server.host for server in cluster.servers}
         host = max(one for one in subnet.hosts() if str(one) not in used)  # the engine might choose a server's

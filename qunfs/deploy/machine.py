@@ -21,13 +21,15 @@ _TIMERS: Final = {"gc": "*-*-* 02:00", "scrub": "Sun *-*-* 04:00"}
 
 def systemd(cluster: Cluster, client: str | None) -> Deployment:
     """Units for those whose keys are here.  Raises LocalError."""
-    servers = [server for server in range(cluster.n) if cluster.server_directory(server).is_dir()]
+    cluster = next((one for one in cluster.sets() if _servers_with_keys(one)), cluster)
+    servers = _servers_with_keys(cluster)
     name = cluster.client(client).name
     keeper = keeper_here(cluster, name) if cluster.replicates_contents else None
     values = _values(cluster, servers, name) | {"upkeep": " qunfs-upkeep.service" if keeper else ""}
     files, steps = {}, ["with these in /etc/systemd/system: systemctl daemon-reload"]
     if servers:
-        files["qunfs-server@.service"] = filled("systemd/qunfs-server@.service", mounts=_mounts(cluster), **values)
+        own = {"mounts": _mounts(cluster), "label": cluster.label(0).removesuffix("0") + "%i"}
+        files["qunfs-server@.service"] = filled("systemd/qunfs-server@.service", **own, **values)
         steps.append("systemctl enable --now " + " ".join(f"qunfs-server@{server}" for server in servers))
     if client is not None or cluster.client_directory(name).is_dir():
         cluster.client_tls(name)
@@ -42,6 +44,10 @@ def systemd(cluster: Cluster, client: str | None) -> Deployment:
     if not files:
         raise LocalError(f"{cluster.directory}: no server's or client's keys are here; bring them with: qunfs bundle")
     return Deployment(files, steps)
+
+
+def _servers_with_keys(cluster: Cluster) -> list[int]:
+    return [server for server in range(cluster.n) if cluster.server_directory(server).is_dir()]
 
 
 def logrotate(cluster: Cluster) -> Deployment:

@@ -12,7 +12,7 @@ import select
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 import trio
@@ -22,13 +22,15 @@ from qunfs.cluster.model import Client as Principal
 from qunfs.cluster.successor import renewed_servers
 from qunfs.cluster.watcher import LOOK_S, Watcher
 from qunfs.driver import busy_polling
+from qunfs.driver.lookout import Lookout
 from qunfs.driver.run_queue import run_queue
 from qunfs.driver.wall_clock import WALL
 from qunfs.net.connection import Connection, send_each
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
 from qunfs.protocol.client.state_machine import Completion, Output
-from qunfs.protocol.model.errors import LocalError, MalformedMessage, OperationGivenUp
+from qunfs.protocol.model.errors import LocalError, MalformedMessage, Moved, OperationGivenUp
+from qunfs.protocol.model.quorum import mask_of
 
 log = logging.getLogger("qunfs.client")
 
@@ -37,6 +39,8 @@ REDIAL_MAX_S: Final = 1.0
 """Operations are to go on within two seconds of a server's return."""
 WAIT_REPORT_S: Final = 3.0
 """How long operations may wait for servers before the log says so (and again at every tenfold)."""
+_FOLLOW_S: Final = 0.2
+"""During a resize, a client looks so often whether it is to go to the new servers."""
 _CONNECT_S: Final = 2.0
 """How long a client waits at first for servers that neither take its call nor refuse it."""
 _PUMP_MAX_S: Final = 0.5
@@ -100,10 +104,14 @@ class Driver(ABC, Generic[M]):
     _noun = "server"
     """What the log calls those at the other end."""
     _awake_s = _AWAKE_S
+    follows = False
+    """This says whether operations go on at the new servers of a resize.  Otherwise :meth:`running` raises Moved."""
+    _tells_of_resize = True
 
     def __init__(self, cluster: Cluster, principal: Principal, client: M, servers: int) -> None:
         self._cluster, self._principal, self._client, self._servers = cluster, principal, client, range(servers)
-        self._is_closed = False
+        self._is_closed = self._is_left_behind = False
+        self._lookout: Lookout | None = None
         self._reactor = Reactor(self, cluster.client_tls(principal.name), cluster.peers)
         self._connections: dict[int, Connection] = {}
         self._down: dict[int, str] = {}
@@ -132,10 +140,11 @@ class Driver(ABC, Generic[M]):
         """What to sleep in until a connection has something, or (None) any has."""
 
     @asynccontextmanager
-    async def running(self, outlasts_cancellation: bool = False) -> AsyncIterator[None]:
+    async def running(self, outlasts_cancellation: bool = False, connect_s: float = _CONNECT_S) -> AsyncIterator[None]:
         """Connected within the block, and closed after it.
 
         ``outlasts_cancellation``: a block that is cancelled can still use the connections to clean up.
+        ``connect_s``: the block begins after so long, even if servers have neither answered nor refused.
         """
         pumping = trio.CancelScope(shield=outlasts_cancellation)
 
@@ -149,7 +158,7 @@ class Driver(ABC, Generic[M]):
                 nursery.start_soon(pump)
                 nursery.start_soon(self.watch_file)
                 try:
-                    await self.first_connections(_CONNECT_S)
+                    await self.first_connections(connect_s)
                     yield
                 finally:
                     pumping.cancel()
@@ -165,6 +174,9 @@ class Driver(ABC, Generic[M]):
 
     def _renewed(self, server: int, now: float) -> None:
         """A server has other keys."""
+
+    def _moved(self, now: float) -> None:
+        """The cluster has other servers now, none of which is connected yet."""
 
     def _malformed(self, server: int, why: str) -> None:
         """A server has sent what no correct one sends."""
@@ -225,8 +237,13 @@ class Driver(ABC, Generic[M]):
         principal = new.client(self._principal.name)
         if principal.index != self._principal.index:
             raise LocalError(f"client {principal.name} was removed and another one has its name now: mount anew")
+        if new.server_set != self._cluster.server_set:
+            self._move(new, principal)
+            return
         renewed, now = renewed_servers(self._cluster, new), time.monotonic()
         self._reactor.renew(new.client_tls(principal.name), new.peers)
+        if self._tells_of_resize and new.resize is not None and self._cluster.resize is None:
+            self._call_again()
         self._cluster, self._principal = new, principal
         for server in renewed:
             self._unmet.add(server)
@@ -235,6 +252,32 @@ class Driver(ABC, Generic[M]):
             if at != math.inf:  # else it is being called
                 self._redial[server] = (now, REDIAL_FIRST_S / 2)
         self._reactor.wake()
+
+    def _call_again(self) -> None:
+        """Servers hear a caller's version of cluster.toml only when it calls, and a resize waits for all to have it."""
+        for server, connection in list(self._connections.items()):
+            self._down[server] = "it is being called again"
+            connection.close(self._down[server])
+
+    def _move(self, new: Cluster, principal: Principal) -> None:
+        if new.server_set < self._cluster.server_set:
+            raise LocalError("it goes back to servers that a resize has left; restore the file")
+        if not self.follows:
+            self._is_left_behind = True
+            return
+        tls = new.client_tls(principal.name)
+        self._down = {server: self._down.get(server, "it is left") for server in self._servers}
+        for _ in range(2):  # A local call that is ended goes on by TCP, and must not be heard of after the move.
+            self._reactor.renew(tls, new.peers, everyone=True)
+            self._reactor.poll(0)
+        self._after_activity()
+        self._cluster, self._principal, self._servers = new, principal, range(new.n)
+        self._down, self._reached, self._unmet = {}, {}, set()
+        self._redial = dict.fromkeys(self._servers, (0.0, REDIAL_FIRST_S / 2))
+        self._moved(time.monotonic())
+        self._after_activity()
+        self._reactor.wake()
+        log.info("client %s goes on with %d new %ss", principal.name, new.n, self._noun)
 
     def give_up(self, task: trio.lowlevel.Task) -> bool:
         """Have a task that waits for servers get OperationGivenUp instead; whether it does wait."""
@@ -456,13 +499,32 @@ class Driver(ABC, Generic[M]):
         self._report_waiting()
 
     async def watch_file(self) -> None:
-        """Reload cluster.toml whenever it changes, until cancelled.  A thread reads it, for that takes a while."""
+        """Reload cluster.toml whenever it changes, and follow a resize, until cancelled.  Raises Moved.
+
+        A thread does the work, for that takes a while.
+        """
         who = f"client {self._principal.name}"
         watcher = Watcher(who, log, lambda new: trio.from_thread.run_sync(self.take_over, new))
-        while True:
-            await trio.sleep(LOOK_S)
+        while not self._is_left_behind:
+            await trio.sleep(LOOK_S if self._cluster.resize is None else _FOLLOW_S)
             if watcher.is_due(self._cluster):
                 await trio.to_thread.run_sync(watcher.reload, self._cluster)
+            if self._may_be_sealed_out():
+                with suppress(LocalError, OSError):  # It tries again, and the log says what operations wait for.
+                    await self._look_for_new_servers()
+        raise Moved
+
+    def _may_be_sealed_out(self) -> bool:
+        """Once a quorum is sealed, more servers are out of reach than can be faulty."""
+        cluster = self._cluster
+        is_on_old_set = cluster.resize is not None and not cluster.is_new_set and not self._principal.moves
+        return is_on_old_set and cluster.quorums.exceeds_faulty(mask_of(self.unreached()))
+
+    async def _look_for_new_servers(self) -> None:
+        if self._lookout is None or self._lookout.cluster.version != self._cluster.version:
+            self._lookout = Lookout(self._cluster.sets()[-1], self._principal.name)
+        if await trio.to_thread.run_sync(self._lookout.is_open, abandon_on_cancel=True):
+            self.take_over(self._lookout.cluster)
 
     def _report_waiting(self) -> None:
         text = self.waiting(self._reported)

@@ -4,13 +4,13 @@ import os
 import random
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from typing import Any, Final, cast
 
 import trio
 
-from qunfs.cluster import Cluster
+from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.driver.base import Driver
 from qunfs.driver.observing import Observed, Observer, tell
 from qunfs.driver.wall_clock import WALL
@@ -21,6 +21,7 @@ from qunfs.protocol.client.passes import View
 from qunfs.protocol.client.recheck import KeptAnswer
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.errors import Moved
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.messages import Chore, Reply, StatusQuery, StatusReply
 from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Registry
@@ -38,6 +39,7 @@ class QuClient(Driver[Client]):
     """The update core over the network; made by :func:`open_client` under trio.  Implements QueryUpdate."""
 
     _machine: type[Client] = Client
+    follows = True
 
     def __init__(
         self, cluster: Cluster, name: str | None, registry: Registry, objects_kept: int = OBJECTS_KEPT
@@ -57,6 +59,10 @@ class QuClient(Driver[Client]):
     def index(self) -> int:
         """The client's number in the cluster."""
         return self._principal.index
+
+    def server_count(self) -> int:
+        """Return how many servers the cluster has by now."""
+        return self._cluster.n
 
     async def query(self, *calls: Call) -> list[Answer]:
         """Answers in the order of the calls.
@@ -146,7 +152,7 @@ class QuClient(Driver[Client]):
 
     async def ask(self, server: int, question: Question, timeout_s: float) -> Reply | None:
         """What a server, which may lie, replies to a question; None when it does not in time."""
-        with trio.move_on_after(timeout_s):
+        with trio.move_on_after(timeout_s), suppress(Moved):
             reply: Reply = await self._finish(self._client.submit_question(server, question, time.monotonic()))
             return reply
         return None
@@ -187,7 +193,14 @@ class QuClient(Driver[Client]):
         silent = self._client.rpc.silent(now)
         missing = {s: self._down.get(s, "no answer") for s in silent}
         why = no_quorum(self._cluster.quorums, missing)
+        if why and not self._connections and self._cluster.resize is None:
+            why += f"; if the cluster was resized, bring its newest {FILE_NAME} to {self._cluster.directory}"
         return why or "enough servers answer; others contend, or repairs are under way"
+
+    def _moved(self, now: float) -> None:
+        self._greeted = [self._cluster.protocol] * self._cluster.n
+        self._client.wall_ns = WALL.now()
+        self._client.move(self._cluster.quorums, now)
 
     def _renewed(self, server: int, now: float) -> None:
         self._client.renewed(server, now)
@@ -215,13 +228,20 @@ def no_quorum(quorums: QuorumSystem, missing: Mapping[int, str]) -> str | None:
 
 @asynccontextmanager
 async def open_client(
-    cluster: Cluster, name: str | None, registry: Registry, objects_kept: int = OBJECTS_KEPT, view: View = View.PRESENT
+    cluster: Cluster,
+    name: str | None,
+    registry: Registry,
+    objects_kept: int = OBJECTS_KEPT,
+    view: View = View.PRESENT,
+    follows: bool = True,
 ) -> AsyncIterator[QuClient]:
     """A client of the cluster under one of its client names (None: the first); it caches ``objects_kept`` objects.
 
-    Raises LocalError for a name that the cluster does not have or keys that are missing.
+    Raises LocalError for a name that the cluster does not have or keys that are missing.  A client that ``follows``
+    goes on at the new servers of a resize.  For any other the block then raises LocalError.
     """
     client = QuClient(cluster, name, registry, objects_kept)
+    client.follows = follows
     client.use_view(view)
     async with client.running():
         yield client

@@ -13,7 +13,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
@@ -41,6 +41,9 @@ _PID_BYTES: Final = 8
 LOG_TAIL_BYTES: Final = 4096
 LISTENING: Final = "0A"
 """The state column of /proc/net/tcp for a listening socket."""
+
+SERVER_SET: Final = "QUNFS_SERVER_SET"
+"""This environment variable is behind --set.  It tells a replica to which set of a resize it belongs."""
 
 SERVE: Final = "qunfs.cli.main serve"
 """The module that runs a replica, and its first argument."""
@@ -130,9 +133,15 @@ def send_signal(pid: int, number: signal.Signals) -> None:
         raise LocalError(f"process {pid} belongs to another user; run this as that user or as root") from error
 
 
-def detached(command: Sequence[str], log: BinaryIO, stdin: BinaryIO | int = subprocess.DEVNULL) -> int:
+def detached(
+    command: Sequence[str],
+    log: BinaryIO,
+    stdin: BinaryIO | int = subprocess.DEVNULL,
+    variables: Mapping[str, str] | None = None,
+) -> int:
     """Start a program in a session of its own; its process number."""
-    child = subprocess.Popen(command, stdin=stdin, stdout=log, stderr=log, start_new_session=True, cwd="/")
+    env = {**os.environ, **(variables or {})}
+    child = subprocess.Popen(command, stdin=stdin, stdout=log, stderr=log, start_new_session=True, cwd="/", env=env)
     _children[child.pid] = child
     while child.poll() is None and not arguments_of(child.pid):
         time.sleep(0)  # the kernel says that a program has been started a moment before it shows its command line
@@ -161,6 +170,16 @@ def _runs(pid: int) -> bool:
 # Replicas
 
 
+def set_to_serve(cluster: "Cluster", server: int) -> "Cluster":
+    """Return the cluster with the set to which this process's server belongs.  Raises LocalError.
+
+    Unless that is given, it is the first set that has the server's folder on this machine.
+    """
+    if (given := os.environ.get(SERVER_SET, "")).isdecimal():
+        return cluster.require_set(int(given))
+    return next((one for one in cluster.sets() if server < one.n and one.server_directory(server).is_dir()), cluster)
+
+
 def log_directory(cluster: "Cluster") -> Path:
     """Where the processes of a cluster write their logs."""
     return cluster.directory / "log"
@@ -168,7 +187,7 @@ def log_directory(cluster: "Cluster") -> Path:
 
 def server_log(cluster: "Cluster", server: int) -> Path:
     """The log of a replica that :func:`start` started."""
-    return log_directory(cluster) / f"server-{server}.log"
+    return log_directory(cluster) / f"server-{cluster.label(server)}.log"
 
 
 def replica_pid(cluster: "Cluster", server: int) -> int | None:
@@ -208,7 +227,7 @@ def start(cluster: "Cluster", server: int, arguments: Sequence[str] = (), module
     with _writing(cluster):
         output = open_log(log)
     with output:
-        pid = detached(command, output)
+        pid = detached(command, output, variables={SERVER_SET: str(cluster.server_set)})
     _enter(cluster, server, pid)
     return pid
 
@@ -319,7 +338,7 @@ def _listening(port: int) -> Iterator[str]:
 
 
 def _pid_file(cluster: "Cluster", server: int) -> Path:
-    return cluster.run_directory / f"server-{server}.pid"
+    return cluster.run_directory / f"server-{cluster.label(server)}.pid"
 
 
 @contextlib.contextmanager

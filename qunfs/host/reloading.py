@@ -80,4 +80,4 @@ def _await_word(cluster: "Cluster", server: int, pid: int, reads: int, version: 
 
 
 def _word_file(cluster: "Cluster", server: int) -> Path:
-    return whereabouts.now(cluster.run_directory) / f"server-{server}.json"
+    return whereabouts.now(cluster.run_directory) / f"server-{cluster.label(server)}.json"

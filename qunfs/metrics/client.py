@@ -31,7 +31,7 @@ class ClientMetrics:
     """Serves the page from the moment it is made, from the latest record."""
 
     def __init__(self, core: QuClient, record: MountRecord, where: str) -> None:
-        self._servers = range(core.cluster.n)
+        self._core = core
         mount = os.fsencode(record.mountpoint).decode(errors="backslashreplace")
         self._make = page.Families("qunfs_client", core.cluster.identity, client=record.client, mount=mount)
         labels, about = self._make.labels, "How long operations took."
@@ -53,15 +53,15 @@ class ClientMetrics:
     def _collect(self) -> Iterator[Metric]:
         if time.monotonic() - self._noted > _STALE_S:
             raise page.NoFigures
-        record, make = self._record, self._make
+        record, make, servers = self._record, self._make, range(self._core.cluster.n)
         yield from make.of(_FIGURES, record.statistics)
         yield from self._seconds.collect()
         yield make.one("waiting", "1 while an operation has waited for seconds.", record.waiting is not None)
         yield make.one("config_version", "The version of cluster.toml in use.", record.file_version)
-        reached = {server: server not in record.unreached for server in self._servers}
+        reached = {server: server not in record.unreached for server in servers}
         yield make.by("server", "reaches", "1 if it is connected to the replica.", reached)
-        evidence = dict.fromkeys(self._servers, 0)
-        for suspect in record.suspects:
+        evidence = dict.fromkeys(servers, 0)
+        for suspect in [one for one in record.suspects if one["server"] in servers]:  # A resize may have just ended.
             evidence[suspect["server"]] = max(evidence[suspect["server"]], 2 if suspect["proof"] else 1)
         yield make.by("server", "evidence", "Against the server: 0 nothing, 1 suspicion, 2 proof of a lie.", evidence)
         if record.nfs_clients is None:

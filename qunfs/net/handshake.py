@@ -50,6 +50,9 @@ class HandshakeOwner(Owner, Protocol):
     def watch_caller(self, fd: int, events: int, callback: Callable[[int], None]) -> None:
         """As ``watch``, for somebody who calls and is not known yet."""
 
+    def refusal_of(self, peer: Peer) -> str:
+        """Return what this peer is told in place of a greeting, or an empty string if it is welcome."""
+
     def may_connect(self, peer: Peer) -> bool:
         """Whether this peer may have one more connection."""
 
@@ -278,13 +281,11 @@ class Handshake:
         self._step = self._await_greeting
 
     def _greet(self, sock: socket.socket, peer: Peer) -> None:
-        welcome = self._owner.may_connect(peer)
-        words = greeting(self._owner.peers.protocol, self.local)
-        if not welcome:
-            words = f"too many connections of {peer}".encode()
+        refusal = self._owner.refusal_of(peer)
+        words = refusal.encode() or greeting(self._owner.peers.protocol, self.local)
         _send(sock, self._channel.seal(frame_header(len(words), self._owner.frame_bytes_max) + words))
-        if not welcome:
-            self.fail(words.decode())
+        if refusal:
+            self.fail(refusal)
         elif self.local:
             self._peer = peer
             self._step = self._await_plain

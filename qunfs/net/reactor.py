@@ -80,6 +80,8 @@ class Reactor:
         self.unflushed: list[Connection] = []
         self.strangers_refused = 0
         """Incoming connections that never got as far as a known peer, for metrics."""
+        self.gate: Callable[[Peer], str] | None = None
+        """This returns why a known peer is not admitted, or an empty string."""
         self._handler = handler
         self._clock = clock
         self._dialling, self._accepting = make_contexts(tls, peers)
@@ -284,6 +286,12 @@ class Reactor:
     def connections_of(self, peer: Peer) -> int:
         """How many connections a peer has."""
         return self._connections_of[peer]
+
+    def refusal_of(self, peer: Peer) -> str:
+        """Return what a caller is told in place of a greeting, or an empty string if it is welcome."""
+        if not self.may_connect(peer):
+            return f"too many connections of {peer}"
+        return "" if self.gate is None else self.gate(peer)
 
     def may_connect(self, peer: Peer) -> bool:
         """Whether this peer may have one more connection."""

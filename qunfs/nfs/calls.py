@@ -145,7 +145,9 @@ class Procedures:
     def __init__(self, core: QueryUpdate, n: int, randbits: Callable[[int], int], *, spreads: bool = True) -> None:
         """``spreads``: whether wide directories below the root give their subdirectories other preferred quorums."""
         self._spreads = spreads
-        self._core, self._n, self._randbits = core, n, randbits
+        self._core, self._randbits = core, randbits
+        self._servers: Callable[[], int] = getattr(core, "server_count", lambda: n)
+        """A core that follows a resize knows how many servers there are by now."""
         self._client: int | None = getattr(core, "index", None)
         """The number by which replicas know the core.  A core without one has no private ids."""
         self._removed: Callable[[int], None] = getattr(core, "removed", lambda _: None)
@@ -172,6 +174,10 @@ class Procedures:
         service = copy.copy(self)
         service._receipt, service._before_update = (tag, now_ns), before_update
         return service
+
+    @property
+    def _n(self) -> int:
+        return self._servers()
 
     @property
     def core(self) -> QueryUpdate:

@@ -6,9 +6,9 @@ import msgpack
 
 from qunfs.protocol.model.errors import StorageError
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.store.interface import Rows
+from qunfs.protocol.store.interface import Rows, end_of
 from qunfs.registers.limits import ROW_OVERHEAD_BYTES
-from qunfs.registers.records import writer_of
+from qunfs.registers.records import VARIANT_BYTES, writer_of
 
 FORMAT: Final = b"qunfs registers 1"
 _FORMAT_ROW: Final = b"f"
@@ -39,6 +39,13 @@ class Table:
     def record(self, key: bytes) -> bytes:
         """What a register holds."""
         return self._get(_RECORD_ROW + key)
+
+    def has_other_than(self, prefixes: tuple[bytes, ...]) -> bool:
+        """Return whether there is a register whose name begins with none of these."""
+        start = len(_RECORD_ROW) + VARIANT_BYTES
+        if any(row.startswith(_RECORD_ROW) and not row[start:].startswith(prefixes) for row in self._unapplied):
+            return True
+        return any(not row[start:].startswith(prefixes) for row, _ in self._rows.scan(_RECORD_ROW, end_of(_RECORD_ROW)))
 
     def usage(self, client: int) -> int:
         """The cost of all registers that a client wrote last."""

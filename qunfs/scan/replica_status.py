@@ -13,6 +13,7 @@ from qunfs.protocol.model.disk_space import Room
 HELD: Final = ("live_objects", "dead_objects", "tombstones", "bytes_used", "bytes_on_disk")
 _COUNTS: Final = (*HELD, "uptime_s", "method", "answered", "queries", "barrier", "copy", "adopted", "syncs")
 _TEXT_MAX: Final = 400
+_TYPES_MAX: Final = 4096
 _RELEASE_MAX: Final = 80
 
 
@@ -58,6 +59,9 @@ class ReplicaStatus:
         self.rewrite_failure = failure[:_TEXT_MAX] if isinstance(failure, str) else None
         self.clients = {one for one in _list(told.get("clients")) if type(one) is int}
         """These clients are connected to the replica."""
+        self.older_clients = {one for one in _list(told.get("older_clients")) if type(one) is int}
+        """These clients have called it with an older cluster.toml than its own."""
+        self.types = str(self.values.get("types", ""))[:_TYPES_MAX].split()
         self.unreached: dict[int, str] = {s: why[:_TEXT_MAX] for s, why in _records(told.get("unreached"), int, str)}
         """This maps the servers that the replica cannot reach to the reasons."""
         self.suspects: list[tuple[int, str, int, int, int]] = _records(told.get("suspects"), int, str, int, int, int)

@@ -26,6 +26,8 @@ _ROOM_AT_FIRST: Final = 4 * RESERVE_BYTES
 """With less room no files are made: their log and reserve would take the last that the file system has."""
 _LOOK_S: Final = 1.0
 """How often to look whether the disk has room."""
+_OWN: Final = (b"mounts/", b"upkeep/", b"contents/")
+"""The registers that qunfs itself writes have names that begin so.  They are written anew after a resize."""
 _REPLY_BYTES_AT_ONCE: Final = 1 << 20
 """Replies beyond this leave before the batch is over: short questions can have long answers."""
 
@@ -47,6 +49,16 @@ class RegisterService:
     def fsyncs(self) -> int:
         """How often something was brought to the disk."""
         return self._fsyncs_before + (0 if self._rows is None else self._rows.fsyncs)
+
+    def has_users(self, now: float) -> bool:
+        """Return whether a program has written a register that is not one of qunfs's own, or may have."""
+        try:
+            if self._server is None and now >= self._reopen_at and self._directory.exists():
+                self._open()
+            return self._directory.exists() if self._server is None else self._server.table.has_other_than(_OWN)
+        except (OSError, StorageError, ValueError, struct.error) as error:
+            self._fail(error, now)
+            return True
 
     def take(self, connection: Connection, payload: bytes, now: float, wall_ns: int) -> None:
         """Serve one request.  Raises MalformedMessage."""
@@ -100,14 +112,19 @@ class RegisterService:
                     return pack_reply(number, OK)
                 if shutil.disk_usage(self._directory.parent).free < _ROOM_AT_FIRST:
                     return pack_reply(number, DISK_FULL)
-            self._rows = DiskRows(self._directory, self._durability)
-            self._server = self._serve(Table(self._rows))
-            self._rows.sync()  # what a killed process had left to the kernel is about to be acknowledged
-            sync_directory(self._directory.parent)
+            self._open()
+        assert self._rows is not None
+        assert self._server is not None
         if now >= self._look_at or self._rows.applied != self._applied_seen:
             self._look_at, self._applied_seen = now + _LOOK_S, self._rows.applied
             self._server.is_full = self._rows.room() < RESERVE_BYTES // 2
         return self._server.step(client, payload, wall_ns)
+
+    def _open(self) -> None:
+        self._rows = DiskRows(self._directory, self._durability)
+        self._server = self._serve(Table(self._rows))
+        self._rows.sync()  # what a killed process had left to the kernel is about to be acknowledged
+        sync_directory(self._directory.parent)
 
     def _serve(self, table: Table) -> RegisterServer:
         from qunfs.cluster.signatures import Signatures  # slow to load, and most replicas never need it

@@ -4,6 +4,7 @@ import logging
 import math
 import os
 import shlex
+import signal
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
@@ -14,6 +15,7 @@ from qunfs import native
 from qunfs.base import garbage_collection
 from qunfs.base.system_errors import explained
 from qunfs.cluster import FILE_NAME, Cluster
+from qunfs.cluster.gate import Gate
 from qunfs.cluster.history import link_of
 from qunfs.cluster.successor import renewed_servers
 from qunfs.cluster.watcher import Watcher
@@ -99,12 +101,16 @@ class Service:
         self._cluster, self._server, self._store, self._durability = cluster, server, store, durability
         self._file_hash = link_of(cluster)[1]
         self._shunned = shunned
+        self._types = " ".join(sorted([path.stem for path in cluster.types_directory(server).glob("*.py")]))
         self.on_reload: Callable[[Cluster], None] | None = None
         self.sweep = Sweep(store, cluster.limits)
         self._checkpoints = Checkpoints(store)
         self._turns = Turns(self)
         self._reactor = Reactor(self._turns, cluster.server_tls(server), cluster.peers)
-        self._rights = _rights(cluster)
+        self._rights: dict[int, Rights] = {}
+        self._links: dict[int, Connection] = {}
+        self._gate = Gate(cluster, server)
+        self._use_gate()
         self._authenticator = Authenticator(server, cluster.pair_keys(server))
         self._replica = factory(
             server,
@@ -124,7 +130,6 @@ class Service:
         self._watcher = Watcher(f"server {server}", log, self._take_over)
         self.reads = reads
         """How often this process has read cluster.toml again."""
-        self._links: dict[int, Connection] = {}
         self._origins: dict[Connection, Origin] = {}
         self._next_link = 1
         self._others = Links([other for other in range(cluster.n) if other != server], self._dial)
@@ -227,6 +232,8 @@ class Service:
         self._answer(self._replica.sweep(time.monotonic(), time.time_ns()))
         self._others.keep_up()
         self._tell_if_unnoted()
+        if self._cluster.resize is not None and self._watcher.is_due(self._cluster):  # The next file ends the resize.
+            self._give_word(self._watcher.reload(self._cluster))
         self._next_look = time.monotonic() + LOOK_S
 
     # ---- room on the disk
@@ -272,14 +279,18 @@ class Service:
 
     def _take_over(self, new: Cluster) -> None:
         """Raises LocalError, and then nothing has changed."""
+        if new.server_set != self._cluster.server_set:
+            log.info("a resize has ended, and server %d is not among the servers that go on", self._server)
+            os.kill(os.getpid(), signal.SIGTERM)
+            raise LocalError("it is not needed any more, and stops")
         before, now = self._cluster.servers[self._server], new.servers[self._server]
         if (before.host, before.port) != (now.host, now.port):
             raise LocalError(f"server {self._server} is to listen on {now.host}:{now.port}: restart it")
         pair_keys, renewed = new.pair_keys(self._server), renewed_servers(self._cluster, new)
         # If they are its own, all have called it by the old ones, and show it MACs that it cannot check any more.
         self._reactor.renew(new.server_tls(self._server), new.peers, everyone=self._server in renewed)
-        self._rights.clear()
-        self._rights.update(_rights(new))
+        self._gate = Gate(new, self._server)
+        self._use_gate()
         if renewed:
             self._authenticator.use(pair_keys)
         for server in renewed:
@@ -289,6 +300,25 @@ class Service:
         self._cluster, self._file_hash = new, link_of(new)[1]
         if self.on_reload is not None:
             self.on_reload(new)
+
+    def _use_gate(self) -> None:
+        """Give the admitted clients their rights, and hang up on all others."""
+        self._reactor.gate = self._gate.refusal
+        self._rights.clear()
+        self._rights.update({index: client.granted for index, client in self._gate.admitted.items()})
+        for connection in list(self._links.values()):
+            if connection.peer.kind == "client" and connection.peer.index not in self._rights:
+                connection.close("it is not admitted any more")
+
+    def _let_in(self, connection: Connection) -> None:
+        """Heed a call during a resize.  A key may seal or open this server, and a client may have come too late."""
+        try:
+            if self._gate.let_in(connection.peer):
+                log.info("server %d is %s", self._server, "open" if self._cluster.is_new_set else "sealed")
+        except OSError as error:
+            log.error("server %d cannot note a step of the resize: %s", self._server, error)
+            connection.close("the step is not noted")
+        self._use_gate()
 
     def _give_word(self, refused: str | None = None) -> None:
         """Report the outcome of a reload to whoever sent SIGHUP."""
@@ -342,6 +372,8 @@ class Service:
                 self._cluster.version,
             )
         if connection.peer.kind == "client":
+            if self._cluster.resize is not None:
+                self._let_in(connection)
             greeting = self._replica.greeting()
             if greeting:
                 connection.send(greeting)
@@ -482,6 +514,11 @@ class Service:
                 told.add((connection.caller.newest_protocol, connection.caller.release, connection.peer.index))
         return sorted(told)[:_RELEASES_NAMED]
 
+    def _older_clients(self) -> list[int]:
+        """Return the clients with a connection that was made under an older cluster.toml."""
+        clients = [connection for connection in self._origins if connection.peer.kind == "client"]
+        return sorted({one.peer.index for one in clients if (one.file_version or 0) < self._cluster.version})
+
     def _describe(self) -> dict[str, Any]:
         times = os.times()
         return {
@@ -493,6 +530,9 @@ class Service:
             "protocol": self._cluster.protocol,
             "newest_protocol": PROTOCOL,
             "client_releases": self._client_releases(),
+            "older_clients": self._older_clients(),
+            "users_registers": self.registers.has_users(time.monotonic()),
+            "types": self._types,
             "uptime_s": time.monotonic() - self._started,
             "durability": self._durability,
             "compiled": native.active(),
@@ -514,11 +554,6 @@ class Service:
             "room": self._replica.room.name.lower(),
             "wire_bytes": self._bytes_closed + sum(c.bytes_in + c.bytes_out for c in self._origins),
         }
-
-
-def _rights(cluster: Cluster) -> dict[int, Rights]:
-    """What each client may do, by its number."""
-    return {client.index: client.granted for client in cluster.clients}
 
 
 def _rebuild(cluster: Cluster, server: int) -> str:

@@ -17,7 +17,7 @@ import qunfs
 from qunfs.cluster import Cluster
 from qunfs.driver.registers import Registers
 from qunfs.host.mounts import MountRecord
-from qunfs.protocol.model.errors import LocalError, QunfsError
+from qunfs.protocol.model.errors import LocalError, Moved, QunfsError
 from qunfs.registers.variants import u_dissemination
 from qunfs.upkeep import notices
 from qunfs.upkeep.notices import Notice
@@ -41,11 +41,14 @@ log = logging.getLogger("qunfs.mount")
 async def publish(cluster: Callable[[], Cluster], record: Callable[[], MountRecord]) -> None:
     """Keep a mount's record in a register until cancelled, whatever goes wrong with that."""
     while True:
+        pause_s = RENEW_S
         try:
             await _publish(cluster(), record)
+        except* Moved:
+            pause_s = LOOK_S
         except* (QunfsError, OSError) as errors:
             log.warning("status on other machines will not show this mount: %s", errors.exceptions[0])
-        await trio.sleep(RENEW_S)
+        await trio.sleep(pause_s)
 
 
 async def _publish(cluster: Cluster, record: Callable[[], MountRecord]) -> None:

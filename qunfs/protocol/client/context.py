@@ -1,5 +1,6 @@
 """Operations of a client as generators: what they may wait for, and the state that they share."""
 
+import math
 from collections import defaultdict
 from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
@@ -12,7 +13,17 @@ from qunfs.protocol.client.repair_plan import Identity, Planner
 from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.model.disk_space import Shortage
 from qunfs.protocol.model.limits import Limits
-from qunfs.protocol.model.messages import Query, QueryReply, Reply, Roll, RollReply, StatusQuery, StatusReply
+from qunfs.protocol.model.messages import (
+    AskNews,
+    NewsReply,
+    Query,
+    QueryReply,
+    Reply,
+    Roll,
+    RollReply,
+    StatusQuery,
+    StatusReply,
+)
 from qunfs.protocol.model.operation import Call, Registry
 from qunfs.protocol.model.quorum import QuorumSystem
 
@@ -90,6 +101,8 @@ class ClientContext:
     passes: Passes = field(default_factory=Passes)
     now: Callable[[], float] = float
     """The monotonic clock."""
+    moved_at: float = -math.inf
+    """This is when the client last went to other servers.  Holders could not answer before, so waits begin anew."""
 
     def backoff(self, attempt: int, stretch: int = 1) -> Pause:
         """Randomised exponential back-off (paper section 3.5, "retry and backoff policies"), times ``stretch``."""
@@ -100,9 +113,14 @@ class ClientContext:
 
 # ---- asking one server something for which no quorum is needed: how it is, what it holds
 
-Question = Query | Roll | StatusQuery
+Question = Query | Roll | StatusQuery | AskNews
 
-_REPLIES: Final[dict[type[Any], type[Any]]] = {Query: QueryReply, Roll: RollReply, StatusQuery: StatusReply}
+_REPLIES: Final[dict[type[Any], type[Any]]] = {
+    Query: QueryReply,
+    Roll: RollReply,
+    StatusQuery: StatusReply,
+    AskNews: NewsReply,
+}
 
 
 class _Ask(Phase):

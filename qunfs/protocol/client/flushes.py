@@ -57,7 +57,7 @@ class Flush:
         if first.stage is Stage.QUEUING:
             row = yield from self._call(STEP, pack((serial, first.steps)))
         asked, late_s = context.now(), 0.0
-        while self._is_pending(first, row) and context.now() < asked + WAIT_S:
+        while self._is_pending(first, row) and context.now() < max(asked, context.moved_at) + WAIT_S:
             late_s = context.now() - asked  # A far reader's own round trips are not the holder's fault.
             yield Pause(ASK_EVERY_S)
             row = yield from self._call(CHECK, NO_ARGUMENT)

@@ -9,7 +9,7 @@ from qunfs.protocol.client.passes import Moment, View
 from qunfs.protocol.client.query_round import Item, QueryRound
 from qunfs.protocol.client.query_rule import Agreed
 from qunfs.protocol.client.repair import repair
-from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
+from qunfs.protocol.model.errors import LocalError, Moved, OperationRefused, WrongType
 from qunfs.protocol.model.lease import leases_in, object_of
 from qunfs.protocol.model.operation import Call, Code, Operation
 from qunfs.protocol.model.protocols import version_in
@@ -81,8 +81,17 @@ def not_covered(context: ClientContext, named: bytes, began: Moment, count: int)
 
 
 def _fetch_all(context: ClientContext, items: list[Item]) -> Running:
-    for batch in [items] if len(items) == 1 else _batches(context, items):
-        yield from _fetch(context, batch)
+    has_moved = False
+    try:
+        for batch in [items] if len(items) == 1 else _batches(context, items):
+            yield from _fetch(context, batch)
+    except Moved:
+        has_moved = True
+    if has_moved:
+        yield Leave()
+        for item in items:
+            item.at, item.seen, item.proofs = None, None, ()
+        yield from _fetch_all(context, [item for item in items if item.result is None])
 
 
 def _why(code: Code, operation: Operation) -> str:
@@ -117,9 +126,11 @@ def _item(context: ClientContext, call: Call) -> Item:
 def _fetch(context: ClientContext, items: list[Item]) -> Running:
     order = context.trust.preference(items[0].operation.objects[0]).to_ask
     want_auth = len(items) == 1 or items[0].call.for_update
-    attempt = 0
+    attempt, rpc = 0, context.rpc
     pending = items
     while pending:
+        if context.rpc is not rpc:  # The client has moved during a pause.
+            raise Moved
         whole_from = None
         for item in pending:
             if item.call.large:
@@ -161,7 +172,7 @@ def _is_answered_without(context: ClientContext, item: Item, gone: frozenset[int
     if gone.isdisjoint(item.objects):
         return False
     item.objects = tuple([obj for obj in item.objects if obj not in gone])
-    item.at = item.seen = None
+    item.at = item.seen = item.version = None
     if not item.objects:
         code, answer = outcome_on_removed(context.registry, item.operation)
         item.result = Agreed(code, answer, 0)

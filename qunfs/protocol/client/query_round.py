@@ -67,7 +67,7 @@ class Item:
         """Whether replies were full before its turn came."""
         self.result: Agreed | None = None
         self.version: LogicalTimestamp | None = None
-        """The version of the first object, if all replies have agreed on it."""
+        """The result is of this version of the first object.  It is None if the object is gone."""
         self.leases = b""
         """Updates that are queued under these leases may be missing from the result."""
         self.child: Call | None = None
@@ -177,8 +177,9 @@ class QueryRound(Reading):
         elif isinstance(judgement, Agreed):
             if len(parts) > 1:
                 self.contradicted |= _contradicted(parts, judgement)
-            else:
-                item.version = parts[0][0][0].lt
+            for fresh, servers in parts:  # All that have given the answer have computed it at one version.
+                if servers & judgement.servers:
+                    item.version = fresh[0].lt
             self._take(index, item, judgement, whole)
 
     def _judgement(self, index: int, item: Item, parts: Parts) -> Judgement:

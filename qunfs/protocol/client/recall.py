@@ -66,7 +66,7 @@ class Recalls:
             if not until:
                 context.counters["recalls"] += 1
                 until = _end_of(context.now())
-            if is_over or context.now() >= until:
+            if is_over or context.now() >= max(until, context.moved_at + WAIT_S):
                 break
             if not is_worth_waiting:
                 context.counters["leases not waited for"] += 1

@@ -7,6 +7,7 @@ from qunfs.protocol.client.context import ClientContext, Running
 from qunfs.protocol.client.history_read import Reading
 from qunfs.protocol.client.passes import Moment
 from qunfs.protocol.client.query import ask_replicas, not_covered
+from qunfs.protocol.model.errors import Moved
 from qunfs.protocol.model.history import LogicalTimestamp
 from qunfs.protocol.model.messages import QueryItem, QueryReply
 from qunfs.protocol.model.operation import Call, Code
@@ -35,8 +36,11 @@ def recheck(context: ClientContext, kept: Sequence[KeptAnswer]) -> Running:
     unchanged: set[int] = set()
     if known:
         phase = _Versions(context, known)
-        yield phase
-        unchanged = phase.unchanged
+        try:
+            yield phase
+            unchanged = phase.unchanged
+        except Moved:
+            unchanged = set()
     present = [one for one in kept if one.obj in unchanged]
     items = yield from ask_replicas(context, [one.call for one in kept if one.obj not in unchanged])
     present += [KeptAnswer(item.call, item.version, item.result.answer, item.leases) for item in items]

@@ -22,7 +22,7 @@ from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.client.server_lives import Renewals
 from qunfs.protocol.client.update import update
 from qunfs.protocol.model.disk_space import Shortage
-from qunfs.protocol.model.errors import MalformedMessage, OperationRefused, QunfsError
+from qunfs.protocol.model.errors import MalformedMessage, Moved, OperationRefused, QunfsError
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import LivesReply, Type
@@ -99,7 +99,7 @@ class Client:
         buffers: int = BUFFERS,
         objects_kept: int = OBJECTS_KEPT,
     ) -> None:
-        self._quorums = quorums
+        self._quorums, self._objects_kept = quorums, objects_kept
         self._trust = Trust(quorums, lambda: self.wall_ns)
         self.rpc = QuorumRpc(quorums)
         cache = HistoryCache(quorums, self._trust, objects_kept)
@@ -210,6 +210,28 @@ class Client:
         self._trust.reached(self.rpc.reachable - {server})
         self._context.shortage.told(server, False)
         self.rpc.disconnected(server, now)
+        self._settle()
+
+    def move(self, quorums: QuorumSystem, now: float) -> None:
+        """Go on at other servers, none of which is connected yet.  They have all objects, so sessions stay valid.
+
+        Requests that are under way end with Moved.  Queries and updates then begin anew, and questions fail.
+        """
+        context, counters = self._context, self.rpc.counters
+        self._now = context.moved_at = now
+        begun = [work for work in self._works.values() if not work.waits_for_buffers]
+        self._buffers += (self._quorums.n - quorums.n) * len(begun)
+        self._quorums = context.quorums = quorums
+        self._trust = context.trust = Trust(quorums, lambda: self.wall_ns)
+        self.rpc = context.rpc = QuorumRpc(quorums)
+        self.rpc.counters = counters
+        context.cache = HistoryCache(quorums, self._trust, self._objects_kept)
+        context.planner = Planner(quorums, context.cache, context.identity, self._trust)
+        context.shortage, self._renewals, self._known = Shortage(quorums), Renewals(quorums), set()
+        under_way, self._by_phase = self._by_phase, {}
+        for phase, work in under_way.items():
+            work.phase = None
+            self._advance(work, None, Moved(phase.name == "METHOD" and phase.sent != 0))
         self._settle()
 
     def use_view(self, view: View) -> None:
@@ -351,18 +373,18 @@ class Client:
             else:
                 return
 
-    def _advance(self, work: _Work, value: Any) -> None:
+    def _advance(self, work: _Work, value: Any, thrown: Moved | None = None) -> None:
         """Run an operation up to the next thing it waits for."""
         while True:
             try:
-                step = work.run.send(value)
+                step = work.run.send(value) if thrown is None else work.run.throw(thrown)
             except StopIteration as stop:
                 self._complete(work, Completion(work.ticket, stop.value, None))
                 return
             except QunfsError as error:
                 self._complete(work, Completion(work.ticket, None, error))
                 return
-            value = None
+            value = thrown = None
             if isinstance(step, Queue):
                 if not self._enter_queues(work, step.objects):
                     work.waits_for_queue = True

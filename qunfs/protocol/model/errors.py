@@ -62,6 +62,15 @@ class NotThoughtOf(QunfsError):
         self.is_server, self.principal = is_server, principal
 
 
+class Moved(LocalError):
+    """A resize has ended, so a client's servers are others now."""
+
+    def __init__(self, was_sent: bool = False) -> None:
+        super().__init__("the cluster has moved to other servers; run this again, with the newest cluster.toml")
+        self.was_sent = was_sent
+        """This says whether an update was on its way to the old servers."""
+
+
 class OperationRefused(QunfsError):
     """Replicas refused an operation: not allowed, or not one they know."""
 

@@ -18,6 +18,7 @@ import msgpack
 
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import DIGEST_BYTES, Candidate, LogicalTimestamp, ReplicaHistory
+from qunfs.protocol.model.news import News
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.packing import bytes_head, pack
 
@@ -56,6 +57,7 @@ class Type(IntEnum):
     CLOCK = 9
     BEGIN = 10
     RECALL = 11
+    NEWS = 12
     QUERY_REPLY = 17
     UPDATE_REPLY = 18
     STATUS_REPLY = 20
@@ -66,6 +68,7 @@ class Type(IntEnum):
     BEGIN_REPLY = 26
     RECALL_REPLY = 27
     LIVES_REPLY = 28
+    NEWS_REPLY = 29
 
 
 class Status(IntEnum):
@@ -178,6 +181,16 @@ class Roll(NamedTuple):
     def pack(self, number: int) -> bytes:
         """The payload."""
         return _pack(Type.ROLL, number, (self.after, self.most))
+
+
+class AskNews(NamedTuple):
+    """A resize asks for the objects that have changed since a cursor."""
+
+    cursor: bytes
+
+    def pack(self, number: int) -> bytes:
+        """The payload."""
+        return _pack(Type.NEWS, number, (self.cursor,))
 
 
 class AskTurns(NamedTuple):
@@ -417,6 +430,16 @@ class RollReply(NamedTuple):
         return join_reply(Type.ROLL_REPLY, number, pack((self.status, listed, self.more)))
 
 
+class NewsReply(NamedTuple):
+    """The rows of these news are ids with their newest versions."""
+
+    news: News
+
+    def pack(self, number: int) -> bytes:
+        """The payload."""
+        return join_reply(Type.NEWS_REPLY, number, pack(self.news))
+
+
 class ClockReply(NamedTuple):
     """The time of a replica's common clock in microseconds."""
 
@@ -482,7 +505,9 @@ class LivesReply(NamedTuple):
         return join_reply(Type.LIVES_REPLY, number, pack(self))
 
 
-ToServer = Query | Update | Adopt | StatusQuery | Vouch | Sync | Roll | AskTurns | ClockQuestion | Begin | Recall
+ToServer = (
+    Query | Update | Adopt | StatusQuery | Vouch | Sync | Roll | AskTurns | ClockQuestion | Begin | Recall | AskNews
+)
 Reply = (
     QueryReply
     | UpdateReply
@@ -494,6 +519,7 @@ Reply = (
     | BeginReply
     | RecallReply
     | LivesReply
+    | NewsReply
 )
 
 

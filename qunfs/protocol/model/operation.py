@@ -147,6 +147,8 @@ class Method:
     """For updates that replicas may lack or differ on: no group may have one, for they would all accept the group."""
     any_id: bool = False
     """The superuser's updates that restore or mend a tree set this: they need no nonce for an unused private id."""
+    raw: bool = False
+    """Only a resize may call such a method.  Types, marks, the duplicate cache and the limit on litter do not apply."""
 
 
 NO_ARGUMENT: Final = b"\xc0"

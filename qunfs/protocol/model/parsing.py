@@ -31,6 +31,7 @@ from qunfs.protocol.model.messages import (
     HEADER,
     HELD_BYTES,
     Adopt,
+    AskNews,
     AskTurns,
     Begin,
     BeginReply,
@@ -41,6 +42,7 @@ from qunfs.protocol.model.messages import (
     Followed,
     Listed,
     LivesReply,
+    NewsReply,
     Query,
     QueryItem,
     QueryReply,
@@ -63,6 +65,7 @@ from qunfs.protocol.model.messages import (
     Vouch,
     VouchReply,
 )
+from qunfs.protocol.model.news import CURSOR_BYTES, OBJECT_BYTES, news_untrusted
 from qunfs.protocol.model.operation import Code, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import new_tuple
 
@@ -310,6 +313,13 @@ def _sync_untrusted(body: object) -> Sync:
     return Sync(_object_untrusted(obj), _timestamp_untrusted(base), _timestamp_untrusted(target), after, whole)
 
 
+def _ask_news_untrusted(body: object) -> AskNews:
+    (cursor,) = _fields_untrusted(body, bytes)
+    if len(cursor) != CURSOR_BYTES:
+        raise MalformedMessage("not a cursor")
+    return AskNews(cursor)
+
+
 def _roll_untrusted(body: object) -> Roll:
     after, most = _fields_untrusted(body, int, int)
     if not 0 <= after < _OBJECT_END - 1 or not 0 < most <= DEFAULT_LIMITS.roll_entries_max:
@@ -349,6 +359,7 @@ _TO_SERVER: Final[dict[int, Callable[[object], ToServer]]] = {
     int(Type.VOUCH): _vouch_untrusted,
     int(Type.SYNC): _sync_untrusted,
     int(Type.ROLL): _roll_untrusted,
+    int(Type.NEWS): _ask_news_untrusted,
     int(Type.TURNS): _ask_turns_untrusted,
     int(Type.CLOCK): _clock_untrusted,
     int(Type.BEGIN): _begin_untrusted,
@@ -418,6 +429,9 @@ def parse_reply_body_untrusted(
         return _sync_reply_untrusted(value)
     if kind is Type.ROLL_REPLY:
         return _roll_reply_untrusted(value)
+    if kind is Type.NEWS_REPLY:
+        rows, cursor, more = _fields_untrusted(value, bytes, bytes, bool)
+        return NewsReply(news_untrusted(rows, cursor, more, OBJECT_BYTES))
     if kind is Type.CLOCK_REPLY:
         return _clock_reply_untrusted(value)
     if kind is Type.BEGIN_REPLY:

@@ -8,7 +8,9 @@ from typing import Final
 
 FIRST: Final = 12
 """This is the protocol of a cluster.toml that names none.  In an operation it is written as version 1."""
-PROTOCOL: Final = 12
+RESIZING: Final = 13
+"""This protocol has brought the messages and methods of a resize."""
+PROTOCOL: Final = 13
 """This is the newest protocol that this release speaks."""
 OLDEST: Final = max(FIRST, PROTOCOL - 1)
 """A release also speaks the protocol of the one before."""

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from qunfs.protocol.model.errors import ObjectDamaged
 from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.messages import Listed
+from qunfs.protocol.model.news import ChangeLog
 from qunfs.protocol.replica.startup import Beginning
 from qunfs.protocol.store.interface import Building, Overlay, Redo, StoreView
 
@@ -83,6 +84,9 @@ class GuardedStore:
 
     def histories(self, after: int, most: int) -> tuple[list[tuple[int, bytes]], bool]:
         return self._store.histories(after, most)
+
+    def change_log(self) -> ChangeLog:
+        return self._store.change_log()
 
     def ended(self, after: int, most: int) -> tuple[list[tuple[int, int]], bool]:
         return self._store.ended(after, most)

@@ -37,6 +37,7 @@ from qunfs.protocol.model.history import (
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import (
     Adopt,
+    AskNews,
     AskTurns,
     Begin,
     BeginReply,
@@ -45,6 +46,7 @@ from qunfs.protocol.model.messages import (
     ClockReply,
     Culled,
     LivesReply,
+    NewsReply,
     Query,
     Recall,
     RecallReply,
@@ -82,6 +84,7 @@ from qunfs.protocol.replica.admission import (
     lease_refusal,
     may_hurry,
     may_list,
+    may_move,
     refusal,
 )
 from qunfs.protocol.replica.burial import Burial
@@ -96,6 +99,7 @@ from qunfs.protocol.replica.learning import answer_recall
 from qunfs.protocol.replica.life_numbers import Life
 from qunfs.protocol.replica.litter import LitterLimit
 from qunfs.protocol.replica.lives import WANTS_REPLY, Lives
+from qunfs.protocol.replica.news import news_of
 from qunfs.protocol.replica.object_sync import OWN, Finished, JobKey, Synchroniser, answer_sync, answer_vouch
 from qunfs.protocol.replica.parking import Parking
 from qunfs.protocol.replica.queries import Reader
@@ -282,6 +286,8 @@ class Replica:
                 reply = None
             elif isinstance(message, Roll):
                 reply = self._roll(origin, message, now).pack(number)
+            elif isinstance(message, AskNews):
+                reply = self._news(origin, message, wall_ns).pack(number)
             else:
                 assert isinstance(message, StatusQuery)
                 taken = self._take_chore(origin, message.chore, now)
@@ -399,6 +405,11 @@ class Replica:
         self.counters["rolls"] += 1
         listed, more = self.store.roll(question.after, question.most)
         return RollReply(Status.ANSWERED, tuple(listed), more)
+
+    def _news(self, origin: Origin, question: AskNews, wall_ns: int) -> NewsReply:
+        if not may_move(self._rights_of(origin)):
+            raise MalformedMessage("only a resize asks for news")
+        return NewsReply(news_of(self._bare_store, question.cursor, wall_ns))
 
     def _outgoing(self) -> list[Send]:
         asked = _to_servers(self._sync.outgoing) + _to_servers(self._lives.outgoing)
@@ -522,7 +533,7 @@ class Replica:
         """Run a METHOD on the versions that it is conditioned on, and accept it unless it has no effect."""
         candidate = made.candidate
         method = self._registry.find(operation.method, operation.version)
-        if method is None or method.kind is not _UPDATE:
+        if method is None or method.kind is not _UPDATE or (method.raw and not may_move(self._rights_of(origin))):
             return UpdateReply(Status.REFUSED, answer=f"unknown update method {operation.method}".encode())
         try:
             views = {obj: self.store.open(obj, candidate.lt_co[at]) for at, obj in enumerate(candidate.objects)}
@@ -533,7 +544,7 @@ class Replica:
             self.counters["answered"] += 1
             self._burial.promises += take_missed_removals(self.store, made, own)
             return UpdateReply(Status.ANSWERED, run.code, run.answer, self._current(candidate.objects))
-        if not self._litter.admits(request, own, views, wall_ns):
+        if not method.raw and not self._litter.admits(request, own, views, wall_ns):
             return UpdateReply(Status.BUSY)
         redo: list[Redo] = [*views.values()]
         return self._accept(made, own, redo, run.answer, home=candidate.objects.index(operation.home))

@@ -15,6 +15,7 @@ from mypy_extensions import mypyc_attr
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.messages import Listed
+from qunfs.protocol.model.news import ChangeLog
 
 Difference = Mapping[bytes, bytes | None]
 """Keys that change and their new values; None where the key goes away."""
@@ -371,6 +372,9 @@ class StoreView(Protocol):
 
         That of a damaged one is empty.  Buried ones are among them, with TOMBSTONE.
         """
+
+    def change_log(self) -> ChangeLog:
+        """Return the log of the objects whose history has changed or that were buried."""
 
     def ended(self, after: int, most: int) -> tuple[list[tuple[int, int]], bool]:
         """The objects with the next higher ids whose head has FINAL_KEY, each with the time there; and whether more."""

@@ -43,6 +43,7 @@ from qunfs.protocol.model.history import (
 )
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import Listed
+from qunfs.protocol.model.news import ID_BYTES, ChangeLog
 from qunfs.protocol.store.call_log import KEPT, LENGTH, calls_in
 from qunfs.protocol.store.census import page_of_ended
 from qunfs.protocol.store.forgetting import BYTES_PER_KEPT, NO_CHANGES, Forgetting
@@ -118,6 +119,7 @@ class VersionStore(Forgetting):
         self, rows: Rows, genesis: Genesis, limits: Limits = DEFAULT_LIMITS, cached_versions: int = CACHED_VERSIONS
     ) -> None:
         super().__init__(rows, genesis, limits, cached_versions)
+        self._change_log = ChangeLog(ID_BYTES)
         self.time_ms = 0
         """What the next checkpoint notes as the time of the changes that it writes."""
         self._fetched: dict[tuple[int, LogicalTimestamp], int] = {}
@@ -341,6 +343,7 @@ class VersionStore(Forgetting):
             known = self._load(obj, making=True)
         tree, old = known.tree, known.head
         known.take(history)
+        self._note_change(obj)
         self._calls += (known.header_key, _pack_length(len(history.wire)), history.wire)
         if not known.dirty:
             self._mark_dirty(known)
@@ -432,6 +435,13 @@ class VersionStore(Forgetting):
             except ObjectDamaged as error:
                 self._damage(error.obj)
 
+    def change_log(self) -> ChangeLog:
+        return self._change_log
+
+    def _note_change(self, obj: int) -> None:
+        if self._change_log.is_on:
+            self._change_log.note(obj.to_bytes(ID_BYTES, "big"))
+
     def ended(self, after: int, most: int) -> tuple[list[tuple[int, int]], bool]:
         return page_of_ended(self._rows, self._dirty, {*self.damaged, *self._buried}, after, most)
 
@@ -441,6 +451,7 @@ class VersionStore(Forgetting):
     def bury(self, obj: int) -> None:
         if not self._is_buried(obj):
             self._bury(obj)
+            self._note_change(obj)
             self._calls.append(key_of(BURIED, obj))
 
     def _is_buried(self, obj: int) -> bool:

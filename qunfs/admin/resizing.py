@@ -1,0 +1,285 @@
+"""This module takes a resize through its steps: copy, seal, finish, open (docs/internals/resize.md).
+
+Two files beside its keys record the steps that cannot simply be repeated, so it goes on after a kill at any point.
+"""
+
+import fcntl
+import os
+import shutil
+import time
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
+from itertools import pairwise
+from typing import Any, Final, NamedTuple
+
+import trio
+
+from qunfs.admin import starting
+from qunfs.admin.cluster_status import ClusterStatus
+from qunfs.admin.members import reload_replicas
+from qunfs.admin.resize_status import Readiness, as_key
+from qunfs.admin.superuser import OBJECTS_KEPT
+from qunfs.base.paths import sync_directory
+from qunfs.base.words import named
+from qunfs.blocks.client import BlockClient
+from qunfs.blocks.sealing import Seal
+from qunfs.cluster import FILE_NAME, Cluster, keys, load, resizing
+from qunfs.cluster.contents import any_key
+from qunfs.driver.base import Driver
+from qunfs.driver.client import QuClient
+from qunfs.host import processes
+from qunfs.objects import REGISTRY
+from qunfs.protocol.client.passes import View
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import mask_of
+from qunfs.resize.blocks import BlockMover
+from qunfs.resize.listener import SILENT_MAX_S
+from qunfs.resize.notes import Notes
+from qunfs.resize.objects import ObjectMover
+
+_SEALING: Final = "sealing"
+"""From the moment of this file on, old servers may be sealed."""
+_DECIDED: Final = "decided"
+"""From the moment of this file on, new servers may be open."""
+
+_RESTS: Final = 1.0
+"""While mounts work, a pass rests for as long as it has worked."""
+_PASSES_MAX: Final = 12
+_FEW: Final = 200
+"""Once a pass has found fewer changes, the next is the one for which clients wait."""
+_PATIENCE_S: Final = 10.0
+_SEALED_PATIENCE_S: Final = 0.1
+_SETTLE_S: Final = 10.0
+"""Servers and clients of this machine get so long to start, and to notice the file."""
+
+
+class Waiting(LocalError):
+    """The operator has some steps to take, mostly on other machines."""
+
+    def __init__(self, steps: Sequence[str]) -> None:
+        super().__init__("; ".join(steps))
+        self.steps = list(steps)
+
+
+class _Side(NamedTuple):
+    """These are the connections to one set of servers, made with one key."""
+
+    core: QuClient
+    blocks: BlockClient | None
+
+
+def require_no_registers(status: ClusterStatus) -> None:
+    """Raises LocalError if a server has users' registers.  One is enough, since some variants use no more."""
+    if holders := status.those(lambda one: one.count("users_registers")):
+        raise LocalError(
+            f"programs have written registers at {named('server', holders)}, and those cannot move; save their values "
+            "yourself, and give --drop-registers"
+        )
+
+
+@contextmanager
+def in_charge(cluster: Cluster) -> Iterator[Cluster]:
+    """Provide the cluster as it is once no other command works on its resize.  Raises LocalError."""
+    try:
+        folder = os.open(cluster.resize_directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    except FileNotFoundError as error:
+        raise LocalError("the keys of this resize are not here: run this on the machine where it began") from error
+    try:
+        try:
+            fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError as error:
+            raise LocalError("another qunfs resize is running for this cluster: wait for it, or stop it") from error
+        if (now := load(cluster.directory)).resize != cluster.resize:
+            raise LocalError("another qunfs resize has just ended this one")
+        yield now
+    finally:
+        os.close(folder)
+
+
+class Resizing:
+    """This is one run of the command.  ``show`` gets progress, and ``say`` the steps.  Methods raise QunfsError."""
+
+    def __init__(self, cluster: Cluster, show: Callable[[str], None], say: Callable[[str], None]) -> None:
+        self._old, self._new = cluster.sets()
+        self._show, self._say = show, say
+        self.force = self.drop_registers = False
+        self.pause_s: float | None = None
+        """Clients have waited so long, if all of the pause was in this run."""
+
+    def makes_clients_wait(self) -> bool:
+        """Return whether the old servers may be sealed."""
+        return self._has_reached(_SEALING)
+
+    def run(self) -> Cluster:
+        """Take all steps that are left, and return the cluster with the new servers."""
+        self._start_new_servers()
+        if not self._has_reached(_SEALING):
+            reload_replicas(self._old, 0.0, self._show)
+            self._require_ready()
+        trio.run(self._move)
+        switched = resizing.end(self._old.directory, switch=True)
+        self._clean_up(switched, self._old)
+        return switched
+
+    def cancel(self) -> Cluster:
+        """Return the cluster as it was."""
+        if self._has_reached(_DECIDED):
+            raise LocalError("the switch has begun, so clients may be using the new servers; run this without --cancel")
+        back = resizing.end(self._old.directory, switch=False)
+        self._clean_up(back, self._new)
+        for server in range(self._new.n):
+            shutil.rmtree(self._new.server_directory(server), ignore_errors=True)
+        return back
+
+    # ---- the steps
+
+    async def _move(self) -> None:
+        sealed_at = None
+        if not self._has_reached(_DECIDED):
+            with closing(Notes(str(self._old.resize_directory / "notes.db"))) as notes:
+                sealed_at = await self._copy(notes)
+            self._reach(_DECIDED)
+        await self._open()
+        self.pause_s = None if sealed_at is None else time.monotonic() - sealed_at
+
+    async def _copy(self, notes: Notes) -> float | None:
+        """Copy everything, and return when this run has sealed the old servers, if it has."""
+        sealed_at, blocks = None, None
+        async with _connected(self._new, "copy") as new, AsyncExitStack() as stack:
+            objects = ObjectMover(self._old.quorums, new.core, notes, self._show)
+            if new.blocks is not None:
+                blocks = stack.enter_context(closing(BlockMover(new.blocks, Seal(any_key(self._old)), self._show)))
+            if not self._has_reached(_SEALING):
+                await self._copy_beside_mounts(objects, blocks)
+                self._say("sealing the old servers: operations wait from now on")
+                self._reach(_SEALING)
+                sealed_at = time.monotonic()
+            async with _connected(self._old, "seal") as sealed:
+                await objects.finish(sealed.core)
+                if blocks is not None and sealed.blocks is not None:
+                    await blocks.one_pass(sealed.blocks, _SEALED_PATIENCE_S)
+                if not self.drop_registers:
+                    require_no_registers(await _status_of_quorum(sealed.core))
+        return sealed_at
+
+    async def _copy_beside_mounts(self, objects: ObjectMover, blocks: BlockMover | None) -> None:
+        """Make passes until little is left, or until the mounts prove to be faster."""
+        async with _connected(self._old, "copy") as old:
+
+            async def one_pass(patience_s: float, rests: float) -> int:
+                count = await objects.one_pass(old.core, patience_s, rests)
+                return count + (await blocks.one_pass(old.blocks, patience_s, rests) if blocks and old.blocks else 0)
+
+            before = await one_pass(_PATIENCE_S, _RESTS)
+            self._say(f"the first pass has copied {before:,} objects{' and blocks' if blocks else ''}")
+            self._require_all_heard(objects, blocks)
+            await trio.to_thread.run_sync(self._require_ready)
+            rests = _RESTS
+            for _ in range(_PASSES_MAX):
+                count = await one_pass(_SEALED_PATIENCE_S, rests)
+                if count < _FEW or (count >= before and not rests):
+                    break
+                rests, before = rests if 2 * count < before else 0.0, count
+
+    async def _open(self) -> None:
+        """The key opens each server that it reaches.  The file that ends the resize opens the others."""
+        async with _connected(self._new, "open", with_blocks=False) as new:
+            await _status_of_quorum(new.core)
+
+    def _clean_up(self, stays: Cluster, leaves: Cluster) -> None:
+        shutil.rmtree(stays.resize_directory, ignore_errors=True)
+        reload_replicas(stays, 0.0, self._show)
+        processes.stop(leaves, range(leaves.n))
+
+    def _has_reached(self, step: str) -> bool:
+        return (self._old.resize_directory / step).exists()
+
+    def _reach(self, step: str) -> None:
+        keys.replace(self._old.resize_directory / step, "")
+        sync_directory(self._old.resize_directory)
+
+    # ---- what must hold before the seal
+
+    def _start_new_servers(self) -> None:
+        """Start those of this machine, with the durability of its old ones."""
+        new, running = self._new, starting.running_here(self._new)
+        here = [one for one in range(new.n) if new.is_here(one) and new.server_directory(one).is_dir()]
+        pids = [processes.replica_pid(self._old, server) or 0 for server in starting.running_here(self._old)[:1]]
+        options = [pair for pid in pids for pair in pairwise(processes.arguments_of(pid)) if pair[0] == "--durability"]
+        if missing := [server for server in here if server not in running]:
+            self._say(f"starting new {named('server', missing)}")
+            starting.start(new, missing, options[-1] if options else (), lambda _: None, self._say)
+
+    def _require_ready(self) -> None:
+        """Raises Waiting with what the operator has to do first."""
+        until = time.monotonic() + _SETTLE_S
+        while True:
+            now = Readiness(self._old)
+            steps, older = list(now.steps()), now.older_clients()
+            if names := [client.name for client in self._old.clients if client.index in older]:
+                steps.append(f"bring {self._old.directory / FILE_NAME} to the machines of {', '.join(names)}")
+            is_elsewhere = any(not one.cluster.is_here(s) for one in (now.old, now.new) for s in one.silent())
+            if not steps or is_elsewhere or time.monotonic() > until:
+                break
+            self._show(steps[0])
+            time.sleep(0.3)
+        if not self.drop_registers:
+            require_no_registers(now.old)
+        self._require(steps, now.can_work())
+
+    def _require_all_heard(self, objects: ObjectMover, blocks: BlockMover | None) -> None:
+        """A server that was not heard may have the last copy of a block."""
+        unheard = sorted({*objects.listener.unheard, *(blocks.listener.unheard if blocks else ())})
+        steps = [f"see to old {named('server', unheard)}: too slow to list everything, or lying"] if unheard else []
+        left_out = blocks.left_out() if blocks else {}
+        self._require([*steps, *(f"see to new block server {one}: {why}" for one, why in left_out.items())], True)
+
+    def _require(self, steps: Sequence[str], may_be_forced: bool) -> None:
+        if steps and not (self.force and may_be_forced):
+            raise Waiting(steps)
+        for step in steps:
+            self._say(f"going on although this is not done: {step}")
+
+
+@asynccontextmanager
+async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> AsyncIterator[_Side]:
+    """Provide connections with a key.  The block raises LocalError when operations wait for too long."""
+    cluster = as_key(cluster, key)
+    core = QuClient(cluster, key, REGISTRY, OBJECTS_KEPT)
+    core.use_view(View.REPLICAS)
+    blocks = BlockClient(cluster, key) if with_blocks and cluster.replicates_contents else None
+
+    async def keep(driver: Driver[Any], task_status: trio.TaskStatus[None]) -> None:
+        async with driver.running(connect_s=0.0 if driver is core else 1.0):
+            task_status.started()
+            while (waiting := driver.waiting(SILENT_MAX_S)) is None:  # noqa: ASYNC110 - no event tells of it
+                await trio.sleep(1.0)
+        raise LocalError(f"{'new' if cluster.is_new_set else 'old'} servers: {waiting}")
+
+    async with trio.open_nursery() as nursery:
+        for driver in filter(None, (core, blocks)):
+            await nursery.start(keep, driver)
+        yield _Side(core, blocks)
+        nursery.cancel_scope.cancel()
+
+
+async def _status_of_quorum(core: QuClient) -> ClusterStatus:
+    """Return the status as soon as a quorum has answered.  Raises LocalError if none does."""
+    cluster = core.cluster
+    answers: list[dict[str, Any] | None] = [None] * cluster.n
+
+    def is_enough() -> bool:
+        return cluster.quorums.contains_quorum(mask_of([one for one, told in enumerate(answers) if told is not None]))
+
+    async def ask(server: int) -> None:
+        answers[server] = await core.server_status(server, SILENT_MAX_S)
+        if is_enough():
+            nursery.cancel_scope.deadline = min(nursery.cancel_scope.deadline, trio.current_time() + _SEALED_PATIENCE_S)
+
+    async with trio.open_nursery() as nursery:
+        for server in range(cluster.n):
+            nursery.start_soon(ask, server)
+    status = ClusterStatus(cluster, answers, core.why_unreached())
+    if not is_enough():
+        raise LocalError(f"no answer from {'new' if cluster.is_new_set else 'old'} {named('server', status.silent())}")
+    return status

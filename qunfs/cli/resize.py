@@ -1,0 +1,216 @@
+"""``qunfs resize``: move a cluster that is in use to another fault level, or to other servers."""
+
+import shlex
+import shutil
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from qunfs.base.words import size
+from qunfs.cli.init import parse_addresses
+from qunfs.cli.options import ClientName, ClusterDirectory
+from qunfs.cli.output import Status, say
+from qunfs.protocol.model.errors import LocalError
+
+if TYPE_CHECKING:
+    from qunfs.admin.cluster_status import ClusterStatus
+    from qunfs.admin.resizing import Resizing
+    from qunfs.cluster import Cluster
+    from qunfs.protocol.model.quorum import QuorumSystem
+
+EXIT_WAITING: Final = 3
+
+Addresses = Sequence[tuple[str, int]] | None
+
+
+def resize(
+    directory: ClusterDirectory,
+    malevolent: Annotated[
+        int | None, typer.Option("-b", min=0, metavar="N", help="Malevolent replicas to tolerate; as now by default.")
+    ] = None,
+    faulty: Annotated[
+        int | None, typer.Option("-t", min=0, metavar="N", help="Faulty replicas to tolerate; with -b, its value.")
+    ] = None,
+    servers: Annotated[
+        str | None,
+        typer.Option(metavar="HOST:PORT,...", help="Where the new replicas listen; free loopback ports by default."),
+    ] = None,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")] = False,
+    cancel: Annotated[bool, typer.Option("--cancel", help="Stay with the old servers.")] = False,
+    drop_registers: Annotated[
+        bool, typer.Option("--drop-registers", help="Go on although the registers of your programs are lost.")
+    ] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Go on without servers that are down and clients that lack the file.")
+    ] = False,
+    client: ClientName = None,
+) -> None:
+    """Change the fault level of a cluster that is in use.
+
+    It makes a new set of servers, copies everything to them while mounts work, and switches over in one short pause.
+    Mounts and NFS clients stay mounted.  The old servers keep their data until you remove it.
+
+    On one machine it does all of that.  On several it says what to do where; then run it again, without options.  Do
+    the same after a kill or an error.  --cancel is possible until the switch.  DIR must not lie in one of the mounts.
+
+    \b
+    Example:
+      qunfs resize c -b 2
+      qunfs resize c -b 1 --servers a:9100,b:9100,c:9100,d:9100,e:9100,f:9100
+      qunfs resize c --cancel
+
+    Exit codes: 0 done, 1 not done (one line says why), 2 wrong usage, 3 it waits for the steps that it has named,
+    130 interrupted.
+    """
+    from qunfs import cluster
+    from qunfs.admin.resizing import Resizing, in_charge
+    from qunfs.cli.progress import rarely
+    from qunfs.cluster import resizing, taken
+
+    is_stated = (malevolent, faulty, servers) != (None, None, None)
+    if cancel and (is_stated or dry_run):
+        raise typer.BadParameter("--cancel goes with no other option")
+    addresses = None if servers is None else parse_addresses(servers)
+    loaded = taken.checked(cluster.load(directory))
+    quorums = _quorums(loaded.sets()[-1], malevolent, faulty, addresses)
+    if loaded.resize is not None:
+        _require_same(loaded, quorums, addresses)
+    elif _is_so(loaded, quorums, addresses):
+        _tell_of_none(loaded)
+        return
+    else:
+        resizing.addresses_for(loaded, quorums, addresses)
+        _tell_plan(loaded, quorums, _checked_status(loaded, client, drop_registers), client)
+        if not dry_run:
+            loaded = resizing.begin(loaded.directory, quorums, addresses)
+    if dry_run:
+        say("nothing has changed, since this is a dry run")
+        return
+    with in_charge(loaded) as loaded, Status() as line:
+
+        def step(text: str) -> None:
+            line.clear()
+            say(text)
+
+        run = Resizing(loaded, rarely(line), step)
+        run.force, run.drop_registers = force, drop_registers
+        ended = run.cancel() if cancel else _run(run, loaded, line)
+    _tell_end(loaded, ended, run.pause_s)
+
+
+def _quorums(base: "Cluster", b: int | None, t: int | None, addresses: Addresses) -> "QuorumSystem":
+    """Return the quorums that the options ask for.  What they leave open is as in ``base``."""
+    from qunfs.protocol.model.quorum import threshold
+
+    if b is None and t is None and (addresses is None or len(addresses) == base.n):
+        return base.quorums
+    t = base.t if b is None and t is None else t
+    return threshold(base.b if b is None else b, t, None if addresses is None else len(addresses))
+
+
+def _is_so(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> bool:
+    if addresses is None:
+        return (cluster.b, cluster.t) == (quorums.b, quorums.t)
+    return cluster.quorums == quorums and list(addresses) == [(one.host, one.port) for one in cluster.servers]
+
+
+def _require_same(loaded: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> None:
+    from qunfs.admin.resize_status import level_of
+
+    if not _is_so(new := loaded.sets()[-1], quorums, addresses):
+        raise LocalError(f"another resize is under way, to {level_of(new)}; give no options to finish it, or --cancel")
+
+
+def _tell_of_none(loaded: "Cluster") -> None:
+    """Say that nothing is to be done.  A command that was killed at its very end has left its keys."""
+    from qunfs.admin.resize_status import level_of
+    from qunfs.cluster import changing
+
+    with changing.locked(loaded.directory) as now:
+        if now.resize is None and (now.resize_directory / "seal").is_dir():
+            shutil.rmtree(now.resize_directory, ignore_errors=True)
+    say(f"no resize is under way, and the cluster has {level_of(loaded)}; -b, -t or --servers give it another level")
+
+
+def _checked_status(loaded: "Cluster", client: str | None, drop_registers: bool) -> "ClusterStatus":
+    """Return the status, unless something speaks against beginning."""
+    from qunfs.admin.asking import cluster_status
+    from qunfs.admin.cluster_status import what_is_missing
+    from qunfs.admin.members import require_newest_of
+    from qunfs.admin.resizing import require_no_registers
+    from qunfs.base.words import ways_out
+    from qunfs.cluster.contents import any_key
+
+    if loaded.replicates_contents:
+        any_key(loaded)
+    status = cluster_status(loaded, client)
+    if missing := what_is_missing(status):
+        raise LocalError(f"nothing changed: operations wait {missing}; {ways_out(loaded.directory)}")
+    require_newest_of(status)
+    if not drop_registers:
+        require_no_registers(status)
+    return status
+
+
+def _tell_plan(loaded: "Cluster", quorums: "QuorumSystem", status: "ClusterStatus", client: str | None) -> None:
+    from statistics import median_low
+
+    from qunfs.admin.block_status import BlockStatus
+    from qunfs.admin.resize_status import level_of
+    from qunfs.base.words import counted
+    from qunfs.blocks.placing import copies
+
+    def usual(name: str) -> int:
+        return int(median_low(one.count(name) for one in status.replicas.values()))
+
+    objects = usual("live_objects") + usual("dead_objects") + usual("tombstones")
+    room = usual("bytes_used") * loaded.n // loaded.quorums.q  # Each new server gets all objects, not only its share.
+    say(f"from {level_of(loaded)} to b={quorums.b}, t={quorums.t} ({counted(quorums.n, 'new server')})")
+    needs = f"about {size(room)} for {counted(objects, 'object')}"
+    if loaded.replicates_contents:
+        held = median_low(row.get("bytes", 0) for row in BlockStatus(loaded, client).servers())
+        share = held * loaded.n * copies(quorums) // (copies(loaded.quorums) * quorums.n)
+        needs, room = f"{needs} and {size(share)} for blocks", room + share
+    say(f"each new server needs {needs}; that is {size(room * quorums.n)} in all, beside what the old ones keep")
+    say("mounts work during the copy, at less speed; then they wait once, for a few seconds or longer if very busy")
+
+
+def _run(run: "Resizing", loaded: "Cluster", line: Status) -> "Cluster":
+    from qunfs.admin.resizing import Waiting
+    from qunfs.base.exception_groups import main_error
+    from qunfs.cli.progress import not_done
+
+    again = f"qunfs resize {shlex.quote(str(loaded.directory))}"
+    try:
+        return run.run()
+    except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
+        line.clear()
+        if isinstance(waiting := main_error(error), Waiting):
+            say("\n".join(["the resize waits for these steps:", *(f"  {step}" for step in waiting.steps)]))
+            say(f"then run: {again}; --force goes on without servers or clients that cannot be had")
+            raise typer.Exit(EXIT_WAITING) from error
+        code = not_done(error, 1)
+        state = "ALL OPERATIONS WAIT until you run" if run.makes_clients_wait() else "mounts work on; to go on, run"
+        say(f"{state}: {again}, or with --cancel")
+        raise typer.Exit(code) from error
+
+
+def _tell_end(before: "Cluster", ended: "Cluster", pause_s: float | None) -> None:
+    from qunfs.admin.resize_status import level_of
+    from qunfs.cluster import FILE_NAME
+
+    old, new = before.sets()
+    has_switched = ended.server_set == new.server_set
+    age = "old" if has_switched else "new"
+    paused = "" if pause_s is None else f"; the servers paused for {pause_s:.1f} s"
+    say(f"the cluster has {level_of(ended)} now{paused}" if has_switched else "the resize is cancelled")
+    if any(not one.is_here(server) for one in (old, new) for server in range(one.n)):
+        waits = "" if has_switched else "; sealed servers serve again when they have it"
+        say(f"bring {ended.directory / FILE_NAME} to all servers and clients; the {age} servers then stop{waits}")
+    else:
+        say(f"the {age} servers are stopped; if there are clients on other machines, bring them {FILE_NAME}")
+    if has_switched:
+        first, last = (old.server_directory(server).relative_to(old.directory) for server in (0, old.n - 1))
+        folders = f"{first}" if old.n == 1 else f"{first} to {last}"
+        say(f"nothing needs the old servers any more: you may remove {folders} in the cluster's directory")

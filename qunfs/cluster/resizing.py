@@ -1,0 +1,94 @@
+"""A resize begins and ends with a version of cluster.toml.  After a LocalError, nothing has changed."""
+
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+
+from qunfs.base.paths import give_to_owner, sync_directory
+from qunfs.cluster import taken
+from qunfs.cluster.changing import commit, locked
+from qunfs.cluster.contents import with_block_ports
+from qunfs.cluster.file import INDEX_MAX
+from qunfs.cluster.history import next_version
+from qunfs.cluster.keys import new_certificate, new_mac_key
+from qunfs.cluster.making import check_servers, common_name, free_addresses
+from qunfs.cluster.model import KEY_NAMES, Cluster, Resize, Server, ServerSet, is_loopback, label_of, resize_key
+from qunfs.net.tls import Peer
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.protocols import RESIZING
+from qunfs.protocol.model.quorum import QuorumSystem
+
+Address = tuple[str, int]
+
+
+def addresses_for(cluster: Cluster, quorums: QuorumSystem, given: Sequence[Address] | None) -> Sequence[Address]:
+    """Return where the new servers are to listen.  Raises LocalError if this cluster cannot be resized so."""
+    if cluster.protocol < RESIZING:
+        raise LocalError(f"a resize needs protocol {RESIZING}; first finish the upgrade: qunfs upgrade DIR --finish")
+    if given is None and not all(is_loopback(server.host) for server in cluster.servers):
+        raise LocalError(f"this cluster is on several machines: give {quorums.n} addresses with --servers")
+    check_servers(quorums, given or ())
+    used = {address for server in cluster.servers for address in server.addresses}
+    for host, port in used.intersection(given or ()):
+        raise LocalError(f"{host}:{port} belongs to a present server; both run for a while, so give another port")
+    return given or free_addresses(quorums.n, used)
+
+
+def begin(directory: Path, quorums: QuorumSystem, given: Sequence[Address] | None = None) -> Cluster:
+    """Return the cluster with a set of new servers and the keys of a resize."""
+    with locked(directory) as cluster:
+        cluster = taken.checked(cluster)
+        if cluster.resize is not None:
+            raise LocalError("another resize has just begun")
+        addresses, known = addresses_for(cluster, quorums, given), (cluster, *taken.others(cluster).values())
+        number, first = next_version(cluster, *known).version, max(one.highest_index for one in known) + 1
+        if first + len(KEY_NAMES) > INDEX_MAX:
+            raise LocalError("no numbers are left for the keys of a resize: lower the highest index of a client")
+        servers = tuple(_new_server(cluster, number, index, address) for index, address in enumerate(addresses))
+        if cluster.replicates_contents:
+            servers = with_block_ports((*cluster.servers, *servers))[cluster.n :]
+        _make_anew(cluster.resize_directory)
+        keys = [resize_key(i, name, _new_key(cluster, i, name)) for i, name in enumerate(KEY_NAMES, first)]
+        for folder in (cluster.resize_directory, cluster.directory / "servers"):
+            sync_directory(folder)
+        old = ServerSet(cluster.server_set, cluster.quorums, cluster.servers)
+        return commit(cluster, resize=Resize(old, ServerSet(number, quorums, servers), *keys))
+
+
+def end(directory: Path, *, switch: bool) -> Cluster:
+    """Return the cluster with the new servers alone, or without a ``switch`` with the old ones."""
+    with locked(directory) as cluster:
+        cluster = taken.checked(cluster)
+        if cluster.resize is None:
+            return cluster
+        stays = cluster.resize.new if switch else cluster.resize.old
+        return commit(cluster, resize=None, server_set=stays.number, quorums=stays.quorums, servers=stays.servers)
+
+
+def _new_server(cluster: Cluster, number: int, index: int, address: Address) -> Server:
+    """Make a server's folder with its keys, and with the object types of this machine's old servers."""
+    own = _make_anew(cluster.directory / "servers" / label_of(number, index))
+    certificate_der = new_certificate(own, common_name(cluster.identity, Peer("server", index)))
+    server = Server(index, *address, certificate_der, new_mac_key(own))
+    for types in [path for path in map(cluster.types_directory, range(cluster.n)) if path.is_dir()][:1]:
+        shutil.copytree(types, own / types.name)
+    sync_directory(own)
+    return server
+
+
+def _new_key(cluster: Cluster, index: int, name: str) -> bytes:
+    own = _make_anew(cluster.resize_directory / name)
+    certificate_der = new_certificate(own, common_name(cluster.identity, Peer("client", index)))
+    sync_directory(own)
+    return certificate_der
+
+
+def _make_anew(folder: Path) -> Path:
+    """Make a private folder.  One that is there is left over from a command that did not get to write the file."""
+    shutil.rmtree(folder, ignore_errors=True)
+    if not folder.parent.exists():
+        folder.parent.mkdir(mode=0o755)
+        give_to_owner(folder.parent)
+    folder.mkdir(mode=0o700)
+    give_to_owner(folder)
+    return folder

@@ -1,0 +1,59 @@
+"""A client that has lost its servers during a resize finds out here whether the new ones are open."""
+
+import time
+from contextlib import closing
+from itertools import cycle
+from secrets import randbelow
+from typing import Final
+
+from qunfs.cluster import Cluster
+from qunfs.net.connection import Connection
+from qunfs.net.reactor import Reactor
+from qunfs.net.tls import Peer
+from qunfs.protocol.model.quorum import mask_of
+
+_ANSWER_S: Final = 2.0
+
+
+class Lookout:
+    """A lookout calls the new replicas, one at a time until one admits the client.  Handshakes are costly."""
+
+    def __init__(self, new: Cluster, name: str) -> None:
+        self.cluster, self._name = new, name
+        first = randbelow(new.n)
+        self._turns = cycle([*range(first, new.n), *range(first)])
+        self._awaited: set[int] = set()
+        self._admitting: list[int] = []
+
+    def is_open(self) -> bool:
+        """Return whether more servers admit the client than can lie.  This blocks, and raises LocalError."""
+        self._admitting = []
+        with closing(Reactor(self, self.cluster.client_tls(self._name), self.cluster.peers)) as reactor:
+            self._call(reactor, {next(self._turns)})
+            if self._admitting and not self._is_proven():
+                self._call(reactor, set(range(self.cluster.n)).difference(self._admitting))
+        return self._is_proven()
+
+    def _is_proven(self) -> bool:
+        return self.cluster.quorums.exceeds_malevolent(mask_of(self._admitting))
+
+    def _call(self, reactor: Reactor, servers: set[int]) -> None:
+        self._awaited, until = set(servers), time.monotonic() + _ANSWER_S
+        for server in servers:
+            address = self.cluster.servers[server]
+            reactor.dial(Peer("server", server), address.host, address.port, self.cluster.local_directory(server))
+        while self._awaited and not self._is_proven() and (left_s := until - time.monotonic()) > 0:
+            reactor.poll(left_s)
+
+    def on_connected(self, connection: Connection) -> None:
+        self._admitting.append(connection.peer.index)
+        self._awaited.discard(connection.peer.index)
+
+    def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
+        """The greeting says all that matters."""
+
+    def on_closed(self, connection: Connection, reason: str) -> None:
+        """A server that has admitted the client once is open."""
+
+    def on_dial_failed(self, peer: Peer, reason: str) -> None:  # noqa: ARG002 - the reactor gives it
+        self._awaited.discard(peer.index)

@@ -1,0 +1,69 @@
+"""A resize reads and writes all rows of an object with these methods, the protocol's own rows included.
+
+A *page* has the rows from one position to the next.  A position is a key and an offset in its value, because a value
+may be longer than an argument.  Only the keys of a resize may call these methods.
+"""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from qunfs.objects.registry import REGISTRY
+from qunfs.protocol.model.operation import FINAL_KEY, Context, Method, MethodClass, MethodFailed, ObjectView
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocols import RESIZING
+
+READ: Final = "move.read"
+PUT: Final = "move.put"
+PAGE_BYTES: Final = 48 * 1024
+"""With one more chunk, a page still fits into an argument."""
+_CHUNK_BYTES: Final = 8 * 1024
+_FRAMING_BYTES: Final = 16
+
+
+def read(views: Mapping[int, ObjectView], context: Context) -> bytes:
+    """Answer with the page that begins at a position, and with the next position or None.
+
+    The page is a list of keys, offsets and chunks.  A buried object reads as one that was removed long ago.
+    """
+    start, skipped = context.argument
+    view = views[context.objects[0]]
+    if view.get(FINAL_KEY) == b"":
+        return pack(([(FINAL_KEY, 0, bytes(8))], None))
+    chunks: list[tuple[bytes, int, bytes]] = []
+    size = 0
+    for key, value in view.scan(start):
+        for offset in range(skipped if key == start else 0, len(value) or 1, _CHUNK_BYTES):
+            if size >= PAGE_BYTES:
+                return pack((chunks, (key, offset)))
+            chunks.append((key, offset, value[offset : offset + _CHUNK_BYTES]))
+            size += len(key) + len(chunks[-1][2]) + _FRAMING_BYTES
+    return pack((chunks, None))
+
+
+def put(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
+    """Make ranges of keys equal to some pages.  Each comes as an id, the first key, the key behind it and the chunks.
+
+    Running it twice does no harm.  It fails if one of the objects is final, since nothing may build on that.
+    """
+    for view in views.values():
+        if view.get(FINAL_KEY) is not None:
+            return MethodFailed(pack(False))
+    pages: Any = context.argument
+    for obj, start, stop, chunks in pages:
+        _put_page(views[obj], start, stop, chunks)
+    return pack(True)
+
+
+def _put_page(view: ObjectView, start: bytes, stop: bytes | None, chunks: Any) -> None:
+    """Only rows that differ are written, so a large directory that is copied again takes no more room."""
+    there = dict(view.scan(start, stop))
+    for key, offset, chunk in chunks:
+        value = (view.get(key) or b"")[:offset] + chunk if offset else chunk
+        if there.pop(key, None) != value:
+            view.put(key, value)
+    for key in there:
+        view.delete(key)
+
+
+REGISTRY.register(Method(READ, RESIZING, MethodClass.QUERY, read, raw=True))
+REGISTRY.register(Method(PUT, RESIZING, MethodClass.UPDATE, put, grows=True, alone=True, raw=True))

@@ -1,0 +1,87 @@
+"""A server tells a resize all that it holds, and from then on only what has changed (docs/internals/resize.md).
+
+Replicas and block servers do this alike.  A *row* is a key and a value, each of a fixed length.
+"""
+
+import struct
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.history import LT_BYTES
+
+ROWS_MAX: Final = 512
+"""A page has at most so many rows."""
+CHANGES_MAX: Final = 500_000
+"""With more changes that nobody has fetched, a server stops noting them.  Its next answer begins with everything."""
+
+_CURSOR: Final = struct.Struct(">qq?15x32s")
+"""A cursor has the time at which the server began to note changes, the number of changes that were told, whether the
+first listing goes on, and the last key of that listing."""
+CURSOR_BYTES: Final = _CURSOR.size
+START: Final = bytes(CURSOR_BYTES)
+
+ID_BYTES: Final = 8
+OBJECT_BYTES: Final = ID_BYTES + LT_BYTES
+"""A replica's row is an object's id and its newest version."""
+DEAD: Final = b"\xff" * LT_BYTES
+"""This is the version of a tombstone.  It is later than any other."""
+
+
+class News(NamedTuple):
+    """A server sends a page of rows, the cursor for the next question, and whether it has more to tell now."""
+
+    rows: bytes
+    cursor: bytes
+    more: bool
+
+
+def news_untrusted(rows: bytes, cursor: bytes, more: bool, row_bytes: int) -> News:
+    """Raises MalformedMessage."""
+    if len(cursor) != CURSOR_BYTES or len(rows) % row_bytes or len(rows) > ROWS_MAX * row_bytes:
+        raise MalformedMessage("news of a wrong length")
+    return News(rows, cursor, more)
+
+
+class ChangeLog:
+    """This keeps in memory the keys that have changed, once somebody has asked for news."""
+
+    def __init__(self, key_bytes: int) -> None:
+        self._key_bytes = key_bytes
+        self.is_on = False
+        self._began_ns = 0
+        self._keys: list[bytes] = []
+        self._first = 0
+        """So many changes were before those in the list."""
+
+    def note(self, key: bytes) -> None:
+        """Record that a key's row has changed."""
+        if self.is_on:
+            self._keys.append(key)
+            if len(self._keys) > CHANGES_MAX:
+                self.is_on = False
+                self._keys.clear()
+
+    def news(
+        self, cursor: bytes, now_ns: int, listing: Callable[[bytes], list[bytes]], row_of: Callable[[bytes], bytes]
+    ) -> News:
+        """Return the page that follows a cursor.  With a cursor that cannot be continued, it begins anew.
+
+        ``listing`` gives some rows with higher keys, or none at the end.  ``row_of`` gives a key's row, or no bytes.
+        """
+        if not self.is_on:
+            self.is_on, self._began_ns = True, max(now_ns, self._began_ns + 1)
+        began_ns, told, is_listing, after = _CURSOR.unpack(cursor)
+        end = self._first + len(self._keys)
+        if began_ns != self._began_ns or not self._first <= told <= end:
+            told, is_listing, after = end, True, bytes(self._key_bytes)
+        else:
+            del self._keys[: told - self._first]
+            self._first = told
+        rows = listing(after[: self._key_bytes]) if is_listing else []
+        if rows:
+            return News(b"".join(rows), _CURSOR.pack(self._began_ns, told, True, rows[-1][: self._key_bytes]), True)
+        keys = self._keys[told - self._first : told - self._first + ROWS_MAX]
+        told += len(keys)
+        rows = [row_of(key) for key in sorted(set(keys))]
+        return News(b"".join(rows), _CURSOR.pack(self._began_ns, told, False, b""), told < end)
