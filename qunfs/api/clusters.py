@@ -2,11 +2,13 @@
 
 import logging
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Literal
 
 from qunfs.admin import starting, units, upkeep_beside
 from qunfs.block_server.supervisor import require_running
 from qunfs.cluster import Cluster, load, taken
+from qunfs.host import processes
 from qunfs.own_types.installed import install
 from qunfs.own_types.object_type import ObjectType
 from qunfs.protocol.model.errors import LocalError
@@ -48,4 +50,8 @@ def start_cluster(
 def stop_cluster(cluster: Cluster) -> None:
     """Stop this machine's replicas, and return when they are gone.  Raises LocalError."""
     upkeep_beside.stop(as_cluster(cluster))
+    with suppress(LocalError):  # A resize may have brought other servers.
+        cluster = load(cluster.directory)
     units.stop(cluster, range(cluster.n))
+    for new in cluster.sets()[1:]:
+        processes.stop(new, range(new.n))

@@ -81,9 +81,17 @@ def resize(
         return
     else:
         resizing.addresses_for(loaded, quorums, addresses)
-        _tell_plan(loaded, quorums, _checked_status(loaded, client, drop_registers), client)
+        room = _tell_plan(loaded, quorums, _checked_status(loaded, client, drop_registers), client)
+        has_other_disks = _has_other_disks(loaded)
+        if addresses is None and not (has_other_disks or force) and room > shutil.disk_usage(loaded.directory).free:
+            raise LocalError(f"nothing changed: {loaded.directory} has less room than that; free some, or give --force")
         if not dry_run:
             loaded = resizing.begin(loaded.directory, quorums, addresses)
+            if has_other_disks:
+                folders = loaded.sets()[-1].server_directory(0)
+                say(f"the old servers have their data on other disks; give the new ones theirs, as in {folders}/blocks")
+                say(f"then run: qunfs resize {shlex.quote(str(loaded.directory))}")
+                raise typer.Exit(EXIT_WAITING)
     if dry_run:
         say("nothing has changed, since this is a dry run")
         return
@@ -153,7 +161,8 @@ def _checked_status(loaded: "Cluster", client: str | None, drop_registers: bool)
     return status
 
 
-def _tell_plan(loaded: "Cluster", quorums: "QuorumSystem", status: "ClusterStatus", client: str | None) -> None:
+def _tell_plan(loaded: "Cluster", quorums: "QuorumSystem", status: "ClusterStatus", client: str | None) -> int:
+    """Say what will change, and return the bytes that all new servers need together."""
     from statistics import median_low
 
     from qunfs.admin.block_status import BlockStatus
@@ -174,6 +183,13 @@ def _tell_plan(loaded: "Cluster", quorums: "QuorumSystem", status: "ClusterStatu
         needs, room = f"{needs} and {size(share)} for blocks", room + share
     say(f"each new server needs {needs}; that is {size(room * quorums.n)} in all, beside what the old ones keep")
     say("mounts work during the copy, at less speed; then they wait once, for a few seconds or longer if very busy")
+    return room * quorums.n
+
+
+def _has_other_disks(loaded: "Cluster") -> bool:
+    """Return whether this machine's servers keep data elsewhere, so that new ones would fill the wrong disk."""
+    kinds = (loaded.server_directory, loaded.data_directory, loaded.blocks_directory)
+    return any(kind(server).is_symlink() or kind(server).is_mount() for server in range(loaded.n) for kind in kinds)
 
 
 def _run(run: "Resizing", loaded: "Cluster", line: Status) -> "Cluster":

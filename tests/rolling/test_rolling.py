@@ -6,6 +6,7 @@ import os
 import re
 from contextlib import ExitStack
 
+from qunfs.protocol.model.protocols import RESIZING
 from tests.rolling import load
 from tests.rolling.releases import THIS
 from tests.support.programs import eventually, needs_fuse, qunfs
@@ -17,14 +18,15 @@ MOUNTS = {"new": (True, "rw"), "new-back": (True, "writeback"), "old": (False, "
 
 
 def test_from_the_previous_release_to_this_one(previous, tmp_path):
-    roll(previous, THIS, tmp_path)
+    roll(previous, THIS, tmp_path, resizes=True)
 
 
 def test_from_this_release_to_one_with_the_next_protocol(successor, tmp_path):
-    roll(THIS, successor, tmp_path)
+    roll(THIS, successor, tmp_path, marks_links=True)
 
 
-def roll(old, new, top):
+def roll(old, new, top, *, resizes=False, marks_links=False):
+    """``marks_links`` says that the new protocol shows in the access time of symbolic links."""
     c, is_raised = top / "c", new.protocol > old.protocol
     old.said("init", c, "-b", 1, "--contents", "replicated", "--clients", ",".join(["admin", "nfs", *MOUNTS]))
 
@@ -101,14 +103,20 @@ def roll(old, new, top):
         nfs.start(new)
         after("new clients")
 
+        if resizes and old.protocol < RESIZING:
+            assert "first finish the upgrade" in new.said("resize", c, "-b", 0, code=1)
         new.said("upgrade", c, "--finish")
         after("finished")
         told = json.loads(new.said("upgrade", c, "--json"))
         assert (told["protocol"], told["unfinished"]) == (new.protocol, False)
         assert told["next_step"].startswith("none")
-        if is_raised:
+        if marks_links:
             assert {link_time(name, f"late-{name}") for name in MOUNTS} == {new.protocol}
+        if is_raised:
             assert "this program is too old" in old.said("status", c, code=1)
+        if resizes:
+            new.said("resize", c, "-b", 0, "-t", 1)
+            after("resized")
         held.write(b"still mine")
         os.fsync(held.fileno())
         for name in list(workers):
