@@ -221,6 +221,11 @@ def mount(system: System, options: str = "", client: str | None = None) -> None:
     run_command(system, "mount", str(system.mountpoint), *words)
 
 
+def command_line(system: System, *words: str) -> list[str]:
+    """Return what runs a command of qunfs whose last argument is the system's cluster."""
+    return [sys.executable, "-m", "qunfs.cli.main", *words, str(system.cluster.directory)]
+
+
 def run_command(system: System, name: str, *words: str) -> None:
     """One of ours, on the system's cluster.  Raises LocalError with the reason when it fails."""
     command = [sys.executable, "-m", "qunfs.cli.main", name, str(system.cluster.directory), *words]

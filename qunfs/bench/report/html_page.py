@@ -152,7 +152,7 @@ def _section(document: Figures) -> str:
     blocks += [
         _table(one[rows], (("what", at("what")), ("figure", at("figure"))))
         for one in results
-        for rows in ("room", "snapshot")
+        for rows in ("resize", "room", "snapshot")
         if rows in one
     ]
     if any(one.get("disturbed") for one in results):
@@ -205,7 +205,7 @@ def _ops_per_s(one: Figures) -> str:
 
 
 def _range(one: Figures) -> str:
-    values = [run["ops_per_s"] for run in one.get("runs", [])]
+    values = [run["ops_per_s"] for run in one.get("runs", []) if "ops_per_s" in run]
     return f"{shown(min(values))} - {shown(max(values))}" if len(values) > 1 else ""
 
 

@@ -1,0 +1,1 @@
+"""This benchmark measures what a resize costs the command and the programs on a mount."""

@@ -1,0 +1,57 @@
+"""A probe feels how long a program on a mount has to wait."""
+
+import os
+import threading
+import time
+from pathlib import Path
+from typing import Final
+
+from qunfs.bench.workloads.postmark.repeating import Span
+from qunfs.protocol.model.errors import LocalError
+
+_REST_S: Final = 0.05
+_WAIT_MAX_S: Final = 600.0
+
+
+class Probe:
+    """Within its block, a thread sets the times of a new file again and again.  No cache can answer that."""
+
+    def __init__(self, path: Path) -> None:
+        self._path, self._ends = path, threading.Event()
+        self._error: OSError | None = None
+        self._thread = threading.Thread(target=self._run, name="probe", daemon=True)
+        self._asked_at = time.monotonic()
+        self.waits: list[Span] = []
+
+    def __enter__(self) -> "Probe":
+        self._path.touch()
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """The thread is not waited for, because sealed servers may hold it until the mount ends."""
+        self._ends.set()
+
+    def check(self) -> None:
+        """Raises LocalError if an operation has failed, or does not end."""
+        if self._error is not None:
+            raise LocalError(f"the probe on the mount got an error: {self._error.strerror}")
+        if time.monotonic() - self._asked_at > _WAIT_MAX_S:
+            raise LocalError(f"the probe on the mount has had no answer for {_WAIT_MAX_S:.0f} s")
+
+    def finish(self) -> None:
+        """Wait for the last operation.  Raises LocalError as :meth:`check` does."""
+        self._ends.set()
+        while self._thread.is_alive():
+            self.check()
+            self._thread.join(_REST_S)
+        self.check()
+
+    def _run(self) -> None:
+        try:
+            while not self._ends.wait(_REST_S):
+                self._asked_at = time.monotonic()
+                os.utime(self._path)
+                self.waits.append(Span(self._asked_at, time.monotonic()))
+        except OSError as error:
+            self._error = error

@@ -1,0 +1,80 @@
+"""In a round, a tree is loaded into a new cluster, which is then resized beside PostMark and a probe."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from qunfs.bench.harness.document import MEASURED, Figures, record
+from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.runs import Tell
+from qunfs.bench.system import System, mount
+from qunfs.bench.workloads.postmark.repeating import Span, repeated, speed_against
+from qunfs.bench.workloads.resize.command import Command
+from qunfs.bench.workloads.resize.probe import Probe
+from qunfs.bench.workloads.scale.filling import fill
+from qunfs.protocol.model.errors import LocalError
+
+_RUNS_BEFORE: Final = 3
+"""So many runs of PostMark are the yardstick.  One more before them warms the mount up."""
+
+_ROWS: Final = {
+    "copy_s": "the copy, s",
+    "pause_s": "the pause on the mount, s",
+    "servers_pause_s": "the pause as the command tells it, s",
+    "other_wait_s": "longest wait at any other time, s",
+    "postmark_share": "PostMark during the copy, against before",
+    "postmark_runs": "runs of PostMark within the copy",
+    "memory_mib": "command's memory, MiB",
+    "processor_ms_per_file": "command's processor for a file, ms",
+}
+
+
+def one_round(system: System, files: int, to: int, transactions: int, step: Tell) -> Figures:
+    """Resize a system that has no files yet, and return the run.  Raises LocalError."""
+    fill(system, files, step)
+    step("mounting")
+    mount(system)
+    with Probe(system.mountpoint / "probe") as probe:
+        step("PostMark before the resize")
+        before = repeated(system, lambda runs: runs <= _RUNS_BEFORE, probe.check, transactions)[1:]
+        step(f"resizing to b={to}")
+        with Command(system, to, step) as command:
+
+            def watch() -> None:
+                probe.check()
+                command.is_running()
+
+            beside = repeated(system, lambda _: command.is_running(), watch, transactions)
+        step("PostMark on the new servers")
+        repeated(system, lambda runs: not runs, probe.check, transactions)
+        probe.finish()
+    if command.sealed is None:
+        raise LocalError("qunfs resize has not said when it sealed the old servers")
+    run = command.figures()
+    run |= felt(Span(command.began, command.ended), command.sealed, probe.waits, before, beside)
+    return run | {"processor_ms_per_file": run["processor_s"] * 1000 / files}
+
+
+def felt(
+    command: Span, sealed: float, waits: Sequence[Span], before: Sequence[Span], beside: Sequence[Span]
+) -> Figures:
+    """Return what the probe's ``waits`` and the runs of PostMark say about a command that has sealed at that time.
+
+    The pause is the longest wait that reaches past the seal.  Only runs that have ended by then count for the copy.
+    """
+    waits = [wait for wait in waits if wait.ended > command.began and wait.began < command.ended]
+    pause = max((wait for wait in waits if wait.ended > sealed), key=lambda wait: wait.seconds, default=None)
+    during = [run for run in beside if run.ended <= sealed]
+    return {
+        "copy_s": sealed - command.began,
+        "pause_s": None if pause is None else pause.seconds,
+        "other_wait_s": max((wait.seconds for wait in waits if wait is not pause), default=None),
+        "postmark_share": speed_against(during, before) if during else None,
+        "postmark_runs": len(during),
+    }
+
+
+def record_of(system: System, files: int, to: int, runs: Sequence[Figures]) -> Figures:
+    """Return the record, with the medians of the rounds."""
+    made = configuration(system, "resize", operation="resize", clients=1, processes=1)
+    one = record(dict.fromkeys(MEASURED) | made, runs, size=files, files=files, to_b=to)
+    return one | {"resize": [{"what": what, "figure": one[name]} for name, what in _ROWS.items()]}
