@@ -1,0 +1,381 @@
+"""Only the keys of a resize seal and open servers, and only open servers draw clients to them."""
+
+import os
+import shutil
+import threading
+from contextlib import ExitStack, closing, contextmanager
+from random import Random
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from qunfs import cluster
+from qunfs.admin.asking_as_server import silent_block_servers, status_as
+from qunfs.admin.members import reload_replicas
+from qunfs.admin.resize_status import as_key
+from qunfs.admin.superuser import OBJECTS_KEPT
+from qunfs.block_server.answering import Answerer, may_ask
+from qunfs.block_server.service import BlockService
+from qunfs.block_server.store import BlockStore
+from qunfs.block_server.supervisor import require_running
+from qunfs.blocks.client import BlockClient
+from qunfs.blocks.messages import PUT, QUESTION, Entered, Promise, Request, Verb
+from qunfs.cluster import resizing
+from qunfs.cluster.gate import CLOSED, SEALED, Gate
+from qunfs.driver.client import QuClient, open_client
+from qunfs.driver.lookout import Lookout
+from qunfs.host import processes
+from qunfs.net.reactor import Reactor
+from qunfs.net.tls import Peer
+from qunfs.objects import REGISTRY, moving
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.model.errors import MalformedMessage, OperationRefused
+from qunfs.protocol.model.messages import AskNews, NewsReply
+from qunfs.protocol.model.news import START
+from qunfs.protocol.model.operation import SESSION_BYTES, Call
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocols import RESIZING
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.replica.state_machine import Origin
+from qunfs.scan.walk import SUPERUSER
+from tests.blocks.samples import blocks_of
+from tests.support.clusters import ASYNC
+from tests.support.harness import Harness
+from tests.support.programs import PATIENCE_S, eventually
+
+OBJECT = 1 << 40
+READING = Call(moving.READ, ((OBJECT, ""),), pack((b"", 0)), SUPERUSER, version=RESIZING)
+_PAGES = pack([(OBJECT, b"", None, [(b"key", 0, b"value")])])
+WRITING = Call(moving.PUT, ((OBJECT, ""),), _PAGES, SUPERUSER, OBJECT, version=RESIZING)
+
+
+def begun(directory, b=0):
+    """Return the old and the new set of a resize from one server, none of which runs."""
+    made = cluster.create(directory, b=0, clients=1, contents="replicated")
+    return resizing.begin(made.directory, threshold(b)).sets()
+
+
+def peer(one, name):
+    (index,) = [caller.index for caller in (*one.clients, *one.resize.keys) if caller.name == name]
+    return Peer("client", index)
+
+
+def welcome(gate, one):
+    """Return the names of those whom a gate greets.  They must be those who have rights there."""
+    names = {caller.name for caller in (*one.clients, *one.resize.keys) if not gate.refusal(peer(one, caller.name))}
+    assert names == {caller.name for caller in gate.admitted.values()}
+    return names
+
+
+@pytest.fixture
+def sets(tmp_path):
+    return begun(tmp_path / "c")
+
+
+# ---- the gate
+
+
+def test_only_the_seal_key_seals_and_then_nobody_else_is_admitted(sets):
+    old, _ = sets
+    gate = Gate(old, 0)
+    others = [peer(old, name) for name in ("client-1", "copy", "open")]
+    for caller in (*others, Peer("server", old.resize.seal.index)):
+        gate.let_in(caller)
+    assert welcome(gate, old) == {"client-1", "copy", "seal"}
+    gate.let_in(peer(old, "seal"))
+    assert welcome(gate, old) == {"seal"}
+    assert SEALED in gate.refusal(peer(old, "client-1"))
+    assert not gate.refusal(Peer("server", 0))
+
+
+def test_only_the_open_key_opens_and_then_nothing_is_copied_any_more(sets):
+    _, new = sets
+    gate = Gate(new, 0)
+    others = [peer(new, name) for name in ("client-1", "copy", "seal")]
+    for caller in (*others, Peer("server", new.resize.open.index)):
+        gate.let_in(caller)
+    assert welcome(gate, new) == {"copy", "open"}
+    assert gate.refusal(peer(new, "client-1")) == CLOSED
+    gate.let_in(peer(new, "open"))
+    assert welcome(gate, new) == {"client-1", "open"}
+
+
+def test_the_only_key_that_writes_is_copy_at_a_closed_server(sets):
+    writers = [
+        (one.is_new_set, caller.name)
+        for one in sets
+        for caller in Gate(one, 0).admitted.values()
+        if caller.moves and caller.granted.read_write
+    ]
+    assert writers == [(True, "copy")]
+
+
+def test_a_gate_is_as_it_was_after_a_restart(sets):
+    old, new = sets
+    Gate(old, 0).let_in(peer(old, "seal"))
+    Gate(new, 0).let_in(peer(new, "open"))
+    old, new = cluster.load(old.directory).sets()
+    assert (welcome(Gate(old, 0), old), welcome(Gate(new, 0), new)) == ({"seal"}, {"client-1", "open"})
+
+
+def test_the_seal_of_a_cancelled_resize_does_not_count_for_the_next(sets):
+    old, _ = sets
+    Gate(old, 0).let_in(peer(old, "seal"))
+    back = resizing.end(old.directory, switch=False)
+    assert not Gate(back, 0).refusal(Peer("client", back.client().index))
+    again = resizing.begin(old.directory, threshold(0))
+    assert welcome(Gate(again, 0), again) == {"client-1", "copy", "seal"}
+
+
+@contextmanager
+def block_service(one, directory):
+    with closing(BlockStore(directory, one.identity, False)) as store:
+        service = BlockService(one, 0, Answerer(store, one.quorums))
+        with closing(service.reactor):
+            yield service
+
+
+def test_a_block_server_hangs_up_on_its_clients_before_it_answers_the_seal_key(sets, tmp_path):
+    old, _ = sets
+    calls = [Mock(peer=peer(old, name)) for name in ("client-1", "copy", "seal")]
+    with block_service(old, tmp_path) as service:
+        for connection in calls:
+            assert not calls[0].close.called
+            service.on_connected(connection)
+    assert [connection.close.called for connection in calls] == [True, True, False]
+
+
+def test_a_block_server_that_cannot_note_the_seal_does_not_pass_for_sealed(sets, tmp_path, monkeypatch):
+    old, _ = sets
+    sealing = Mock(peer=peer(old, "seal"))
+    with block_service(old, tmp_path) as service, monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", Mock(side_effect=OSError("the disk fails")))
+        service.on_connected(sealing)
+    assert sealing.close.called
+
+
+# ---- what only the keys may ask
+
+
+def test_block_servers_take_the_verbs_of_a_resize_only_from_its_keys(sets):
+    old, new = sets
+    verbs = [Verb.NEWS, Verb.CARRY, Verb.CARRY_ROW]
+
+    def allowed(caller):
+        return [verb for verb in verbs if may_ask(caller, Request(QUESTION, verb, []))]
+
+    assert may_ask(old.client(), Request(QUESTION, Verb.DELETE, []))
+    assert allowed(old.client()) == []
+    assert allowed(Gate(new, 0).admitted[new.resize.copy.index]) == verbs
+    for key in old.resize.keys:
+        assert allowed(key) == [Verb.NEWS]
+        assert not may_ask(key, Request(PUT, 0, []))
+        assert not may_ask(key, Request(QUESTION, Verb.DELETE, []))
+
+
+def at_a_replica(caller):
+    """Return a replica in this process, and a function that runs a call there with the rights of a caller."""
+    harness = Harness(threshold(0), REGISTRY, clients=[1], rights=caller.granted)
+    client = harness.new_client(Identity(1, bytes(SESSION_BYTES - 1) + b"\1"), Random(1))
+    ask = harness.attach(client, Origin(False, 1, 1))
+
+    def run(call):
+        now = harness.now
+        ticket = client.submit_update(call, now) if call.home else client.submit_query([call], now)
+        return harness.drive(client, ask, ticket)
+
+    return harness, run
+
+
+@pytest.mark.parametrize("call", [READING, WRITING], ids=["read", "put"])
+def test_replicas_run_raw_methods_only_for_the_keys(sets, call):
+    _, new = sets
+    assert at_a_replica(Gate(new, 0).admitted[new.resize.copy.index])[1](call).error is None
+    assert isinstance(at_a_replica(new.client())[1](call).error, OperationRefused)
+
+
+def test_replicas_tell_news_only_to_the_keys(sets):
+    old, _ = sets
+    question = AskNews(START).pack(1)
+    assert len(at_a_replica(old.resize.copy)[0].step(0, Origin(False, 1, 2), question)) == 1
+    with pytest.raises(MalformedMessage):
+        at_a_replica(old.client())[0].step(0, Origin(False, 1, 2), question)
+
+
+def test_no_chain_can_hold_a_raw_update():
+    assert REGISTRY.find(moving.PUT, RESIZING).alone
+
+
+# ---- the lookout
+
+
+@contextmanager
+def greeters(new, liars, keys=None):
+    """Run the new servers' gates and nothing else, and provide a list of the calls that were admitted.
+
+    ``liars`` admit everybody.  With ``keys``, all of them show those in place of their own.
+    """
+    admitted, stop = [], threading.Event()
+
+    def serve(reactor):
+        while not stop.is_set():
+            reactor.poll(PATIENCE_S)
+
+    with ExitStack() as stack:
+        for server, address in enumerate(new.servers):
+            handler = Mock(on_connected=lambda _, server=server: admitted.append(server))
+            reactor = stack.enter_context(closing(Reactor(handler, keys or new.server_tls(server), new.peers)))
+            reactor.gate = None if server in liars else Gate(new, server).refusal
+            reactor.listen(address.host, address.port)
+            (thread := threading.Thread(target=serve, args=(reactor,))).start()
+            stack.callback(thread.join)
+            stack.callback(reactor.wake)
+        stack.callback(stop.set)
+        yield admitted
+
+
+def test_a_lookout_believes_that_the_new_servers_are_open_when_more_say_so_than_can_lie(tmp_path):
+    _, new = begun(tmp_path / "c", b=1)
+    lookout = Lookout(new, "client-1")
+    with greeters(new, liars=[3]) as admitted:
+        assert not eventually(lookout.is_open, lambda is_open: is_open or len(admitted) >= 2)
+        assert set(admitted) == {3}
+        Gate(new, 5).let_in(peer(new, "open"))
+        eventually(lookout.is_open)
+
+
+def test_a_client_that_listens_at_the_new_addresses_draws_nobody_there(tmp_path):
+    _, new = begun(tmp_path / "c", b=0)
+    lookout = Lookout(new, "client-1")
+    with greeters(new, liars=[0], keys=new.client_tls("client-1")):
+        assert not lookout.is_open()
+    with greeters(new, liars=[0]):
+        eventually(lookout.is_open)
+
+
+async def until(is_so):
+    with trio.fail_after(PATIENCE_S):
+        while not is_so():  # noqa: ASYNC110 - other threads and processes bring it about
+            await trio.sleep(0.02)
+
+
+async def test_a_client_that_has_lost_its_servers_does_not_follow_one_liar(tmp_path):
+    old, new = begun(tmp_path / "c", b=1)
+    with greeters(new, liars=[3]) as admitted:
+        async with open_client(old, "client-1", REGISTRY) as core:
+            await until(lambda: len(admitted) >= 2 or core.cluster.is_new_set)
+            assert core.cluster.servers == old.servers
+            Gate(new, 5).let_in(peer(new, "open"))
+            await until(lambda: core.cluster.servers == new.servers)
+
+
+# ---- real servers
+
+
+@pytest.fixture
+def running(sets):
+    try:
+        for one in sets:
+            start(one)
+        yield sets
+    finally:
+        for one in sets:
+            processes.stop(one, [0])
+
+
+def start(one):
+    processes.start_and_wait(one, [0], ASYNC)
+    require_running(one, [0])
+
+
+def greets(one, keys):
+    """Return whether a replica and its block server greet some keys, and the replica's words if it does not."""
+    status = status_as(one, keys, [0])
+    return not status.silent(), not silent_block_servers(one, keys), status.cause(0) if status.silent() else ""
+
+
+def expect(one, name, cause=""):
+    """Wait until both servers admit a caller, or turn it away.  On a busy machine a call may get no answer."""
+    keys = (one if name == "client-1" else as_key(one, name)).client_tls(name)
+    eventually(lambda: greets(one, keys), lambda seen: seen == (not cause, not cause, cause))
+
+
+def test_a_client_with_all_rights_can_do_nothing_that_the_keys_can(running):
+    old, new = running
+    ((name, block),) = blocks_of(0, 1).items()
+
+    async def try_everything(one):
+        async with open_client(one, "client-1", REGISTRY) as core:
+            with pytest.raises(OperationRefused):
+                await core.query(READING)
+            with pytest.raises(OperationRefused):
+                await core.update(WRITING)
+            assert await core.ask(0, AskNews(START), 0.5) is None
+        blocks = BlockClient(one, "client-1")
+        async with blocks.running():
+            await blocks.put({name: block})
+            for asking in (
+                lambda: blocks.news(0, START),
+                lambda: blocks.carry(0, {name: Promise(9, 1, 1 << 62)}),
+                lambda: blocks.carry_row(0, Entered(name, 9, False, 1, 1 << 62)),
+            ):
+                with pytest.raises(PermissionError):
+                    await asking()
+            assert (await blocks.pinned(0, [name]), await blocks.catalog(0)) == ([False], [])
+
+    async def ask_with_the_key():
+        core = QuClient(as_key(old, "copy"), "copy", REGISTRY, OBJECTS_KEPT)
+        async with core.running():
+            return await core.ask(0, AskNews(START), PATIENCE_S)
+
+    trio.run(try_everything, old)
+    assert isinstance(trio.run(ask_with_the_key), NewsReply)
+    expect(new, "client-1", "not open yet")
+    expect(old, "client-1")
+    expect(new, "open")
+    trio.run(try_everything, new)
+
+
+def test_keys_that_a_client_has_made_for_itself_seal_nothing(tmp_path):
+    made = cluster.create(tmp_path / "c", b=0, clients=1, contents="replicated")
+    shutil.copytree(made.directory, tmp_path / "own", ignore=shutil.ignore_patterns("servers"))
+    forged = as_key(resizing.begin(tmp_path / "own", threshold(0)), "seal")
+    old = resizing.begin(made.directory, threshold(0))
+    assert forged.client().index == old.resize.seal.index
+    try:
+        start(old)
+        expect(old, "client-1")
+        assert greets(old, forged.client_tls())[:2] == (False, False)
+        expect(old, "client-1")
+    finally:
+        processes.stop(old, [0])
+
+
+def test_the_seal_ends_the_connections_that_clients_have(running):
+    old, _ = running
+
+    async def watch():
+        blocks = BlockClient(old, "client-1")
+        async with open_client(old, "client-1", REGISTRY) as core, blocks.running():
+            await until(lambda: not core.unreached() and not blocks.unreached())
+            await trio.to_thread.run_sync(expect, old, "seal")
+            await until(lambda: core.unreached() and blocks.unreached())
+
+    trio.run(watch)
+    expect(old, "client-1", "sealed")
+    expect(old, "copy", "sealed")
+
+
+def test_a_sealed_server_stays_so_even_without_its_data_until_a_cancel(running):
+    old, _ = running
+    expect(old, "seal")
+    for lost in ([], [old.data_directory(0), old.blocks_directory(0)]):
+        processes.stop(old, [0])
+        for folder in lost:
+            shutil.rmtree(folder)
+        start(old)
+        expect(old, "client-1", "sealed")
+    back = resizing.end(old.directory, switch=False)
+    reload_replicas(back, 0.0, lambda _: None)
+    expect(back, "client-1")
