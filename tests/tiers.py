@@ -186,7 +186,7 @@ TIERS: Final = {
     "resize/test_command.py::test_a_cluster_with_the_older_protocol_is_sent_to_finish_its_upgrade": QUICK,
     "resize/test_command.py::test_a_mount_keeps_its_files_and_its_lock_up_and_down": FULL,
     "resize/test_command.py::test_a_sealed_cluster_says_so_and_can_be_cancelled": FULL,
-    "resize/test_command.py::test_new_servers_that_have_lost_the_copy_are_not_opened": FULL,
+    "resize/test_command.py::test_new_servers_that_have_lost_the_copy_get_it_again": FULL,
     "resize/test_command.py::test_the_file_of_a_resize_reads_back_and_is_the_same_for_both_sets": QUICK,
     "resize/test_command.py::test_the_first_release_may_have_notes_with_the_names_of_a_resize": QUICK,
     "resize/test_guards.py::test_a_client_that_has_lost_its_servers_does_not_follow_one_liar": FULL,

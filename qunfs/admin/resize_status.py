@@ -1,7 +1,8 @@
 """This module tells how far a resize is, and what it waits for."""
 
 import shlex
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from enum import StrEnum
 from typing import Any
@@ -11,6 +12,7 @@ from qunfs.admin.causes import CLOSED, SEALED
 from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.base.words import counted, named
 from qunfs.cluster import FILE_NAME, Cluster
+from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
 
 
@@ -28,18 +30,34 @@ def level_of(cluster: Cluster) -> str:
     return f"b={cluster.b}, t={cluster.t} ({counted(cluster.n, 'server')})"
 
 
+def has_switched(cluster: Cluster) -> bool:
+    """Return whether the new servers admit a client of this machine."""
+    with suppress(LocalError):
+        return _is_open(_new_status(cluster, None))
+    return False
+
+
+def _new_status(cluster: Cluster, client: str | None) -> ClusterStatus:
+    new = cluster.sets()[-1]
+    return status_as(new, new.client_tls(client), range(new.n))
+
+
+def _is_open(new: ClusterStatus) -> bool:
+    return new.cluster.quorums.exceeds_malevolent(mask_of(list(new.replicas)))
+
+
 class ResizeStatus:
     """This is what a client finds when it calls both sets of servers."""
 
     def __init__(self, status: ClusterStatus, client: str | None) -> None:
         """``status`` is that of the old servers."""
         self._old, self._new = status.cluster.sets()
-        new = status_as(self._new, self._new.client_tls(client), range(self._new.n))
+        new = _new_status(status.cluster, client)
         self.absent = [server for server in new.silent() if new.cause(server) != CLOSED]
         """These new servers do not run, or cannot be reached."""
         sealed = [server for server in status.silent() if status.cause(server) == SEALED]
         self.stage = Stage.SEALED if self._old.quorums.exceeds_malevolent(mask_of(sealed)) else Stage.COPYING
-        if self._new.quorums.exceeds_malevolent(mask_of(list(new.replicas))):
+        if _is_open(new):
             self.stage = Stage.SWITCHED
 
     def line(self) -> str:
@@ -64,6 +82,11 @@ class ResizeStatus:
         return {"stage": self.stage.value, "from": old, "to": new, **levels, "absent": self.absent}
 
 
+def _by_host(cluster: Cluster, servers: Sequence[int]) -> list[tuple[str, list[int]]]:
+    hosts = dict.fromkeys(cluster.servers[server].host for server in servers)
+    return [(host, [server for server in servers if cluster.servers[server].host == host]) for host in hosts]
+
+
 def as_key(cluster: Cluster, name: str) -> Cluster:
     """Return the cluster with a key of its resize as its only client.  Such a client heeds no other file."""
     assert cluster.resize is not None
@@ -86,16 +109,19 @@ class Readiness:
         """Yield what is to be done before the servers are sealed, and where."""
         cluster = self.old.cluster
         where, file = shlex.quote(str(cluster.directory)), cluster.directory / FILE_NAME
-        for server in self.new.silent():
-            host = self.new.cluster.servers[server].host
+        for host, some in _by_host(self.new.cluster, self.new.silent()):
+            options = " ".join(f"--new-server {server}" for server in some)
             yield (
-                f"start new server {server} on {host} ({self.new.cause(server)}): here, qunfs bundle {where} "
-                f"--new-server {server}; there, unpack it and run qunfs up"
+                f"start new {named('server', some)} on {host}, with DIR as the cluster's directory there: "
+                f"qunfs bundle {where} {options} -o - | ssh {host} 'mkdir -p DIR && tar -xC DIR && qunfs up DIR'"
             )
-        if behind := [server for server in self.old.silent() if self.old.cause(server) == "another cluster.toml"]:
-            yield f"bring {file} to old {named('server', behind)}, and run there: qunfs reload"
-        for server in sorted(set(self.old.silent()).difference(behind)):
-            yield f"start old server {server} on {cluster.servers[server].host} ({self.old.cause(server)}): qunfs up"
+        behind = [server for server in self.old.silent() if self.old.cause(server) == "another cluster.toml"]
+        for host, some in _by_host(cluster, behind):
+            yield f"bring {file} to {host}, and run there for old {named('server', some)}: qunfs reload DIR"
+        for host, some in _by_host(cluster, sorted(set(self.old.silent()).difference(behind))):
+            yield f"start old {named('server', some)} on {host}, or see why there is no answer: qunfs up DIR"
+        if behind:  # These servers cannot tell yet which clients lack the file.
+            yield f"bring {file} to all machines with clients"
         for age, status in (("old", self.old), ("new", self.new)):
             silent = set(silent_block_servers(status.cluster, status.cluster.client_tls())) & status.replicas.keys()
             faults = {

@@ -8,7 +8,7 @@ import os
 import shutil
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
@@ -17,7 +17,7 @@ import trio
 from qunfs.admin import starting
 from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.members import reload_replicas
-from qunfs.admin.resize_status import Readiness, as_key
+from qunfs.admin.resize_status import Readiness, as_key, has_switched
 from qunfs.admin.superuser import OBJECTS_KEPT
 from qunfs.base.paths import sync_directory
 from qunfs.base.words import named
@@ -105,10 +105,16 @@ class Resizing:
         self.force = self.drop_registers = False
         self.pause_s: float | None = None
         """Clients have waited so long, if all of the pause was in this run."""
+        self.needs_scrub = False
+        self._sealed_at: float | None = None
 
     def makes_clients_wait(self) -> bool:
         """Return whether the old servers may be sealed."""
         return self._has_reached(_SEALING)
+
+    def may_cancel(self) -> bool:
+        """Return whether no new server can be open."""
+        return not self._has_reached(_DECIDED)
 
     def run(self) -> Cluster:
         """Take all steps that are left, and return the cluster with the new servers."""
@@ -123,7 +129,7 @@ class Resizing:
 
     def cancel(self) -> Cluster:
         """Return the cluster as it was."""
-        if self._has_reached(_DECIDED):
+        if not self.may_cancel() or has_switched(self._old):  # This folder may be a copy from before the switch.
             raise LocalError("the switch has begun, so clients may be using the new servers; run this without --cancel")
         back = resizing.end(self._old.directory, switch=False)
         self._clean_up(back, self._new)
@@ -134,33 +140,34 @@ class Resizing:
     # ---- the steps
 
     async def _move(self) -> None:
-        sealed_at = None
-        if not self._has_reached(_DECIDED):
-            with closing(Notes(str(self._old.resize_directory / "notes.db"))) as notes:
-                sealed_at = await self._copy(notes)
-            self._reach(_DECIDED)
+        with closing(Notes(str(self._old.resize_directory / "notes.db"))) as notes:
+            async with _connected(self._new, "copy") as new:
+                objects = ObjectMover(self._old.quorums, new.core, notes, self._show)
+                if not await objects.has_all_arrived():
+                    if not (self.may_cancel() or self.force):
+                        raise LocalError("the new servers have lost what was copied to them: bring their data back")
+                    self._say("the new servers have lost what was copied to them")
+                    notes.forget()
+                if not self._has_reached(_DECIDED):
+                    await self._copy(objects, new.blocks)
+                    self._reach(_DECIDED)
         await self._open()
-        self.pause_s = None if sealed_at is None else time.monotonic() - sealed_at
 
-    async def _copy(self, notes: Notes) -> float | None:
-        """Copy everything, and return when this run has sealed the old servers, if it has."""
-        sealed_at, blocks = None, None
-        async with _connected(self._new, "copy") as new, AsyncExitStack() as stack:
-            objects = ObjectMover(self._old.quorums, new.core, notes, self._show)
-            if new.blocks is not None:
-                blocks = stack.enter_context(closing(BlockMover(new.blocks, Seal(any_key(self._old)), self._show)))
+    async def _copy(self, objects: ObjectMover, new: BlockClient | None) -> None:
+        with ExitStack() as stack:
+            blocks = None
+            if new is not None:
+                blocks = stack.enter_context(closing(BlockMover(new, Seal(any_key(self._old)), self._show)))
             if not self._has_reached(_SEALING):
                 await self._copy_beside_mounts(objects, blocks)
                 self._say("sealing the old servers: operations wait from now on")
                 self._reach(_SEALING)
-                sealed_at = time.monotonic()
+                self._sealed_at = time.monotonic()
             async with _connected(self._old, "seal") as sealed:
                 await objects.finish(sealed.core)
-                if blocks is not None and sealed.blocks is not None:
-                    await blocks.one_pass(sealed.blocks, _SEALED_PATIENCE_S)
-                if not self.drop_registers:
-                    require_no_registers(await _status_of_quorum(sealed.core))
-        return sealed_at
+                if blocks and sealed.blocks:
+                    await blocks.finish(sealed.blocks, _SEALED_PATIENCE_S)
+                    self.needs_scrub = blocks.lacks_pins()
 
     async def _copy_beside_mounts(self, objects: ObjectMover, blocks: BlockMover | None) -> None:
         """Make passes until little is left, or until the mounts prove to be faster."""
@@ -170,11 +177,12 @@ class Resizing:
                 count = await objects.one_pass(old.core, patience_s, rests)
                 return count + (await blocks.one_pass(old.blocks, patience_s, rests) if blocks and old.blocks else 0)
 
-            before = await one_pass(_PATIENCE_S, _RESTS)
+            before, rests = await one_pass(_PATIENCE_S, _RESTS), _RESTS
             self._say(f"the first pass has copied {before:,} objects{' and blocks' if blocks else ''}")
-            self._require_all_heard(objects, blocks)
+            await one_pass(_PATIENCE_S, rests)
+            unheard = [f"old server {one}: it is too slow to list its objects" for one in objects.listener.unheard]
+            self._require([f"see to {one}" for one in (*unheard, *(blocks.troubles() if blocks else ()))], True)
             await trio.to_thread.run_sync(self._require_ready)
-            rests = _RESTS
             for _ in range(_PASSES_MAX):
                 count = await one_pass(_SEALED_PATIENCE_S, rests)
                 if count < _FEW or (count >= before and not rests):
@@ -182,9 +190,22 @@ class Resizing:
                 rests, before = rests if 2 * count < before else 0.0, count
 
     async def _open(self) -> None:
-        """The key opens each server that it reaches.  The file that ends the resize opens the others."""
-        async with _connected(self._new, "open", with_blocks=False) as new:
-            await _status_of_quorum(new.core)
+        """Call all new servers with the key that opens.  The file that ends the resize opens those that are away."""
+        new, opened = self._new, list[int]()
+
+        async def call(server: int) -> None:
+            if await side.core.server_status(server, SILENT_MAX_S) is not None:
+                was_quorum = new.quorums.contains_quorum(mask_of(opened))
+                opened.append(server)
+                if not was_quorum and new.quorums.contains_quorum(mask_of(opened)):
+                    self.pause_s = None if self._sealed_at is None else time.monotonic() - self._sealed_at
+                    nursery.cancel_scope.deadline = trio.current_time() + _SETTLE_S  # One of the quorum may be a liar.
+
+        async with _connected(new, "open", with_blocks=False) as side, trio.open_nursery() as nursery:
+            for server in range(new.n):
+                nursery.start_soon(call, server)
+        if not new.quorums.contains_quorum(mask_of(opened)):
+            raise LocalError(f"no answer from new {named('server', sorted(set(range(new.n)).difference(opened)))}")
 
     def _clean_up(self, stays: Cluster, leaves: Cluster) -> None:
         shutil.rmtree(stays.resize_directory, ignore_errors=True)
@@ -221,18 +242,11 @@ class Resizing:
             is_elsewhere = any(not one.cluster.is_here(s) for one in (now.old, now.new) for s in one.silent())
             if not steps or is_elsewhere or time.monotonic() > until:
                 break
-            self._show(steps[0])
+            self._show("waiting for servers and clients")
             time.sleep(0.3)
         if not self.drop_registers:
             require_no_registers(now.old)
         self._require(steps, now.can_work())
-
-    def _require_all_heard(self, objects: ObjectMover, blocks: BlockMover | None) -> None:
-        """A server that was not heard may have the last copy of a block."""
-        unheard = sorted({*objects.listener.unheard, *(blocks.listener.unheard if blocks else ())})
-        steps = [f"see to old {named('server', unheard)}: too slow to list everything, or lying"] if unheard else []
-        left_out = blocks.left_out() if blocks else {}
-        self._require([*steps, *(f"see to new block server {one}: {why}" for one, why in left_out.items())], True)
 
     def _require(self, steps: Sequence[str], may_be_forced: bool) -> None:
         if steps and not (self.force and may_be_forced):
@@ -261,25 +275,3 @@ async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> As
             await nursery.start(keep, driver)
         yield _Side(core, blocks)
         nursery.cancel_scope.cancel()
-
-
-async def _status_of_quorum(core: QuClient) -> ClusterStatus:
-    """Return the status as soon as a quorum has answered.  Raises LocalError if none does."""
-    cluster = core.cluster
-    answers: list[dict[str, Any] | None] = [None] * cluster.n
-
-    def is_enough() -> bool:
-        return cluster.quorums.contains_quorum(mask_of([one for one, told in enumerate(answers) if told is not None]))
-
-    async def ask(server: int) -> None:
-        answers[server] = await core.server_status(server, SILENT_MAX_S)
-        if is_enough():
-            nursery.cancel_scope.deadline = min(nursery.cancel_scope.deadline, trio.current_time() + _SEALED_PATIENCE_S)
-
-    async with trio.open_nursery() as nursery:
-        for server in range(cluster.n):
-            nursery.start_soon(ask, server)
-    status = ClusterStatus(cluster, answers, core.why_unreached())
-    if not is_enough():
-        raise LocalError(f"no answer from {'new' if cluster.is_new_set else 'old'} {named('server', status.silent())}")
-    return status

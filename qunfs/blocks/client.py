@@ -50,6 +50,10 @@ class BlockClient(Driver[Dispatcher]):
         """The blocks of these names, checked.  Raises OSError when one is gone for certain."""
         return await self._run_anywhere(lambda n: [Job(GET, name, b"", preference(name, n)) for name in names])
 
+    def wait_for_no_last_copy(self) -> None:
+        """Have :meth:`get` fail as soon as a block is known to be gone, so that no liar can hold it up."""
+        self._client.has_patience = False
+
     def room(self) -> tuple[int, int] | None:
         """Total and free bytes for contents as of some seconds ago; servers of one host are taken to share a disk."""
         disks = len({server.host for server in self._cluster.servers})

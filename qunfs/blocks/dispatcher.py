@@ -46,6 +46,8 @@ class Dispatcher:
 
     def __init__(self, quorums: QuorumSystem) -> None:
         self.wall_ns = 0
+        self.has_patience = True
+        """Without it, a block is gone as soon as that is proven, even if a slow server may have a last copy."""
         self.evidence: Final = Evidence(quorums)
         self.counters: Final = Counter(blocks_put=0, blocks_got=0, block_requests=0, block_servers_late=0)
         self.usages: Final[dict[int, Usage]] = {}
@@ -257,6 +259,8 @@ class Dispatcher:
     def _has_hope(self, job: Job) -> bool:
         """Whether somebody may yet answer: even a last copy is worth waiting for."""
         lanes = self._lanes[job.kind]
+        if not self.has_patience:
+            return False
         return self._now - job.answered < _HOPE_S and any(not lanes[server].is_silent() for server in job.pending)
 
     def _settle(self, job: Job) -> None:

@@ -105,6 +105,8 @@ def resize(
         run.force, run.drop_registers = force, drop_registers
         ended = run.cancel() if cancel else _run(run, loaded, line)
     _tell_end(loaded, ended, run.pause_s)
+    if run.needs_scrub:
+        say(f"a new block server was left out, so run soon: qunfs contents scrub {shlex.quote(str(ended.directory))}")
 
 
 def _quorums(base: "Cluster", b: int | None, t: int | None, addresses: Addresses) -> "QuorumSystem":
@@ -133,11 +135,15 @@ def _require_same(loaded: "Cluster", quorums: "QuorumSystem", addresses: Address
 def _tell_of_none(loaded: "Cluster") -> None:
     """Say that nothing is to be done.  A command that was killed at its very end has left its keys."""
     from qunfs.admin.resize_status import level_of
-    from qunfs.cluster import changing
+    from qunfs.cluster import FILE_NAME, changing
 
     with changing.locked(loaded.directory) as now:
         if now.resize is None and (now.resize_directory / "seal").is_dir():
             shutil.rmtree(now.resize_directory, ignore_errors=True)
+            say(f"the last resize has ended: bring {now.directory / FILE_NAME} to all machines that lack it")
+            say(
+                f"servers that it does not name then stop, and only folders like servers/{now.label(0)} are still needed"
+            )
     say(f"no resize is under way, and the cluster has {level_of(loaded)}; -b, -t or --servers give it another level")
 
 
@@ -176,7 +182,7 @@ def _tell_plan(loaded: "Cluster", quorums: "QuorumSystem", status: "ClusterStatu
     objects = usual("live_objects") + usual("dead_objects") + usual("tombstones")
     room = usual("bytes_used") * loaded.n // loaded.quorums.q  # Each new server gets all objects, not only its share.
     say(f"from {level_of(loaded)} to b={quorums.b}, t={quorums.t} ({counted(quorums.n, 'new server')})")
-    needs = f"about {size(room)} for {counted(objects, 'object')}"
+    needs = f"about {size(room)} for {objects:,} objects"
     if loaded.replicates_contents:
         held = median_low(row.get("bytes", 0) for row in BlockStatus(loaded, client).servers())
         share = held * loaded.n * copies(quorums) // (copies(loaded.quorums) * quorums.n)
@@ -208,7 +214,7 @@ def _run(run: "Resizing", loaded: "Cluster", line: Status) -> "Cluster":
             raise typer.Exit(EXIT_WAITING) from error
         code = not_done(error, 1)
         state = "ALL OPERATIONS WAIT until you run" if run.makes_clients_wait() else "mounts work on; to go on, run"
-        say(f"{state}: {again}, or with --cancel")
+        say(f"{state}: {again}{', or with --cancel' if run.may_cancel() else ''}")
         raise typer.Exit(code) from error
 
 

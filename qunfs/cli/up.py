@@ -58,7 +58,7 @@ def up(
     for place, one in enumerate(sets):
         if len(sets) > 1:
             say(f"the {'new' if place else 'old'} servers of the resize:")
-        _up(one, directory, durability, accept_loss, listen, None if place else metrics)
+        _up(one, directory, durability, accept_loss, listen, None if place else metrics, keeps_up=not place)
 
 
 def _up(
@@ -68,8 +68,9 @@ def _up(
     accept_loss: bool,
     listen: str | None,
     metrics: str | None,
+    keeps_up: bool,
 ) -> None:
-    """Start this machine's replicas of one set."""
+    """Start this machine's replicas of one set.  With ``keeps_up`` it starts upkeep too."""
     from qunfs.admin import upkeep_beside
     from qunfs.admin.starting import has_lost_data, of_this_machine, start
     from qunfs.daemons.listening import loopback_warnings
@@ -113,7 +114,7 @@ def _up(
         try:
             _await_blocks(loaded, [server for server in here if server not in older])
         finally:
-            if hindrance := upkeep_beside.start(loaded, metrics):
+            if keeps_up and (hindrance := upkeep_beside.start(loaded, metrics)):
                 say(hindrance)
 
 
@@ -121,7 +122,8 @@ def _await_blocks(loaded: "Cluster", servers: Sequence[int]) -> None:
     from qunfs.block_server.supervisor import require_running
 
     require_running(loaded, servers)
-    say(f"{counted(len(servers), 'block server')} listen{'s' if len(servers) == 1 else ''}")
+    if servers:
+        say(f"{counted(len(servers), 'block server')} listen{'s' if len(servers) == 1 else ''}")
 
 
 def _tell_of_older_files(loaded: "Cluster", running: Sequence[int]) -> list[int]:
@@ -142,6 +144,7 @@ def _tell_of_others(loaded: "Cluster", others: Sequence[int]) -> None:
         say(
             f"not started: {named('replica', others)}, whose keys are not in {loaded.directory / 'servers'}; "
             f"on the machines that have them: qunfs up, or qunfs serve --server {others[0]}"
+            + (f" --set {loaded.server_set}" if loaded.resize else "")
         )
 
 

@@ -49,7 +49,8 @@ class Gate:
     def _callers(self) -> dict[int, Client]:
         resize, callers = self._cluster.resize, self._cluster.clients
         if resize is not None and self._cluster.is_new_set:
-            callers = (*(callers if self._note().exists() else [replace(resize.copy, rights="rw")]), resize.open)
+            opened = (*callers, resize.copy) if self._note().exists() else (replace(resize.copy, rights="rw"),)
+            callers = (*opened, resize.open)
         elif resize is not None:
             callers = (*(() if self._note().exists() else (*callers, resize.copy)), resize.seal)
         return {client.index: client for client in callers}

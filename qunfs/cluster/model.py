@@ -297,7 +297,12 @@ class Cluster:
         A cluster on several machines has each server's private files on one of them, and on that where they were made.
         """
         has_files, host = self.server_directory(server).is_dir(), self.servers[server].host
-        return is_loopback(host) or (has_files and _can_be_ours(self.listen_host(server)))
+        if is_loopback(host) or not has_files:
+            return is_loopback(host)
+        listens_on = self.listen_host(
+            server
+        )  # Later sets are made on a machine that is in use, so names are looked up.
+        return any(map(_can_be_ours, [listens_on] if self.server_set == 1 else _addresses_of(listens_on)))
 
     def client(self, name: str | None = None) -> Client:
         """The client of that name; for None the first one that this machine has the directory of.
@@ -433,6 +438,13 @@ def is_loopback(host: str) -> bool:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
         return host == "localhost"
+
+
+def _addresses_of(host: str) -> set[str]:
+    try:
+        return {str(found[4][0]) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)}
+    except OSError:
+        return set()
 
 
 def _can_be_ours(host: str) -> bool:

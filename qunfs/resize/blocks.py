@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import compress, groupby
 from typing import Final
 
@@ -23,7 +24,7 @@ from qunfs.protocol.model.news import News
 from qunfs.resize.listener import Listener
 from qunfs.scan.pace import Pace
 from qunfs.snapshots.catalog import ID_DIGITS, Catalog, Listing
-from qunfs.upkeep.holders import READ_TOGETHER, Holders
+from qunfs.upkeep.holders import READ_TOGETHER, Copies, Holders
 
 _PAGE: Final = NAMES_MAX // 2
 """Each block takes two names of a question."""
@@ -32,9 +33,16 @@ PRAGMA journal_mode = OFF;
 PRAGMA cache_size = -16384;
 CREATE TABLE listed (name BLOB, server INTEGER, promise BLOB, PRIMARY KEY (name, server)) WITHOUT ROWID;
 """
-_NEXT: Final = """SELECT name, promise FROM listed
+_NEXT: Final = """SELECT name, server, promise FROM listed
     WHERE name IN (SELECT DISTINCT name FROM listed ORDER BY name LIMIT ?) ORDER BY name"""
+_DISK_S: Final = 1.0
+"""A server may need so long to write, while others have nothing to write."""
 _GONE: Final = placing.error_of(Status.MISSING).args
+
+_BYTES_PER_S: Final = 8 << 20
+
+Told = Mapping[bytes, Mapping[int, Promise]]
+"""For each block, this has what each server that lists it says."""
 
 
 class BlockMover:
@@ -47,85 +55,144 @@ class BlockMover:
         self._db.executescript(_SCHEMA)
         self.listener: Final = Listener(old.quorums, self._take_listed)
         self._entered: set[Listing] = set()
+        self._began_ns: dict[int, int] = {}
+        self._unread: dict[int, str] = {}
+        """These old servers have failed, and may have had the last copy of a block."""
+        self._is_last = False
 
     def close(self) -> None:
         self._db.close()
 
-    def left_out(self) -> dict[int, str]:
-        """Return the new servers that may lack pins or snapshots, each with the reason."""
-        return self._new.left_out
+    def troubles(self) -> list[str]:
+        """Return a line for each server that has been left out."""
+        old = dict.fromkeys(self.listener.unheard, "it is too slow to list its blocks") | self._unread
+        lines = [f"old block server {server}: {why}" for server, why in sorted(old.items())]
+        return lines + [f"new block server {server}: {why}" for server, why in sorted(self._new.left_out.items())]
+
+    def lacks_pins(self) -> bool:
+        """Return whether a new server may lack pins or snapshots, which a scrub then gives it."""
+        return bool(self._new.left_out)
 
     async def one_pass(self, old: BlockClient, patience_s: float = 0.0, rests: float = 0.0) -> int:
         """Bring over what has been put or pinned since the last pass, and return how many blocks that were."""
+        holders = Holders(old)
+        try:
+            return await self._pass(holders, patience_s, rests)
+        finally:
+            self._unread |= holders.left_out
 
+    async def finish(self, sealed: BlockClient, patience_s: float) -> None:
+        """Make the last pass.  Clients wait for it, so it waits for no server that it can do without."""
+        holders, self._is_last = Holders(sealed), True
+        for some in (holders, self._new):
+            some.hurry(patience_s)
+        await self._pass(holders, patience_s, 0.0)
+
+    async def _pass(self, old: Holders, patience_s: float, rests: float) -> int:
         async def ask(server: int, cursor: bytes) -> News | None:
             self._show("listing blocks")
             with suppress(OSError):
-                return await old.news(server, cursor)
+                return await old.blocks.news(server, cursor)
             return None
 
+        old.blocks.wait_for_no_last_copy()
+        is_first = not self._began_ns
+        if is_first:
+            await self._new.each(self._read_clock)
         await self.listener.listen(ask, patience_s, rests)
         pace, done = Pace(rests), 0
         (total,) = self._db.execute("SELECT count(DISTINCT name) FROM listed").fetchone()
         while rows := self._db.execute(_NEXT, (_PAGE,)).fetchall():
             self._show(f"{done:,} of {total:,} blocks copied")
             by_name = groupby(rows, key=lambda row: row[0])
-            told = {name: [Promise(*PROMISE.unpack(row[1])) for row in some] for name, some in by_name}
+            told = {name: {s: Promise(*PROMISE.unpack(packed)) for _, s, packed in some} for name, some in by_name}
             await self._copy(old, told, pace)
             self._db.execute("DELETE FROM listed WHERE name <= ?", (rows[-1][0],))
             done += len(told)
         await self._copy_catalog(old)
+        await self._new.each(partial(self._require_no_loss, is_first), allowed_s=_DISK_S)
+        self._new.require_enough()
         return done
+
+    async def _read_clock(self, server: int) -> None:
+        self._began_ns[server] = (await self._new.blocks.condition(server)).now_ns
+
+    async def _require_no_loss(self, is_first: bool, server: int) -> None:
+        """The first pass of a run makes up for what was lost before, since it looks at every block."""
+        if is_first:
+            await self._new.blocks.scrubbed(server, self._began_ns[server])
+        if (await self._new.blocks.condition(server)).losses:
+            raise OSError("it has lost blocks that were copied to it")
 
     def _take_listed(self, server: int, rows: bytes) -> None:
         starts = range(0, len(rows), NEWS_ROW_BYTES)
         listed = [(rows[at : at + NAME_BYTES], server, rows[at + NAME_BYTES : at + NEWS_ROW_BYTES]) for at in starts]
         self._db.executemany("INSERT OR REPLACE INTO listed VALUES (?, ?, ?)", listed)
 
-    async def _copy(self, old: BlockClient, told: Mapping[bytes, Sequence[Promise]], pace: Pace) -> None:
-        """Copy some blocks.  ``told`` has what each server that lists a block says of it."""
-        quorums = self._new.quorums
-        held = {copies.name: len(copies.servers) for copies in await self._new.claims(list(told))}
-        lacking = [name for name in told if held[name] < placing.copies(quorums)]
-        promises = {name: self._believed(told[name], is_new=held[name] <= quorums.b) for name in told}
-        for start in range(0, len(lacking), READ_TOGETHER):
-            await pace.step()
-            some = lacking[start : start + READ_TOGETHER]
-            blocks = await self._fetch(old, some)
-            blocks = {n: block for n, block in blocks.items() if len(told[n]) > self._b or self._is_sealed(block)}
-            try:
-                await self._new.blocks.put(blocks)
-            except OSError as error:
-                raise LocalError(f"the new block servers refuse blocks ({error.strerror})") from error
-            for name in set(some) - blocks.keys():
-                del promises[name]
-        keepers: Counter[bytes] = Counter()
-
-        async def carry(server: int) -> None:
-            keepers.update(compress(promises, await self._new.blocks.carry(server, promises)))
-
-        await self._new.each(carry, allowed_s=1.0)
-        self._new.require_enough()
-        if any(keepers[name] <= quorums.t for name in promises):
+    async def _copy(self, old: Holders, told: Told, pace: Pace) -> None:
+        """Copy some blocks with their promises, and again if a new server has failed meanwhile."""
+        new, gone = self._new, set[bytes]()
+        found = await new.claims(list(told))
+        promises = {one.name: self._believed(told[one.name], len(one.servers) <= new.quorums.b) for one in found}
+        while True:
+            failed = len(new.left_out)
+            lacking = [copies for copies in found if copies.name not in gone and self._takers(copies)]
+            for start in range(0, len(lacking), READ_TOGETHER):
+                await pace.step()
+                some = {copies.name: copies for copies in lacking[start : start + READ_TOGETHER]}
+                blocks = await self._fetch(old, {name: told[name] for name in some})
+                gone |= some.keys() - blocks.keys()
+                takers = {name: self._takers(some[name]) for name in blocks}
+                await new.each(
+                    partial(self._put, blocks, takers), _DISK_S + sum(map(len, blocks.values())) / _BYTES_PER_S
+                )
+                new.require_enough()
+            found = await self._carry({name: promise for name, promise in promises.items() if name not in gone})
+            if failed == len(new.left_out):
+                break
+        if any(len(copies.servers) <= new.quorums.t for copies in found):
             raise LocalError("the new block servers do not have blocks that they have just taken: see their logs")
         await pace.step()
 
-    async def _fetch(self, old: BlockClient, names: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Return those blocks that exist.  Others were collected since they were listed, or a liar has made them up."""
-        try:
-            return dict(zip(names, map(bytes, await old.get(names)), strict=True))
-        except OSError as error:
-            if error.args != _GONE:
-                raise LocalError(f"the old block servers cannot serve a block ({error.strerror})") from error
-        found: dict[bytes, bytes] = {}
+    def _takers(self, copies: Copies) -> list[int]:
+        """Return the new servers that are to get a copy."""
+        quorums, left_out = self._new.quorums, self._new.left_out.keys()
+        able = [server for server in placing.preference(copies.name, quorums.n) if server not in left_out]
+        lacking = placing.copies(quorums) - len(copies.servers - left_out)
+        return [server for server in able if server not in copies.servers][: max(0, lacking)]
 
-        async def fetch(name: bytes) -> None:
-            found.update(await self._fetch(old, [name]))
+    async def _put(self, blocks: Mapping[bytes, bytes], takers: Mapping[bytes, list[int]], server: int) -> None:
+        await self._new.blocks.put_to(server, {name: blocks[name] for name in blocks if server in takers[name]})
 
-        async with trio.open_nursery() as nursery:
-            for name in names if len(names) > 1 else ():
-                nursery.start_soon(fetch, name)
+    async def _carry(self, promises: Mapping[bytes, Promise]) -> list[Copies]:
+        """Give the new servers the promises, and return which of them keep each block."""
+        found = [Copies(name) for name in promises]
+
+        async def carry(server: int) -> None:
+            for copies in compress(found, await self._new.blocks.carry(server, promises)):
+                copies.servers.add(server)
+
+        await self._new.each(carry, _DISK_S)
+        self._new.require_enough()
         return found
+
+    async def _fetch(self, old: Holders, told: Told) -> dict[bytes, bytes]:
+        """Return those blocks that exist.  Others were collected since they were listed, or a liar has made them up.
+
+        A quorum's denial shows that a block has not been put lately.  An older one may be down to its last copy, so
+        the passes before the seal also ask the servers that have listed it.
+        """
+        found = await _get(old.blocks, list(told))
+        missing = [name for name in told if name not in found]
+
+        async def ask(server: int) -> None:
+            names = [name for name in missing if server in told[name]]
+            served = zip(names, await old.blocks.get_from(server, names), strict=True)
+            found.update({name: bytes(block) for name, block in served if block is not None})
+
+        if missing and not self._is_last:
+            await old.each(ask)
+        return {name: block for name, block in found.items() if len(told[name]) > self._b or self._is_sealed(block)}
 
     def _is_sealed(self, block: bytes) -> bool:
         """Return whether a client has made a block.  A lying server lacks the key."""
@@ -135,11 +202,12 @@ class BlockMover:
             return False
         return True
 
-    def _believed(self, told: Sequence[Promise], is_new: bool) -> Promise:
+    def _believed(self, by_server: Mapping[int, Promise], is_new: bool) -> Promise:
         """Return what the new servers are to promise for a block.
 
         One server's word is enough for a pin, as any admin client's is.  It is not enough for a change of the owner.
         """
+        told = by_server.values()
         owner, votes = Counter(one.owner for one in told).most_common(1)[0]
         pins = sorted((one for one in told if one.until_ns > 0), key=lambda one: one.until_ns, reverse=True)
         latest_ns = time.time_ns() + int(self._new.blocks.cluster.times.keep_max_s * 1e9)
@@ -147,18 +215,36 @@ class BlockMover:
         since_ns = min((one.since_ns for one in pins), default=0)
         return Promise(owner if is_new or votes > self._b else 0, since_ns, max(ends, default=0))
 
-    async def _copy_catalog(self, old: BlockClient) -> None:
+    async def _copy_catalog(self, old: Holders) -> None:
         """List the snapshots at the new servers, each with its takers and its dates."""
-        listings = [one for one in await Catalog(Holders(old), self._seal).listings() if one not in self._entered]
-        own = old.cluster.client().index
+        listings = [one for one in await Catalog(old, self._seal).listings() if one not in self._entered]
+        own = old.blocks.cluster.client().index
 
         async def enter(server: int) -> None:
             for one in listings:
                 for taker in one.takers or [own]:
                     row = Entered(one.name, taker, not one.takers, one.at_ns, one.until_ns)
                     if not await self._new.blocks.carry_row(server, row):
-                        raise OSError(f"its catalog has no room for snapshot {one.name.hex()[:ID_DIGITS]}")
+                        raise OSError(f"no room for snapshot {one.name.hex()[:ID_DIGITS]}: cancel, and drop false ones")
 
-        await self._new.each(enter, allowed_s=1.0)
+        await self._new.each(enter, allowed_s=_DISK_S)
         self._new.require_enough()
         self._entered.update(listings)
+
+
+async def _get(old: BlockClient, names: Sequence[bytes]) -> dict[bytes, bytes]:
+    """Return the blocks that no quorum denies."""
+    try:
+        return dict(zip(names, map(bytes, await old.get(names)), strict=True))
+    except OSError as error:
+        if error.args != _GONE:
+            raise LocalError(f"the old block servers cannot serve a block ({error.strerror})") from error
+    found: dict[bytes, bytes] = {}
+
+    async def get(name: bytes) -> None:
+        found.update(await _get(old, [name]))
+
+    async with trio.open_nursery() as nursery:
+        for name in names if len(names) > 1 else ():
+            nursery.start_soon(get, name)
+    return found

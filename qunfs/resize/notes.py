@@ -73,5 +73,11 @@ class Notes:
             self._db.executemany("DELETE FROM listed WHERE id = ? AND version <= ?", rows)
             self._db.execute("UPDATE witness SET count = ?", (witness,))
 
+    def forget(self) -> None:
+        """Have the next run copy everything."""
+        with self._db:
+            self._db.execute("DELETE FROM copied")
+            self._db.execute("UPDATE witness SET count = 0")
+
     def close(self) -> None:
         self._db.close()

@@ -32,6 +32,7 @@ from qunfs.scan.walk import SUPERUSER
 WITNESS: Final = RESERVED_MAX - 1
 """This counter at the new servers grows with the notes.  If it falls behind them, those servers have lost data."""
 
+_COUNTER: Final = ((WITNESS, COUNTER_TYPE),)
 _BATCH: Final = 512
 _PUTS_AT_ONCE: Final = 16
 _ANSWER_S: Final = 10.0
@@ -88,14 +89,19 @@ class ObjectMover:
             return reply.news if isinstance(reply, NewsReply) else None
 
         await self.listener.listen(ask, patience_s, rests)
-        total, doubted = sum(1 for _ in self._doubted()), self._doubted()
+        total, doubted = sum(1 for _ in self._doubted()) if rests else 0, self._doubted()
         pace, done, changed = Pace(rests), 0, 0
         while batch := list(islice(doubted, _BATCH)):
-            self._show(f"{done:,} of {total:,} objects copied")
+            self._show(f"{done:,} of {total:,} objects copied" if total else f"{done:,} more objects copied")
             await pace.step()
             changed += await self._copy(old, batch)
             done += len(batch)
         return changed
+
+    async def has_all_arrived(self) -> bool:
+        """Return whether the new servers still have what the notes say."""
+        (answer,) = await self._new.query(Call("counter.fetch", _COUNTER, NO_ARGUMENT, SUPERUSER))
+        return bool(msgpack.unpackb(answer.value) >= self._notes.witness())
 
     def _doubted(self) -> Iterator[int]:
         is_believed = self._quorums.exceeds_malevolent
@@ -154,10 +160,11 @@ class ObjectMover:
 
     async def _witness(self) -> int:
         """Count the witness up, and return its value."""
-        call = Call("counter.increment", ((WITNESS, COUNTER_TYPE),), NO_ARGUMENT, SUPERUSER, WITNESS, everyone=True)
+        call = Call("counter.increment", _COUNTER, NO_ARGUMENT, SUPERUSER, WITNESS, everyone=True)
         count: int = msgpack.unpackb(await self._new.update(call))
         if count <= self._notes.witness():
-            raise LocalError("the new servers have lost what was copied to them: give --cancel, and begin anew")
+            self._notes.forget()
+            raise LocalError("the new servers have lost what was copied to them, so all of it must be copied again")
         return count
 
 

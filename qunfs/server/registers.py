@@ -12,7 +12,8 @@ from qunfs.base.paths import sync_directory
 from qunfs.cluster import Cluster
 from qunfs.net.connection import Connection
 from qunfs.protocol.model.errors import MalformedMessage, StorageError
-from qunfs.registers.messages import DISK_FULL, OK, OUT_OF_ORDER, READ, pack_reply, parse_request_untrusted
+from qunfs.registers.messages import CANNOT_MOVE, DISK_FULL, OK, OUT_OF_ORDER, READ, pack_reply, parse_request_untrusted
+from qunfs.registers.records import VARIANT_BYTES
 from qunfs.registers.server import RegisterServer
 from qunfs.registers.table import Table
 from qunfs.server.disk_rows import DiskRows
@@ -103,6 +104,10 @@ class RegisterService:
         self._let_go()
 
     def _reply(self, client: int, payload: bytes, now: float, wall_ns: int) -> bytes:
+        if self._cluster.resize is not None:
+            kind, number, key, _, _ = parse_request_untrusted(payload)
+            if kind != READ and not key[VARIANT_BYTES:].startswith(_OWN):
+                return pack_reply(number, CANNOT_MOVE)
         if self._rows is None or self._server is None:
             kind, number, _, _, _ = parse_request_untrusted(payload)
             if now < self._reopen_at:

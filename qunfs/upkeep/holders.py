@@ -46,6 +46,12 @@ class Holders:
         """This says why each of these servers is asked no more."""
         self._source = source
         self._behind_s = [0.0] * self.quorums.n
+        self._hurried_s: float | None = None
+
+    def hurry(self, patience_s: float) -> None:
+        """From now on, leave out up to t servers that fall so far behind, since others wait for this work."""
+        self._behind_s = [0.0] * self.quorums.n
+        self._hurried_s = patience_s
 
     async def each(self, work: Callable[[int], Awaitable[None]], allowed_s: float = 0.0) -> None:
         """Do something with each server.  One that raises OSError or falls too far behind is left out from now on.
@@ -62,7 +68,7 @@ class Holders:
             now = trio.current_time()
             in_time = min(due, began + _SLOWER_MAX * (now - began) + _ROUND_TRIP_S + allowed_s)
             self._behind_s[server] = max(0.0, self._behind_s[server] + now - in_time)
-            if len(busy) <= self.quorums.b:
+            if len(busy) <= self._spare():
                 due = in_time
                 for other, scope in busy.items():
                     scope.deadline = due + self._patience_s(other)
@@ -81,7 +87,11 @@ class Holders:
             self.left_out[server] = "it took far longer than the others"
 
     def _patience_s(self, server: int) -> float:
-        return PATIENCE_S - self._behind_s[server]
+        return (PATIENCE_S if self._hurried_s is None else self._hurried_s) - self._behind_s[server]
+
+    def _spare(self) -> int:
+        """Return how many servers may be left out for being slow."""
+        return self.quorums.b if self._hurried_s is None else self.quorums.t - len(self.left_out)
 
     def reasons(self) -> str:
         """Return one line that says which servers are left out, and why."""

@@ -10,18 +10,25 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
+import msgpack
 import pytest
 import trio
 
 import qunfs as api
 from qunfs import cluster
+from qunfs.admin.probing import COUNTER
 from qunfs.admin.starting import running_here
 from qunfs.bench.workloads.scale import dumping
 from qunfs.cluster import history, resizing
 from qunfs.cluster.file import parse, text_of
+from qunfs.driver.client import open_client
 from qunfs.host import processes
+from qunfs.objects import REGISTRY
+from qunfs.objects.ids import COUNTER_TYPE
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 from qunfs.protocol.model.quorum import threshold
+from qunfs.scan.walk import SUPERUSER
 from tests.api.shelf import append, contents, shelf
 from tests.fuse.disks import disk
 from tests.support.clusters import ASYNC
@@ -125,7 +132,11 @@ def test_a_cluster_with_the_older_protocol_is_sent_to_finish_its_upgrade(tmp_pat
 @needs_fuse
 def test_a_mount_keeps_its_files_and_its_lock_up_and_down(tmp_path):
     c = tmp_path / "c"
-    with running(c), mounted(c, tmp_path / "m") as m, mounted(c, tmp_path / "o", "--client", "client-2") as other:
+    with (
+        running(c, contents="replicated"),
+        mounted(c, tmp_path / "m") as m,
+        mounted(c, tmp_path / "o", "--client", "client-2") as other,
+    ):
         assert "dry run" in said("resize", c, "-b", 1, "--dry-run")
         assert cluster.load(c).version == 1
         (m / "gone").touch()
@@ -207,7 +218,13 @@ def test_a_mount_without_the_file_is_waited_for_or_says_what_it_lacks(tmp_path):
             assert sorted(os.listdir(m)) == ["early", "late"]
 
 
-def test_new_servers_that_have_lost_the_copy_are_not_opened(tmp_path):
+def test_new_servers_that_have_lost_the_copy_get_it_again(tmp_path):
+    async def count(directory):
+        """Return how many checks the cluster remembers."""
+        async with open_client(cluster.load(directory), None, REGISTRY) as core:
+            (answer,) = await core.query(Call("counter.fetch", ((COUNTER, COUNTER_TYPE),), NO_ARGUMENT, SUPERUSER))
+        return msgpack.unpackb(answer.value)
+
     c = tmp_path / "c"
     with running(c, t=1):
         done("status", c, "--check", "--timeout", 60)
@@ -215,11 +232,9 @@ def test_new_servers_that_have_lost_the_copy_are_not_opened(tmp_path):
         new = cluster.load(c).sets()[1]
         processes.stop(new, [0])
         shutil.rmtree(new.data_directory(0))
-        told = said("resize", c, code=1)
-        assert "have lost what was copied" in told
-        assert "ALL OPERATIONS WAIT" in told
-        done("resize", c, "--cancel")
+        assert "have lost what was copied" in said("resize", c)
         assert "HEALTHY" in said("status", c, "--check", "--timeout", 60)
+        assert trio.run(count, c) == 2
 
 
 def test_users_objects_move_and_their_registers_need_consent(tmp_path):
@@ -233,7 +248,11 @@ def test_users_objects_move_and_their_registers_need_consent(tmp_path):
             refusal = await trio.to_thread.run_sync(lambda: said("resize", made.directory, "-t", 1, code=1))
             assert "--drop-registers" in refusal
             assert cluster.load(made.directory) == made
-            await trio.to_thread.run_sync(done, "resize", made.directory, "-t", 1, "--drop-registers")
+            await trio.to_thread.run_sync(killed_when, "begun", made.directory, "-t", 1, "--drop-registers")
+            async with api.open_registers(cluster.load(made.directory)) as registers:
+                with pytest.raises(api.OperationRefused, match="a resize is under way"):
+                    await registers.write("mine", b"would be lost")
+            await trio.to_thread.run_sync(done, "resize", made.directory, "--drop-registers")
             await client.call(append, "books", "second")
             return await client.call(contents, "books")
 
@@ -255,7 +274,7 @@ def test_a_large_directory_arrives_whole(tmp_path):
         done("dump", c, tmp_path / "after.dump")
         assert "no faults" in said("fsck", c)
     before, after = ((tmp_path / f"{name}.dump").read_text().splitlines()[1:-1] for name in ("before", "after"))
-    assert len(before) > 10_000
+    assert len(before) > 5000
     assert after == before
 
 

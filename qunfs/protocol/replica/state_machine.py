@@ -287,7 +287,7 @@ class Replica:
             elif isinstance(message, Roll):
                 reply = self._roll(origin, message, now).pack(number)
             elif isinstance(message, AskNews):
-                reply = self._news(origin, message, wall_ns).pack(number)
+                reply = self._news(origin, number, message, wall_ns)
             else:
                 assert isinstance(message, StatusQuery)
                 taken = self._take_chore(origin, message.chore, now)
@@ -406,10 +406,13 @@ class Replica:
         listed, more = self.store.roll(question.after, question.most)
         return RollReply(Status.ANSWERED, tuple(listed), more)
 
-    def _news(self, origin: Origin, question: AskNews, wall_ns: int) -> NewsReply:
+    def _news(self, origin: Origin, number: int, question: AskNews, wall_ns: int) -> bytes | None:
+        """Return no reply while this replica may lack objects, since it would count towards a quorum."""
         if not may_move(self._rights_of(origin)):
             raise MalformedMessage("only a resize asks for news")
-        return NewsReply(news_of(self._bare_store, question.cursor, wall_ns))
+        if self._beginning is not None:
+            return None
+        return NewsReply(news_of(self.store, question.cursor, wall_ns)).pack(number)
 
     def _outgoing(self) -> list[Send]:
         asked = _to_servers(self._sync.outgoing) + _to_servers(self._lives.outgoing)
