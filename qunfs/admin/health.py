@@ -18,7 +18,7 @@ from qunfs.admin.disks import are_too_full
 from qunfs.admin.older import forked, newest
 from qunfs.admin.probing import probe_blocks, probe_names
 from qunfs.admin.rebuilding import STARTING
-from qunfs.admin.resize_status import ResizeStatus, Stage
+from qunfs.admin.resize_status import ResizeStatus, Stage, in_use
 from qunfs.admin.suspects import suspects
 from qunfs.base.exception_groups import main_error
 from qunfs.base.system_errors import is_expected
@@ -56,7 +56,7 @@ class Verdict(NamedTuple):
 def verdict(directory: Path, client: str | None, seconds: float) -> Verdict:
     """Check a cluster.  Whatever goes wrong in the check itself gives UNKNOWN."""
     try:
-        loaded = cluster.load(directory)
+        loaded = in_use(cluster.load(directory), client)
         return trio.run(_Check(loaded, loaded.client(client), seconds).run)
     except Exception as error:  # even a bug must not end with 1, which says that the cluster works
         return Verdict(Health.UNKNOWN, _why_unknown(main_error(error)))
@@ -90,8 +90,8 @@ class _Check:
         problems = tuple(self._problems(status, liars))
         if self._failure and self._loaded.resize is not None:
             resize = await trio.to_thread.run_sync(ResizeStatus, status, self._client.name)
-            if resize.stage is not Stage.COPYING:
-                return Verdict(Health.DOWN if resize.stage is Stage.SEALED else Health.UNKNOWN, resize.line())
+            if resize.stage is Stage.SEALED:
+                return Verdict(Health.DOWN, resize.line())
         if failure := self._failure or self._what_cannot_be_written(status):
             return Verdict(Health.DOWN, failure, problems)
         if problems:

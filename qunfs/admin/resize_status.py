@@ -30,11 +30,16 @@ def level_of(cluster: Cluster) -> str:
     return f"b={cluster.b}, t={cluster.t} ({counted(cluster.n, 'server')})"
 
 
-def has_switched(cluster: Cluster) -> bool:
-    """Return whether the new servers admit a client of this machine."""
+def has_switched(cluster: Cluster, client: str | None = None) -> bool:
+    """Return whether the new servers of a resize admit a client of this machine."""
     with suppress(LocalError):
-        return _is_open(_new_status(cluster, None))
+        return cluster.resize is not None and _is_open(_new_status(cluster, client))
     return False
+
+
+def in_use(cluster: Cluster, client: str | None) -> Cluster:
+    """Return the cluster with the servers that clients use, even if this machine lacks the last file of a resize."""
+    return cluster.sets()[-1] if has_switched(cluster, client) else cluster
 
 
 def _new_status(cluster: Cluster, client: str | None) -> ClusterStatus:
@@ -50,7 +55,7 @@ class ResizeStatus:
     """This is what a client finds when it calls both sets of servers."""
 
     def __init__(self, status: ClusterStatus, client: str | None) -> None:
-        """``status`` is that of the old servers."""
+        """``status`` is that of the servers in use."""
         self._old, self._new = status.cluster.sets()
         new = _new_status(status.cluster, client)
         self.absent = [server for server in new.silent() if new.cause(server) != CLOSED]
@@ -65,7 +70,10 @@ class ResizeStatus:
         where, old, new = shlex.quote(str(self._old.directory)), level_of(self._old), level_of(self._new)
         what = "names and contents have" if self._old.replicates_contents else "names have"
         if self.stage is Stage.SWITCHED:
-            return f"a resize has switched to the new servers, so {what} {new}; bring the newest {FILE_NAME} here"
+            return (
+                f"a resize has switched to the new servers, so {what} {new}; bring its last {FILE_NAME} here, or if "
+                f"there is none yet, run where it began: qunfs resize {where}"
+            )
         if self.stage is Stage.SEALED:
             return (
                 f"the servers are sealed for a resize to {new}, and all operations wait; if its command has ended, run "

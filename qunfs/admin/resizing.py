@@ -122,6 +122,8 @@ class Resizing:
         if not self._has_reached(_SEALING):
             reload_replicas(self._old, 0.0, self._show)
             self._require_ready()
+        else:
+            self._say("this resize has sealed the old servers before, so operations may be waiting")
         trio.run(self._move)
         switched = resizing.end(self._old.directory, switch=True)
         self._clean_up(switched, self._old)

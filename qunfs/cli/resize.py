@@ -141,9 +141,7 @@ def _tell_of_none(loaded: "Cluster") -> None:
         if now.resize is None and (now.resize_directory / "seal").is_dir():
             shutil.rmtree(now.resize_directory, ignore_errors=True)
             say(f"the last resize has ended: bring {now.directory / FILE_NAME} to all machines that lack it")
-            say(
-                f"servers that it does not name then stop, and only folders like servers/{now.label(0)} are still needed"
-            )
+            say(f"other servers then stop, and only folders named like servers/{now.label(0)} are still needed")
     say(f"no resize is under way, and the cluster has {level_of(loaded)}; -b, -t or --servers give it another level")
 
 

@@ -16,7 +16,7 @@ from qunfs.admin.disks import full_disks
 from qunfs.admin.litter import litter_objects, littering, littering_lines
 from qunfs.admin.older import newest, older, steady_status
 from qunfs.admin.rebuilding import progress
-from qunfs.admin.resize_status import ResizeStatus
+from qunfs.admin.resize_status import ResizeStatus, in_use
 from qunfs.admin.suspects import suspects
 from qunfs.admin.upgrade import Releases
 from qunfs.base.words import counted, plain
@@ -47,7 +47,7 @@ def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: b
 
 def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     """Print the status of replicas, block servers and mounts."""
-    loaded = cluster.load(directory)
+    loaded = in_use(cluster.load(directory), client)
     with Status() as line:
         line.show_on_terminal("asking the replicas")
         status, contents = steady_status(loaded, client), _contents(loaded, client)
