@@ -191,6 +191,7 @@ TIERS: Final = {
     "resize/test_command.py::test_the_first_release_may_have_notes_with_the_names_of_a_resize": QUICK,
     "resize/test_guards.py::test_a_client_that_has_lost_its_servers_does_not_follow_one_liar": FULL,
     "resize/test_guards.py::test_a_client_with_all_rights_can_do_nothing_that_the_keys_can": FULL,
+    "resize/test_guards.py::test_a_resize_that_was_killed_with_open_servers_can_only_be_finished": FULL,
     "resize/test_guards.py::test_a_sealed_server_stays_so_even_without_its_data_until_a_cancel": FULL,
     "resize/test_guards.py::test_keys_that_a_client_has_made_for_itself_seal_nothing": FULL,
     "resize/test_guards.py::test_the_seal_ends_the_connections_that_clients_have": FULL,

@@ -13,9 +13,10 @@ import trio
 from qunfs import cluster
 from qunfs.admin.resize_status import as_key
 from qunfs.admin.resizing import Resizing
-from qunfs.block_server.log import footprint
+from qunfs.block_server import pins
+from qunfs.block_server.log import SUFFIX, footprint
 from qunfs.blocks import messages, placing
-from qunfs.blocks.messages import PROMISE, Entered, Status, Verb
+from qunfs.blocks.messages import GET, PROMISE, Entered, Status, Verb
 from qunfs.blocks.names import name_of
 from qunfs.blocks.sealing import Seal
 from qunfs.cluster import changing, resizing
@@ -47,6 +48,18 @@ PATIENT_S = 30.0
 """A pass with this patience hears every server that answers."""
 
 
+class Key(Direct):
+    """This client has the key that copies, with the rights that a gate gives it."""
+
+    def __init__(self, servers):
+        super().__init__(servers, "copy")
+        one = servers.cluster
+        self._cluster = replace(as_key(one, "copy"), clients=(Gate(one, 0).admitted[one.resize.copy.index],))
+
+    def wait_for_no_last_copy(self):
+        """A direct client waits for nobody."""
+
+
 class Move:
     """This has both sets of block servers in the test's process, and a mover between them."""
 
@@ -54,14 +67,8 @@ class Move:
         old, new = begun.sets()
         self.old, self.new = Servers(old, directory / "old"), Servers(new, directory / "new")
         self.seal = Seal(old.contents_key(UPKEEP))
-        self._source, self._target = self._with_key(self.old), self._with_key(self.new)
+        self._source, self._target = Key(self.old), Key(self.new)
         self.mover = BlockMover(self._target, self.seal, lambda _: None)
-
-    @staticmethod
-    def _with_key(servers):
-        one, key = servers.cluster, Direct(servers, "copy")
-        key._cluster = replace(as_key(one, "copy"), clients=(Gate(one, 0).admitted[one.resize.copy.index],))
-        return key
 
     def close(self):
         for part in (self.mover, self.old, self.new):
@@ -74,6 +81,9 @@ class Move:
 
     async def one_pass(self):
         return await self.mover.one_pass(self._source, PATIENT_S)
+
+    async def finish(self):
+        await self.mover.finish(self._source, 0.1)
 
     def index(self, client):
         return self.old.cluster.client(client).index
@@ -186,7 +196,7 @@ async def test_a_pass_that_hears_no_quorum_fails(move, autojump_clock):
         await move.one_pass()
 
 
-async def test_a_new_server_that_says_it_has_everything_keeps_no_block_from_being_put(move):
+async def test_a_new_server_that_says_it_has_everything_leaves_t_plus_one_copies_at_others(move):
     blocks = await move.put(1, 20)
 
     def boast(request, honest):
@@ -194,7 +204,8 @@ async def test_a_new_server_that_says_it_has_everything_keeps_no_block_from_bein
 
     move.new.lies[LIAR] = boast
     await move.one_pass()
-    assert move.copies() == dict.fromkeys(blocks, 3)
+    assert move.copies() == dict.fromkeys(blocks, 2)
+    assert not move.new.answerers[LIAR].store.page(b"")
 
 
 async def test_blocks_that_a_liar_has_made_up_are_not_copied_and_hide_no_others(move):
@@ -220,6 +231,67 @@ async def test_an_endless_list_is_cut_off(move):
         await move.one_pass()
         assert move.mover.listener.unheard == [LIAR]
     assert move.copies() == dict.fromkeys(real, 3)
+
+
+async def test_a_server_that_leaves_with_the_last_copy_of_a_block_is_named(move):
+    blocks = await move.put(1, 3, at=[4])
+
+    async def leave(_client, _server, request):
+        if asks(request, Verb.HAS):
+            move.old.down.add(4)
+
+    move.new.before = leave
+    await move.one_pass()
+    move.new.before = None
+    move.old.down.clear()
+    await move.one_pass()
+    assert move.mover.troubles() == ["old block server 4: it does not answer"]
+    move.begin_anew()
+    await move.one_pass()
+    assert (move.copies(), move.mover.troubles()) == (dict.fromkeys(blocks, 3), [])
+
+
+async def test_others_take_the_copies_of_a_new_server_that_has_been_left_out(move):
+    move.new.down.add(2)
+    await move.one_pass()
+    move.new.down.clear()
+    blocks, until_ns = await move.put(1, 20), time.time_ns() + DAY_NS
+    await move.pin(blocks, until_ns)
+    await move.finish()
+    assert [until for name in blocks for _, until in move.pins(name)] == [until_ns] * 60
+    assert move.mover.lacks_pins()
+
+
+async def test_a_single_new_server_that_loses_blocks_stops_the_run_and_the_next_copies_them_again(tmp_path):
+    with closing(Move(begin(tmp_path, 0, threshold(0)), tmp_path)) as move:
+        blocks = await move.put(1, 3)
+        await move.one_pass()
+        (segment,) = move.new.folder(0).glob(f"*{SUFFIX}")
+        move.new.restart(0, without=segment.name)
+        with pytest.raises(LocalError, match="has lost blocks"):
+            await move.finish()
+        move.begin_anew()
+        await move.finish()
+        assert await Direct(move.new, UPKEEP).get(list(blocks)) == list(blocks.values())
+
+
+@pytest.mark.parametrize("side", ["old", "new"])
+async def test_the_last_pass_does_not_wait_for_a_server_that_hangs(move, side, autojump_clock):
+    """The clock is simulated, so the times are the same on any machine."""
+    await move.one_pass()
+    blocks, (head,) = await move.put(1, 5, at=[0, 1, 2]), await move.old.forger(UPKEEP).flood(1)
+
+    async def hang(_client, server, request):
+        if server == LIAR and request.kind != GET:  # A direct client would not go on to the next server.
+            await trio.sleep_forever()
+
+    getattr(move, side).before = hang
+    began = trio.current_time()
+    await move.finish()
+    assert trio.current_time() - began < 2
+    move.new.before = None
+    assert [move.copies()[name] for name in blocks] == [3] * 5
+    assert [one.name for one in await move.new.catalog().listings()] == [head]
 
 
 # ---- owners
@@ -338,6 +410,16 @@ async def test_a_drop_at_the_new_servers_goes_by_the_old_dates(move):
         await move.new.forger(INTRUDER).wipe(server)
     assert [one.name for one in await move.new.catalog().listings()] == [kept]
     assert (move.copies()[kept], move.copies()[dropped]) == (3, 0)
+
+
+async def test_false_snapshots_that_overfill_the_new_catalogs_stop_the_pass_with_a_remedy(move, monkeypatch):
+    monkeypatch.setattr(pins, "ROWS_MAX", 16)
+    forger = move.old.forger()
+    heads = forger.heads(24)
+    for pair in range(3):
+        await forger.enter(heads[pair::3], at=[2 * pair, 2 * pair + 1])
+    with pytest.raises(LocalError, match="cancel, and drop false ones"):
+        await move.one_pass()
 
 
 # ---- real servers

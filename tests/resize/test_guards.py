@@ -14,6 +14,7 @@ from qunfs import cluster
 from qunfs.admin.asking_as_server import silent_block_servers, status_as
 from qunfs.admin.members import reload_replicas
 from qunfs.admin.resize_status import as_key
+from qunfs.admin.resizing import Resizing
 from qunfs.admin.superuser import OBJECTS_KEPT
 from qunfs.block_server.answering import Answerer, may_ask
 from qunfs.block_server.service import BlockService
@@ -30,7 +31,7 @@ from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY, moving
 from qunfs.protocol.client.repair_plan import Identity
-from qunfs.protocol.model.errors import MalformedMessage, OperationRefused
+from qunfs.protocol.model.errors import LocalError, MalformedMessage, OperationRefused
 from qunfs.protocol.model.messages import AskNews, NewsReply
 from qunfs.protocol.model.news import START
 from qunfs.protocol.model.operation import SESSION_BYTES, Call
@@ -98,7 +99,8 @@ def test_only_the_open_key_opens_and_then_nothing_is_copied_any_more(sets):
     assert welcome(gate, new) == {"copy", "open"}
     assert gate.refusal(peer(new, "client-1")) == CLOSED
     gate.let_in(peer(new, "open"))
-    assert welcome(gate, new) == {"client-1", "open"}
+    assert welcome(gate, new) == {"client-1", "copy", "open"}
+    assert [caller.name for caller in gate.admitted.values() if caller.granted.read_write] == ["client-1"]
 
 
 def test_the_only_key_that_writes_is_copy_at_a_closed_server(sets):
@@ -116,7 +118,8 @@ def test_a_gate_is_as_it_was_after_a_restart(sets):
     Gate(old, 0).let_in(peer(old, "seal"))
     Gate(new, 0).let_in(peer(new, "open"))
     old, new = cluster.load(old.directory).sets()
-    assert (welcome(Gate(old, 0), old), welcome(Gate(new, 0), new)) == ({"seal"}, {"client-1", "open"})
+    assert welcome(Gate(old, 0), old) == {"seal"}
+    assert welcome(Gate(new, 0), new) == {"client-1", "copy", "open"}
 
 
 def test_the_seal_of_a_cancelled_resize_does_not_count_for_the_next(sets):
@@ -379,3 +382,19 @@ def test_a_sealed_server_stays_so_even_without_its_data_until_a_cancel(running):
     back = resizing.end(old.directory, switch=False)
     reload_replicas(back, 0.0, lambda _: None)
     expect(back, "client-1")
+
+
+def test_a_resize_that_was_killed_with_open_servers_can_only_be_finished(running, monkeypatch):
+    old, new = running
+
+    def run():
+        return Resizing(old, lambda _: None, lambda _: None)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(resizing, "end", Mock(side_effect=SystemExit))
+        with pytest.raises(SystemExit):
+            run().run()
+    expect(new, "client-1")
+    with pytest.raises(LocalError, match="the switch has begun"):
+        run().cancel()
+    assert run().run().servers == new.servers

@@ -8,6 +8,7 @@ from qunfs.blocks.messages import Promise
 from qunfs.protocol.model.news import ChangeLog
 from qunfs.resize import listener
 from qunfs.resize.blocks import BlockMover
+from qunfs.upkeep.holders import Holders
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -20,7 +21,7 @@ DATES = f"{TEST}snapshots_keep_their_dates_and_takers_and_outlast_a_client_with_
 
 def _promising(change) -> None:
     """Have the mover change each promise.  ``change`` gets it with all that was told."""
-    wrap(BlockMover._believed, lambda real, self, told, **more: change(real(self, told, **more), told))
+    wrap(BlockMover._believed, lambda real, self, told, is_new: change(real(self, told, is_new), told.values()))
 
 
 @mutant("puts are news", COPYING, f"{TEST}each_pass_brings_what_is_new_with_all_its_copies")
@@ -68,7 +69,7 @@ def moved_blocks_belong_to_the_key() -> None:
 @mutant("one server changes no owner", COPYING, f"{TEST}a_liar_cannot_charge_blocks_to_another_client")
 def one_server_changes_an_owner() -> None:
     """A liar uses up a client's quota."""
-    wrap(BlockMover._believed, lambda real, self, told, **_: real(self, told, is_new=True))
+    wrap(BlockMover._believed, lambda real, self, told, _: real(self, told, True))
 
 
 @mutant("blocks keep their pins", COPYING, DATES)
@@ -107,3 +108,23 @@ def carried_pins_begin_anew() -> None:
 def carried_snapshots_are_dated_anew() -> None:
     """A good snapshot cannot be told from those that an intruder has made since."""
     replace(BlockStore.carry_row, lambda self, row: self._pins.enter(row._replace(at_ns=self.now())))
+
+
+@mutant("the last pass waits for no slow server", COPYING, f"{TEST}the_last_pass_does_not_wait_for_a_server_that_hangs")
+def the_last_pass_is_patient() -> None:
+    """A server that hangs lengthens the pause by a minute."""
+    returns(Holders.hurry, None)
+
+
+@mutant(
+    "a loss at a new server is noticed",
+    COPYING,
+    f"{TEST}a_single_new_server_that_loses_blocks_stops_the_run_and_the_next_copies_them_again",
+)
+def new_block_servers_may_lose_blocks() -> None:
+    """The cluster switches to a server that has lost the first pass."""
+
+    async def nothing(*_) -> None:
+        """No server is asked."""
+
+    replace(BlockMover._require_no_loss, nothing)
