@@ -22,6 +22,7 @@ from tests.simulation.locks import LocksWorld
 from tests.simulation.oracles import Violation
 from tests.simulation.outages import OutagesWorld
 from tests.simulation.receipts import ReceiptsWorld
+from tests.simulation.resizes import ResizeWorld
 from tests.simulation.siege import SiegeWorld
 from tests.simulation.snapshots import SnapshotWorld
 from tests.simulation.stories import STORIES
@@ -31,7 +32,7 @@ AHEAD: Final = 4
 """Runs per process that are under way or waiting: enough to keep all busy behind a long one."""
 AHEAD_OF_A_SIEGE: Final = 100
 """The same in a long campaign, so that no process is idle during a long siege."""
-WORKLOADS: Final[dict[str, Callable[..., World]]] = {
+WORKLOADS: Final[dict[str, Callable[..., World | ResizeWorld]]] = {
     "ledgers": World,
     "files": FilesWorld,
     "receipts": ReceiptsWorld,
@@ -42,6 +43,7 @@ WORKLOADS: Final[dict[str, Callable[..., World]]] = {
     "delegations": DelegationsWorld,
     "locks": LocksWorld,
     "outages": OutagesWorld,
+    "resizes": ResizeWorld,
 }
 
 

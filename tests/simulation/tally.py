@@ -115,6 +115,22 @@ _OF_BURIALS: Final = (
     "long absences",
     "disks lost",
 )
+_OF_RESIZES: Final = (
+    *("hidden news", "invented news", "endless news", "no news"),
+    *(f"answers of twins among the {servers}" for servers in ("old", "new")),
+    *(f"burials {when}" for when in ("before the passes", "during a pass", "between passes", "at the new servers")),
+    *(f"{what} at the seal" for what in ("queues", "readers that wait", "recalls", "claims")),
+    "copies of several pages",
+    "movers killed",
+    "repairs by the mover",
+    "servers never sealed",
+    "server crashes",
+    "disks lost",
+    "client crashes",
+    "requests under way at a move",
+    "pauses at a move",
+    "lost answers",
+)
 PATHS: Final = {
     "ledgers": SOMETIMES,
     "files": SOMETIMES + _OF_FILES,
@@ -126,6 +142,7 @@ PATHS: Final = {
     "delegations": _OF_DELEGATIONS,
     "locks": _OF_LOCKS,
     "outages": _OF_OUTAGES,
+    "resizes": _OF_RESIZES,
 }
 """Rare paths by workload."""
 _OF_LIARS: Final = (*(vice for vice in VICES if vice != "sync"), *PERSONAS)
@@ -183,6 +200,7 @@ LIES: Final = {
     ),
     "locks": ("forge", "answer", "claim", "breaking", "squatting", "flooding", "grabbing", "posing", "trespassing"),
     "outages": ("gone", "false tombstones", "false closings"),
+    "resizes": (),
 }
 """By workload, the lies that must take effect in it.  Each lie that there is belongs to one at least."""
 

@@ -1,0 +1,1 @@
+"""These mutants break the rules of a resize."""

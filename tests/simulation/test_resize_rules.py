@@ -1,0 +1,396 @@
+"""Each scene here depends on one rule of a resize.  Real replicas and clients play it, without any chance."""
+
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import replace
+from random import Random
+from typing import Any, Final
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from qunfs.nfs.calls import changes_of
+from qunfs.nfs.types import sattr3
+from qunfs.objects.ids import ATTRIBUTES_TYPE
+from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, badge_of
+from qunfs.objects.locks import END, PUBLISH
+from qunfs.objects.moving import PAGE_BYTES, PUT, READ
+from qunfs.objects.state import CLAIM_ROWS
+from qunfs.protocol.client.context import Question
+from qunfs.protocol.client.recall import WAIT_S
+from qunfs.protocol.client.recheck import KeptAnswer
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.model import lease
+from qunfs.protocol.model.errors import LocalError, MalformedMessage, OperationRefused, OutcomeUnknown
+from qunfs.protocol.model.history import ZERO_HISTORY
+from qunfs.protocol.model.messages import AskNews, NewsReply, Reply, Type
+from qunfs.protocol.model.news import DEAD, ID_BYTES, OBJECT_BYTES, START, News
+from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call
+from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.protocols import RESIZING
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.replica.duplicates import KEPT_US
+from qunfs.protocol.replica.state_machine import Origin
+from qunfs.protocol.store.versions import VersionStore
+from qunfs.resize.notes import Notes
+from qunfs.resize.objects import ObjectMover
+from tests.simulation.files import CRED
+from tests.simulation.objects import pack, unpack
+from tests.simulation.resizes_files import two_files
+from tests.simulation.resizes_ledgers import reading, writing
+from tests.simulation.resizes_servers import COPY, METHODS, MOVES
+from tests.support.harness import Harness
+
+A, B = 6 << 40, 12 << 40
+"""The preferred quorum of both ledgers leaves out old server 5."""
+LEASE: Final = lease.new_lease(1, b"tag", 2)
+
+
+class User:
+    """This is a client whose messages arrive at once."""
+
+    def __init__(self, servers: Harness, index: int) -> None:
+        self.servers, self._origin = servers, Origin(False, index, 1)
+        servers.operations += 1
+        self.client = servers.new_client(Identity(index, servers.operations.to_bytes(16)), Random(index))
+        servers.connect(self.client)
+
+    def send(self, server: int, payload: bytes) -> list[bytes]:
+        return self.servers.deliver(server, self._origin, payload)
+
+    def finish(self, ticket: int) -> Any:
+        self.client.wall_ns = self.servers.wall_ns
+        return self.servers.result(self.client, self.send, ticket)
+
+    def begin(self, call: Call) -> int:
+        self.client.wall_ns = self.servers.wall_ns
+        submit = self.client.submit_update if call.home else self.client.submit_query
+        return submit(call if call.home else [call], self.servers.now)
+
+    def do(self, call: Call) -> Any:
+        return self.finish(self.begin(call))
+
+    def fetch(self, *objects: int) -> tuple[tuple[bytes, ...] | None, ...]:
+        return unpack(self.do(reading(objects))[0].value)
+
+    def leave(self, call: Call, at: Collection[int]) -> int:
+        """Have only some servers accept an update, and lose their replies.  Return its ticket."""
+        self.fetch(*[obj for obj, _ in call.objects])
+        ticket = self.begin(call)
+        for server, payload in self.client.take_output()[0]:
+            if server in at:
+                before = self.servers.history(server, call.home)
+                self.send(server, payload)
+                assert self.servers.history(server, call.home) != before
+        return ticket
+
+    def move(self, new: Harness) -> None:
+        new.now, self.servers = self.servers.now, new
+        self.client.wall_ns = new.wall_ns
+        self.client.move(new.quorums, new.now)
+        new.connect(self.client)
+
+
+class Way(User):
+    """The mover reaches a set this way.  ``tale`` may change a server's news, and ``late`` servers take a second."""
+
+    def __init__(self, servers: Harness) -> None:
+        super().__init__(servers, COPY)
+        self.late: Collection[int] = ()
+        self.tale: Callable[[int, News], News | None] = lambda _server, news: news
+        self.reads: list[int] = []
+        self.after_read: Callable[[], None] = lambda: None
+
+    def news(self, server: int, cursor: bytes) -> News:
+        return parse_reply_untrusted(self.send(server, AskNews(cursor).pack(1))[0])[1].news
+
+    async def ask(self, server: int, question: Question, timeout_s: float) -> Reply | None:
+        await trio.sleep(1.0 if server in self.late else 0.01)
+        news = None if server in self.servers.down else self.tale(server, self.news(server, question.cursor))
+        return news and NewsReply(news)
+
+    async def recheck(self, kept: Sequence[KeptAnswer]) -> tuple[list[KeptAnswer], set[int]]:
+        answers = self.finish(self.client.submit_recheck(kept, self.servers.now))
+        self.reads += [one.obj for one in kept]
+        self.after_read()
+        return answers
+
+    async def query(self, call: Call) -> list[Answer]:
+        return self.do(call)
+
+    async def update(self, call: Call) -> bytes:
+        return self.do(call)
+
+
+class Scene:
+    """Six old servers move to one new server."""
+
+    def __init__(self) -> None:
+        genesis, self.file, _ = two_files()
+        self.old, self.new = (Harness(threshold(b), METHODS, genesis, clients=(1, 2)) for b in (1, 0))
+        self.old.rights[COPY] = self.new.rights[COPY] = MOVES
+        self.user, self.way, self.notes = User(self.old, 1), Way(self.old), Notes(":memory:")
+        self.begin_again()
+
+    def begin_again(self) -> None:
+        self.mover = ObjectMover(self.old.quorums, Way(self.new), self.notes, lambda _: None)
+
+    def _run(self, step: Callable[..., Awaitable[Any]], *arguments: object) -> None:
+        self.new.now = self.old.now
+        trio.run(step, self.way, *arguments, clock=MockClock(autojump_threshold=0))
+
+    def one_pass(self, patience_s: float = 0.5) -> None:
+        self._run(self.mover.one_pass, patience_s)
+
+    def finish(self) -> None:
+        self._run(self.mover.finish)
+
+    def moved(self, *objects: int) -> tuple[tuple[bytes, ...] | None, ...]:
+        """Finish, and return what a client finds at the new server."""
+        self.finish()
+        return User(self.new, 2).fetch(*objects)
+
+    def bury(self, obj: int) -> None:
+        self.old.now += self.old.replicas[0].limits.bury_after_s + 1
+        for _ in range(3):
+            for server, replica in self.old.replicas.items():
+                replica.hurry()
+                self.old.spread(server, replica.sweep(self.old.now, self.old.wall_ns))
+                for _ in range(2):
+                    self.old.spread(server, self.old.tick(server))
+        assert all(store._is_buried(obj) or store.history(obj) == ZERO_HISTORY for store in self.old.stores.values())
+
+    def on_file(self, method: str, argument: bytes = NO_ARGUMENT, under: bytes = b"") -> Call:
+        home = 0 if method == "attr.getattr" else self.file
+        return Call(method, ((self.file, ATTRIBUTES_TYPE),), argument, CRED, home, lease=under)
+
+    def delegate(self) -> None:
+        obj = lease.object_of(LEASE)
+        self.user.do(Call(lease.OPEN, ((obj, lease.LEASE_TYPE),), NO_ARGUMENT, CRED, obj, lease=LEASE))
+        self.user.do(self.on_file(lease.TAKE, under=LEASE))
+
+
+@pytest.fixture
+def scene():
+    scene = Scene()
+    yield scene
+    scene.notes.close()
+
+
+def _rows(servers: Harness, obj: int) -> dict[bytes, bytes]:
+    return dict(servers.stores[0].open(obj, servers.history(0, obj).head.src).scan())
+
+
+def _without(news: News, obj: int) -> News:
+    rows = [news.rows[at : at + OBJECT_BYTES] for at in range(0, len(news.rows), OBJECT_BYTES)]
+    return news._replace(rows=b"".join(row for row in rows if int.from_bytes(row[:ID_BYTES]) != obj))
+
+
+# ---- These scenes are about listing.
+
+
+def test_a_pass_waits_for_a_whole_quorum(scene: Scene) -> None:
+    """Of the three quick servers one lies, and one has missed the update."""
+    scene.user.do(writing([A], b"one"))
+    scene.way.late, scene.way.tale = (2, 3, 4), lambda server, news: news if server else _without(news, A)
+    assert scene.moved(A) == ((b"one",),)
+
+
+def test_a_pass_fails_without_a_quorum(scene: Scene) -> None:
+    scene.way.tale = lambda server, news: news if server < 4 else None
+    with pytest.raises(LocalError, match="too few old servers answer"):
+        scene.finish()
+
+
+@pytest.mark.parametrize(("listers", "reads"), [(1, []), (2, [A])])
+def test_an_object_is_read_if_more_servers_list_it_than_can_lie(scene: Scene, listers: int, reads: list[int]) -> None:
+    scene.user.do(writing([A], b"one"))
+    scene.way.tale = lambda server, news: news if server < listers else _without(news, A)
+    scene.one_pass()
+    assert scene.way.reads == reads
+
+
+def test_a_server_that_may_lack_objects_tells_no_news(scene: Scene) -> None:
+    """Its empty list would count towards a quorum."""
+    scene.old.start(0).begin()
+    scene.old.down = set(range(1, 6))
+    assert [reply for reply in scene.way.send(0, AskNews(START).pack(1)) if reply[0] == Type.NEWS_REPLY] == []
+    scene.old.start(0)
+    assert scene.way.news(0, START).cursor != START
+
+
+def test_an_endless_list_is_cut_off(scene: Scene) -> None:
+    asked: list[int] = []
+    scene.way.tale = lambda server, news: asked.append(server) or news._replace(more=not server)
+    scene.one_pass(patience_s=5.0)
+    assert 1 < asked.count(0) < 20
+
+
+def test_the_next_pass_finds_the_other_half_of_an_update(scene: Scene) -> None:
+    """The mover's own query completes the update, after a liar has hidden one of its objects."""
+    scene.user.do(writing([A, B], b"one"))
+    scene.one_pass()
+    scene.user.leave(writing([A, B], b"two"), at=(0, 1, 2))
+    scene.way.client.disconnected(5, scene.old.now)  # Server 5 still lists, but answers no queries.
+    scene.way.late, scene.way.tale = (2,), lambda server, news: news if server else _without(news, B)
+    assert scene.moved(A, B) == ((b"one", b"two"), (b"one", b"two"))
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["from the log", "after a restart"])
+def test_what_changes_after_a_pass_is_listed(scene: Scene, restarts: bool) -> None:
+    scene.user.do(writing([A], b"one"))
+    scene.one_pass()
+    scene.user.do(writing([A], b"two"))
+    scene.old.now += 1
+    for server, store in list(scene.old.stores.items()) if restarts else ():
+        scene.old.start_on(server, VersionStore(store._rows, scene.old.genesis))
+    assert scene.moved(A) == ((b"one", b"two"),)
+
+
+# ---- These scenes are about the dead.
+
+
+@pytest.mark.parametrize("is_killed", [False, True], ids=["from the log", "from the first listing"])
+def test_what_is_buried_after_its_copy_is_dead_at_the_new_servers(scene: Scene, is_killed: bool) -> None:
+    scene.user.do(writing([A], b"one"))
+    scene.one_pass()
+    scene.user.do(writing([A], b"end", removed=A))
+    scene.bury(A)
+    if is_killed:
+        scene.begin_again()
+    assert scene.moved(A) == (None,)
+
+
+def test_a_server_that_has_missed_a_removal_tells_of_the_burial(scene: Scene) -> None:
+    scene.user.do(replace(writing([A], b"one"), everyone=True))
+    scene.old.down = {5}
+    scene.user.do(writing([A], b"end", removed=A))
+    scene.old.down = set()
+    news = scene.way.news(5, START)
+    while news.more:
+        news = scene.way.news(5, news.cursor)
+    scene.bury(A)
+    assert scene.way.news(5, news.cursor).rows == A.to_bytes(ID_BYTES) + DEAD
+
+
+def test_nothing_is_built_on_a_final_copy(scene: Scene) -> None:
+    """The notes are lost, so the dead ledger is copied again, in one update with a living one."""
+    scene.user.do(writing([A, B], b"end", removed=A))
+    scene.one_pass()
+    final = scene.new.history(0, A).head.src
+    scene.user.do(writing([B], b"two"))
+    scene.notes.close()
+    scene.notes = Notes(":memory:")
+    scene.begin_again()
+    assert scene.moved(A, B) == (None, (b"end", b"two"))
+    assert scene.new.history(0, A).head.src == final
+
+
+# ---- These scenes are about copying.
+
+
+def test_marks_and_claims_arrive(scene: Scene) -> None:
+    name = (1).to_bytes(CLIENT_BYTES).ljust(NAME_BYTES, b"n")
+    claim = pack((name, True, False, False, 0, True, b"", ((1, 0, END, True, 1, b""),), (), ()))
+    scene.user.do(scene.on_file(PUBLISH, claim, badge_of(1)))
+    scene.delegate()
+    scene.finish()
+    rows = _rows(scene.new, scene.file)
+    assert rows[lease.MARK_KEY] == LEASE
+    assert CLAIM_ROWS + name in rows
+
+
+def test_a_copy_of_several_pages_is_of_one_version(scene: Scene) -> None:
+    """The second version comes after the first page, and it has lost a row and has a shorter value."""
+    scene.user.do(writing([A], b"one", padded=A, length=3 * PAGE_BYTES))
+    scene.one_pass()
+    scene.user.do(writing([A], b"two", padded=A, length=3 * PAGE_BYTES))
+    changes = [writing([A], b"three", padded=A, length=2 * PAGE_BYTES)]
+    scene.way.after_read = lambda: changes and scene.user.do(changes.pop())
+    scene.one_pass()
+    assert scene.moved(A) == ((b"one", b"two", b"three"),)
+    assert _rows(scene.new, A) == _rows(scene.old, A)
+
+
+def test_the_mover_notices_that_the_new_servers_have_lost_their_data(scene: Scene) -> None:
+    scene.user.do(writing([A], b"one"))
+    scene.one_pass()
+    assert trio.run(scene.mover.has_all_arrived)
+    scene.new.start(0)
+    scene.begin_again()
+    assert not trio.run(scene.mover.has_all_arrived)
+    with pytest.raises(LocalError, match="have lost"):
+        scene.finish()
+    scene.begin_again()
+    assert scene.moved(A) == ((b"one",),)
+
+
+def test_only_the_keys_read_raw_rows(scene: Scene) -> None:
+    call = Call(READ, ((A, ""),), pack((b"", 0)), CRED, version=RESIZING)
+    assert unpack(scene.way.do(call)[0].value) == ((), None)
+    with pytest.raises(OperationRefused):
+        scene.user.do(call)
+
+
+def test_only_the_keys_write_raw_rows(scene: Scene) -> None:
+    call = Call(PUT, ((A, ""),), pack([(A, b"", None, [(b"key", 0, b"value")])]), CRED, A, version=RESIZING)
+    with pytest.raises(OperationRefused):
+        scene.user.do(call)
+    assert _rows(scene.old, A) == {}
+    scene.way.do(call)
+    assert _rows(scene.old, A) == {b"key": b"value"}
+
+
+def test_only_the_keys_get_news(scene: Scene) -> None:
+    with pytest.raises(MalformedMessage, match="only a resize"):
+        scene.user.send(0, AskNews(START).pack(1))
+
+
+# ---- These scenes are about clients that follow.
+
+
+def test_an_update_whose_replies_were_lost_gets_its_first_answer(scene: Scene) -> None:
+    ticket = scene.user.leave(writing([A], b"one"), at=range(6))
+    scene.finish()
+    scene.user.move(scene.new)
+    assert unpack(scene.user.finish(ticket)) == ("ok", (0,))
+    assert scene.user.fetch(A) == ((b"one",),)
+
+
+def test_an_update_whose_answer_is_forgotten_does_not_run_again(scene: Scene) -> None:
+    ticket = scene.user.leave(writing([A], b"one"), at=range(6))
+    scene.old.now += 2 * KEPT_US / 1e6
+    User(scene.old, 2).do(writing([A], b"two"))
+    scene.finish()
+    scene.user.move(scene.new)
+    with pytest.raises(OutcomeUnknown):
+        scene.user.finish(ticket)
+    assert scene.user.fetch(A) == ((b"one", b"two"),)
+
+
+def test_a_query_does_not_ask_the_new_servers_for_an_old_version(scene: Scene) -> None:
+    scene.user.do(writing([A], b"one"))
+    ticket = scene.user.begin(reading([A]))
+    (phase,) = scene.user.client._by_phase
+    phase._items[0].at = (scene.old.history(0, A).head.src,)
+    scene.finish()
+    scene.user.move(scene.new)
+    ((_, payload),) = scene.user.client.rpc.outgoing
+    assert [item.at for item in parse_to_server_untrusted(payload, 1)[1].items] == [b""]
+    assert unpack(scene.user.finish(ticket)[0].value) == ((b"one",),)
+
+
+@pytest.mark.parametrize("who", ["reader", "writer"])
+def test_the_wait_for_a_holder_begins_anew(scene: Scene, who: str) -> None:
+    """The holder could not send its queue during the pause.  All times here are simulated."""
+    scene.delegate()
+    other, change = User(scene.old, 2), pack((changes_of(sattr3(mode=0o600)), None))
+    ticket = other.begin(scene.on_file("attr.getattr") if who == "reader" else scene.on_file("attr.setattr", change))
+    while scene.old.exchange(other.client, other.send):
+        pass
+    assert other.client.counters["flushes awaited" if who == "reader" else "recalls"] == 1
+    scene.old.now += 10 * WAIT_S
+    scene.finish()
+    other.move(scene.new)
+    other.finish(ticket)
+    assert scene.new.now >= scene.old.now + WAIT_S
