@@ -85,7 +85,9 @@ async def test_a_tree_that_never_stands_still_is_whole_in_the_dump(bench: Bench,
     assert (written.left_out, written.mended) == (0, 0)
     names = [line for line in map(parse_line, data.splitlines(keepends=True)) if isinstance(line, Name)]
     assert {line.obj: line.where for line in names if line.name == b"stays"} == quiet
-    assert {line.obj for line in names if line.name.startswith(b"moved")} == set(moved)
+    aside = {line.obj for line in names if line.name == b"%016x" % line.obj}  # These were moved in every round.
+    assert len(aside) == written.set_aside
+    assert {line.obj for line in names if line.name.startswith(b"moved")} == set(moved) - aside
     loaded = new_core()
     await load(loaded, data)
     check_tree(loaded.state)
