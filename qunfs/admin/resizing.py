@@ -49,6 +49,8 @@ _FEW: Final = 200
 """Once a pass has found fewer changes, the next is the one for which clients wait."""
 _PATIENCE_S: Final = 10.0
 _SEALED_PATIENCE_S: Final = 0.1
+_FOLLOWING_S: Final = 1.5
+"""Clients get so long to follow, before the last file has all processes of this machine compete with them."""
 _SETTLE_S: Final = 10.0
 """Servers and clients of this machine get so long to start, and to notice the file."""
 
@@ -125,6 +127,7 @@ class Resizing:
         else:
             self._say("this resize has sealed the old servers before, so operations may be waiting")
         trio.run(self._move)
+        time.sleep(_FOLLOWING_S)
         switched = resizing.end(self._old.directory, switch=True)
         self._clean_up(switched, self._old)
         return switched

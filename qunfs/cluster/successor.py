@@ -19,8 +19,8 @@ def successor(cluster: Cluster) -> Cluster:
         raise LocalError(f"{path}: is that of another cluster; restore the file")
     if new.genesis != cluster.genesis or (new.server_set == cluster.server_set and new.quorums != cluster.quorums):
         raise LocalError(
-            f"{path}: the number of servers, b, t, levels and genesis cannot change by an edit; restore the file, "
-            "and see: qunfs resize --help"
+            f"{path}: the number of servers, b, t, levels and genesis cannot change; restore the file, "
+            "and for another fault level see: qunfs resize --help"
         )
     require_same_key(new, cluster)
     taken.require_follows(new, cluster)

@@ -22,6 +22,7 @@ from qunfs.protocol.model.history import ZERO, Kind, LogicalTimestamp
 from qunfs.protocol.model.lease import TAKE, new_lease, object_of, pass_for_all
 from qunfs.protocol.model.messages import (
     Adopt,
+    AskNews,
     AskTurns,
     Begin,
     ClockQuestion,
@@ -34,9 +35,11 @@ from qunfs.protocol.model.messages import (
     Type,
     Vouch,
 )
+from qunfs.protocol.model.news import START
 from qunfs.protocol.model.operation import CHAIN, GROUP, Call, Credentials, MethodClass, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.protocols import PROTOCOL
 from qunfs.protocol.replica.admission import Rights, Squash
 from qunfs.protocol.replica.state_machine import Origin
 from tests.delegation.calls import DIR, FILE, NEW, SERVERS, USER, file, setxattr
@@ -124,6 +127,8 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "fsck.reparent": ((ROOT, obj, TOPOLOGY), (ROOT, b"home", obj, 0, 0)),
         "fsck.relink": (one, (0, 1)),
         "fsck.attach": ((DIR, obj), (DIR, obj, 0, None)),
+        "move.read": (one, (b"", 0)),
+        "move.put": (one, ((obj, b"", b"", ()),)),
         "load.put": (one, (((obj, None, b"", (), 0, 0, ()),),)),
     }
     uses |= {UNDER + name: (one, (CLAIM, *uses[name][1])) for name in FENCED}
@@ -169,7 +174,7 @@ class Spy:
         for kind in (MethodClass.QUERY, MethodClass.UPDATE):
             for obj in objects:
                 for method, (named, argument) in _uses(obj).items():
-                    if REGISTRY.find(method, 1).kind is kind and (method, obj) not in but:
+                    if REGISTRY.find(method, PROTOCOL).kind is kind and (method, obj) not in but:
                         for who in self.credentials:
                             use = self._query if kind is MethodClass.QUERY else self._update
                             use(method, tuple(sorted(set(named))), pack(argument), who)
@@ -188,10 +193,11 @@ class Spy:
                 yield Sync(obj, ZERO.lt, record.src, b"", True).pack(1)
         yield from [one.pack(1) for one in (Roll(0, 100), StatusQuery(), ClockQuestion(), Begin(0, 0, False))]
         yield Recall(0, 100, ()).pack(1)
+        yield AskNews(START).pack(1)
         yield AskTurns((NEW + SERVERS,), True).pack(1)
 
     def _query(self, method: str, objects: tuple[int, ...], argument: bytes, who: Credentials) -> None:
-        wire = Operation(objects, tuple(map(type_of, objects)), method, 1, argument, who).wire
+        wire = Operation(objects, tuple(map(type_of, objects)), method, PROTOCOL, argument, who).wire
         for at in [b"", *[lt.pack() for lt in self._versions(objects[0]) if len(objects) == 1]]:
             self.send(1, Query((QueryItem(objects, (b"",) * len(objects), wire, at),)).pack(1))
 
@@ -200,10 +206,10 @@ class Spy:
         types, now = tuple(map(type_of, objects)), self.stage.clock.wall_ns()
         for lease in (new_lease(SPY, b"tag", 1), self.victim):
             rest = {"lease": lease, "passes": pass_for_all(self.victim)}
-            member = Operation(objects, types, method, 1, argument, who, now, **rest)
+            member = Operation(objects, types, method, PROTOCOL, argument, who, now, **rest)
             for name, packed in ((method, argument), (GROUP, pack([member.wire])), (CHAIN, pack([member.wire]))):
                 session = next(self._sessions).to_bytes(16, "big")
-                whole = Operation(objects, types, name, 1, packed, who, now, objects[0], session, 1, **rest)
+                whole = Operation(objects, types, name, PROTOCOL, packed, who, now, objects[0], session, 1, **rest)
                 self._request(Kind.METHOD, objects, whole, range(1, SERVERS))
 
     def _repair(self, obj: int) -> None:

@@ -13,6 +13,7 @@ from qunfs.driver.base import REDIAL_FIRST_S, REDIAL_MAX_S
 from qunfs.driver.client import QuClient
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY
+from qunfs.protocol.model.protocols import PROTOCOL
 
 
 @pytest.fixture
@@ -30,7 +31,7 @@ def client(bench: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 def connection() -> Any:
-    return Mock(peer=Peer("server", 0), fileno=lambda: 0, bytes_in=0, bytes_out=0, local=False)
+    return Mock(peer=Peer("server", 0), fileno=lambda: 0, bytes_in=0, bytes_out=0, local=False, protocol=PROTOCOL)
 
 
 def pass_time(seconds: float) -> None:

@@ -19,7 +19,7 @@ from tests.support.local_qu import START_NS, LocalQu
 
 SUPERUSER, OWNER = Credentials(0, 0), Credentials(1000, 1000)
 RETRY, PERM, INVAL = nfsstat3.RETRY, nfsstat3.NFS3ERR_PERM, nfsstat3.NFS3ERR_INVAL
-METHODS = sorted(name for name, _ in REGISTRY._methods if name.startswith("fsck."))
+METHODS = sorted({name for name, _ in REGISTRY._methods if name.startswith("fsck.")})
 
 
 @pytest.fixture

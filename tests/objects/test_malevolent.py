@@ -22,7 +22,8 @@ DIR, SUB, NEW_DIR = (new_id(r, 6, True, RNG.getrandbits) for r in range(3))
 FILE, NEW_FILE = (new_id(1, 6, False, RNG.getrandbits) for _ in range(2))
 IDS = [ROOT, TOPOLOGY, DIR, SUB, NEW_DIR, FILE, NEW_FILE]
 NONE = (None, None, None, None, None, None, False, None, None)
-METHODS = sorted(name for name, _ in REGISTRY._methods)
+METHODS = sorted({name for (name, _), method in REGISTRY._methods.items() if not method.raw})
+"""Replicas refuse raw methods to all clients (tests/resize/test_guards.py)."""
 QUERIES = [name for name in METHODS if REGISTRY.find(name, 1).kind is MethodClass.QUERY]
 UPDATES = [name for name in METHODS if REGISTRY.find(name, 1).kind is MethodClass.UPDATE]
 

@@ -60,7 +60,8 @@ def tree() -> Tree:
 
 
 def test_there_are_arguments_for_every_method() -> None:
-    assert set(ARGUMENTS) == {name for name, _ in REGISTRY._methods} - {VOID, GROUP, CHAIN}
+    """No client can call the raw ones."""
+    assert set(ARGUMENTS) == {one.name for one in REGISTRY._methods.values() if not one.raw} - {VOID, GROUP, CHAIN}
 
 
 @pytest.mark.parametrize("method", sorted(ARGUMENTS))
