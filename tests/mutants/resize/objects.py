@@ -2,7 +2,7 @@
 
 import math
 
-from qunfs.admin import resize_status
+from qunfs.admin import resizing
 from qunfs.objects import moving
 from qunfs.objects.state import CLAIM_ROWS
 from qunfs.protocol.model import news
@@ -55,7 +55,11 @@ def rebuilding_servers_tell_news() -> None:
 @mutant("the last passes hear only sealed servers", STEPS, "tests/simulation/test_resize_keys.py", quick=False)
 def the_last_passes_use_the_copy_key() -> None:
     """Clients go on at the old servers, and their updates are lost."""
-    wrap(resize_status.as_key, lambda real, cluster, name: real(cluster, "copy" if name == "seal" else name))
+
+    def connected(real, cluster, key, *more, **options):
+        return real(cluster, "copy" if key == "seal" else key, *more, **options)
+
+    wrap(resizing._connected, connected)
 
 
 @mutant("a list that is far longer than those of a quorum is cut off", COPYING, f"{TESTS}an_endless_list_is_cut_off")
