@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from qunfs.base.words import counted
+from qunfs.cluster.model import FIRST_KEY
 from qunfs.protocol.model.quorum import completing
 
 if TYPE_CHECKING:
@@ -15,13 +16,18 @@ if TYPE_CHECKING:
 def litter_objects(loaded: "Cluster", litter: Mapping[int, int]) -> list[dict[str, int | str | None]]:
     """Return the litter as ``--json`` has it.  A client that was removed has no name."""
     names = {client.index: client.name for client in loaded.clients}
-    return [{"client": index, "name": names.get(index), "objects": count} for index, count in litter.items()]
+    return [{"client": index, "name": names.get(index), "objects": count} for index, count in _blamed(litter)]
+
+
+def _blamed(litter: Mapping[int, int]) -> list[tuple[int, int]]:
+    """Leave out the keys of a resize.  Their copies of removed objects look like objects that never held anything."""
+    return [(index, count) for index, count in litter.items() if index < FIRST_KEY]
 
 
 def litter_lines(loaded: "Cluster", litter: Mapping[int, int]) -> list[str]:
     """Return a line for each client that has littered."""
     names, lines = {client.index: client.name for client in loaded.clients}, []
-    for index, count in litter.items():
+    for index, count in _blamed(litter):
         left = f"has left at least {counted(count, 'object')} unfinished or useless"
         if index in names:
             lines.append(f"client {names[index]} {left}; crashes and contention leave some, else: qunfs client remove")

@@ -45,6 +45,8 @@ RESERVE_BYTES: Final = 256 << 20
 
 KEY_NAMES: Final = ("copy", "seal", "open")
 """A resize has three keys, which only its command holds."""
+FIRST_KEY: Final = 2**32 - len(KEY_NAMES)
+"""These keys have the last numbers that a client can have."""
 
 Rights = Literal["rw", "ro"]
 Squash = Literal["none", "root", "all"]
@@ -217,11 +219,7 @@ class Cluster:
     @property
     def highest_index(self) -> int:
         """That a client has had.  Answers, leases, quotas and blame go by the index, so none is given out twice."""
-        return max(self.retired_index, *(client.index for client in self._callers))
-
-    @property
-    def _callers(self) -> tuple[Client, ...]:
-        return (*self.clients, *(self.resize.keys if self.resize else ()))
+        return max(self.retired_index, *(client.index for client in self.clients))
 
     @property
     def replicates_contents(self) -> bool:
@@ -322,7 +320,8 @@ class Cluster:
     def peers(self) -> PeerDirectory:
         """All principals by certificate."""
         servers = {Peer("server", server.index): server.certificate_der for server in self.servers}
-        clients = {Peer("client", client.index): client.certificate_der for client in self._callers}
+        callers = (*self.clients, *(self.resize.keys if self.resize else ()))
+        clients = {Peer("client", client.index): client.certificate_der for client in callers}
         return PeerDirectory(servers | clients, self.version, self.protocol)
 
     def server_tls(self, server: int) -> TlsIdentity:

@@ -8,11 +8,20 @@ from qunfs.base.paths import give_to_owner, sync_directory
 from qunfs.cluster import taken
 from qunfs.cluster.changing import commit, locked
 from qunfs.cluster.contents import with_block_ports
-from qunfs.cluster.file import INDEX_MAX
 from qunfs.cluster.history import next_version
 from qunfs.cluster.keys import new_certificate, new_mac_key
 from qunfs.cluster.making import check_servers, common_name, free_addresses
-from qunfs.cluster.model import KEY_NAMES, Cluster, Resize, Server, ServerSet, is_loopback, label_of, resize_key
+from qunfs.cluster.model import (
+    FIRST_KEY,
+    KEY_NAMES,
+    Cluster,
+    Resize,
+    Server,
+    ServerSet,
+    is_loopback,
+    label_of,
+    resize_key,
+)
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.protocols import RESIZING
@@ -41,14 +50,14 @@ def begin(directory: Path, quorums: QuorumSystem, given: Sequence[Address] | Non
         if cluster.resize is not None:
             raise LocalError("another resize has just begun")
         addresses, known = addresses_for(cluster, quorums, given), (cluster, *taken.others(cluster).values())
-        number, first = next_version(cluster, *known).version, max(one.highest_index for one in known) + 1
-        if first + len(KEY_NAMES) > INDEX_MAX:
-            raise LocalError("no numbers are left for the keys of a resize: lower the highest index of a client")
+        number = next_version(cluster, *known).version
+        if cluster.highest_index >= FIRST_KEY:
+            raise LocalError(f"a resize needs the client indexes from {FIRST_KEY} on, and this cluster has used one")
         servers = tuple(_new_server(cluster, number, index, address) for index, address in enumerate(addresses))
         if cluster.replicates_contents:
             servers = with_block_ports((*cluster.servers, *servers))[cluster.n :]
         _make_anew(cluster.resize_directory)
-        keys = [resize_key(i, name, _new_key(cluster, i, name)) for i, name in enumerate(KEY_NAMES, first)]
+        keys = [resize_key(i, name, _new_key(cluster, i, name)) for i, name in enumerate(KEY_NAMES, FIRST_KEY)]
         for folder in (cluster.resize_directory, cluster.directory / "servers"):
             sync_directory(folder)
         old = ServerSet(cluster.server_set, cluster.quorums, cluster.servers)

@@ -96,7 +96,7 @@ def test_the_file_of_a_resize_reads_back_and_is_the_same_for_both_sets(tmp_path)
     after = resizing.end(before.directory, switch=True)
     assert (after.servers, after.resize, after.label(3)) == (new.servers, None, "2.3")
     assert history.follows(after, before)
-    assert after.highest_index == before.highest_index + 3
+    assert after.highest_index == before.highest_index
     assert parse(tmp_path / "c/cluster.toml", text_of(after).encode()) == after
 
 
@@ -158,7 +158,8 @@ def test_a_mount_keeps_its_files_and_its_lock_up_and_down(tmp_path):
         assert (os.listdir(other), (m / "held").read_bytes()) == (["held"], b"moremore")
         assert "no resize is under way" in said("resize", c, "-b", 0)
         assert not (c / "resize").exists()
-        assert "no faults" in said("fsck", c)
+        assert "no faults" in (checked := said("fsck", c))
+        assert "useless" not in checked
 
 
 @needs_fuse
