@@ -11,6 +11,7 @@ from qunfs.objects.registry import REGISTRY
 from qunfs.protocol.model.operation import FINAL_KEY, Context, Method, MethodClass, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocols import RESIZING
+from qunfs.protocol.model.removal import LONG_AGO
 
 READ: Final = "move.read"
 PUT: Final = "move.put"
@@ -28,7 +29,7 @@ def read(views: Mapping[int, ObjectView], context: Context) -> bytes:
     start, skipped = context.argument
     view = views[context.objects[0]]
     if view.get(FINAL_KEY) == b"":
-        return pack(([(FINAL_KEY, 0, bytes(8))], None))
+        return pack(([(FINAL_KEY, 0, LONG_AGO)], None))
     chunks: list[tuple[bytes, int, bytes]] = []
     size = 0
     for key, value in view.scan(start):

@@ -368,6 +368,17 @@ def test_an_update_whose_answer_is_forgotten_does_not_run_again(scene: Scene) ->
     assert scene.user.fetch(A) == ((b"one", b"two"),)
 
 
+def test_an_update_whose_home_was_buried_is_not_told_that_it_failed(scene: Scene) -> None:
+    """The copy of a tombstone remembers no answers.  An update that has never run still gets its refusal."""
+    ticket = scene.user.leave(writing([A], b"end", removed=A), at=range(6))
+    scene.bury(A)
+    scene.finish()
+    scene.user.move(scene.new)
+    with pytest.raises(OutcomeUnknown):
+        scene.user.finish(ticket)
+    assert unpack(scene.user.do(writing([A], b"late"))) == ("dead", ())
+
+
 def test_a_query_does_not_ask_the_new_servers_for_an_old_version(scene: Scene) -> None:
     scene.user.do(writing([A], b"one"))
     ticket = scene.user.begin(reading([A]))

@@ -7,6 +7,10 @@ from typing import Final
 from qunfs.protocol.model.operation import FINAL_KEY, TYPE_KEY, ObjectView
 
 _WORD: Final = struct.Struct(">Q")
+LONG_AGO: Final = bytes(8)
+"""A resize copies a tombstone as a final version with this time and no other row."""
+HOME_IS_BURIED: Final = bytes(8)
+"""This answer goes with ``Code.GONE`` if the home is such a copy, which remembers no answers.  No object has id 0."""
 
 
 def make_final(view: ObjectView, now_ns: int) -> None:

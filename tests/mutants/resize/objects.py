@@ -10,7 +10,7 @@ from qunfs.protocol.model.lease import MARK_KEY
 from qunfs.protocol.model.operation import FINAL_KEY
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import threshold
-from qunfs.protocol.replica import admission, duplicates
+from qunfs.protocol.replica import admission, duplicates, execution
 from qunfs.protocol.replica import news as listing
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.state_machine import Replica
@@ -136,6 +136,16 @@ def tombstones_are_copied_as_nothing() -> None:
         return pack(([], None)) if views[context.objects[0]].get(FINAL_KEY) == b"" else real(views, context)
 
     wrap(moving.read, read)
+
+
+@mutant(
+    "the copy of a tombstone answers for no update",
+    COPYING,
+    f"{TESTS}an_update_whose_home_was_buried_is_not_told_that_it_failed",
+)
+def copies_of_tombstones_run_methods() -> None:
+    """An update that has run is told that it has failed."""
+    returns(execution.is_copy_of_tombstone, False)
 
 
 @mutant("nothing is built on a final object", COPYING, f"{TESTS}nothing_is_built_on_a_final_copy")
