@@ -37,6 +37,14 @@ def has_switched(cluster: Cluster, client: str | None = None) -> bool:
     return False
 
 
+def is_closed(cluster: Cluster) -> bool:
+    """Return whether every new server of a resize tells a client of this machine that it is not open yet."""
+    with suppress(LocalError):
+        new = _new_status(cluster, None)
+        return not new.replicas and all(new.cause(server) == CLOSED for server in new.silent())
+    return False
+
+
 def in_use(cluster: Cluster, client: str | None) -> Cluster:
     """Return the cluster with the servers that clients use, even if this machine lacks the last file of a resize."""
     return cluster.sets()[-1] if has_switched(cluster, client) else cluster

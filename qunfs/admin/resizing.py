@@ -17,7 +17,7 @@ import trio
 from qunfs.admin import starting
 from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.members import reload_replicas
-from qunfs.admin.resize_status import Readiness, as_key, has_switched
+from qunfs.admin.resize_status import Readiness, as_key, has_switched, is_closed
 from qunfs.admin.superuser import OBJECTS_KEPT
 from qunfs.base.paths import sync_directory
 from qunfs.base.words import named
@@ -126,6 +126,8 @@ class Resizing:
             self._require_ready()
         else:
             self._say("this resize has sealed the old servers before, so operations may be waiting")
+            if self._has_reached(_DECIDED) and is_closed(self._old):  # Whatever they have lost can still be copied.
+                (self._old.resize_directory / _DECIDED).unlink()
         trio.run(self._move)
         time.sleep(_FOLLOWING_S)
         switched = resizing.end(self._old.directory, switch=True)
@@ -149,8 +151,11 @@ class Resizing:
             async with _connected(self._new, "copy") as new:
                 objects = ObjectMover(self._old.quorums, new.core, notes, self._show)
                 if not await objects.has_all_arrived():
-                    if not (self.may_cancel() or self.force):
-                        raise LocalError("the new servers have lost what was copied to them: bring their data back")
+                    if self._has_reached(_DECIDED):
+                        raise LocalError(
+                            "the new servers have lost what was copied to them, and may be in use already: bring their "
+                            "data back, and keep the old servers"
+                        )
                     self._say("the new servers have lost what was copied to them")
                     notes.forget()
                 if not self._has_reached(_DECIDED):

@@ -217,6 +217,7 @@ def _run(run: "Resizing", loaded: "Cluster", line: Status) -> "Cluster":
 
 
 def _tell_end(before: "Cluster", ended: "Cluster", pause_s: float | None) -> None:
+    from qunfs.admin import units
     from qunfs.admin.resize_status import level_of
     from qunfs.cluster import FILE_NAME
 
@@ -234,3 +235,7 @@ def _tell_end(before: "Cluster", ended: "Cluster", pause_s: float | None) -> Non
         first, last = (old.server_directory(server).relative_to(old.directory) for server in (0, old.n - 1))
         folders = f"{first}" if old.n == 1 else f"{first} to {last}"
         say(f"nothing needs the old servers any more: you may remove {folders} in the cluster's directory")
+        if units.are_installed(ended):
+            where = shlex.quote(str(ended.directory))
+            say("the units of systemd are for the old servers: generate them again (qunfs deploy) before a reboot")
+            say(f"then hand the new servers over to them: qunfs upgrade {where} --restart")

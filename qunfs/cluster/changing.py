@@ -175,7 +175,8 @@ def overrule(directory: Path | str) -> Cluster:
     with locked(directory) as cluster:
         for old in list(taken.others(cluster).values())[:1]:
             require_same_key(cluster, old)
-            if cluster.sets()[-1].server_set < old.sets()[-1].server_set or cluster.server_set < old.server_set:
+            is_behind = cluster.sets()[-1].server_set < old.sets()[-1].server_set or cluster.server_set < old.server_set
+            if is_behind or (cluster.resize is not None and old.resize is None and old.version > cluster.version):
                 raise LocalError("nothing changed: this file is from before a step of a resize, which it would undo")
             path = cluster.directory / FILE_NAME
             keys.replace(path.with_name(f"{FILE_NAME}.overruled"), text_of(old), path.stat().st_mode & 0o777)

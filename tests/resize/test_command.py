@@ -49,11 +49,18 @@ owner, name, instead = {
     "begun": (Resizing, "_move", die),
     "sealed": (ObjectMover, "finish", finish),
     "decided": (Resizing, "_open", die),
+    "open": (sys.modules["qunfs.cluster.resizing"], "end", lambda *_, **__: die()),
     "switched": (Resizing, "_clean_up", die),
 }[step]
 setattr(owner, name, instead)
 main()
 """
+
+
+def lose_the_copy(directory):
+    new = cluster.load(directory).sets()[1]
+    processes.stop(new, [0])
+    shutil.rmtree(new.data_directory(0))
 
 
 def killed_when(step, *words):
@@ -219,7 +226,8 @@ def test_a_mount_without_the_file_is_waited_for_or_says_what_it_lacks(tmp_path):
             assert sorted(os.listdir(m)) == ["early", "late"]
 
 
-def test_new_servers_that_have_lost_the_copy_get_it_again(tmp_path):
+@pytest.mark.parametrize("step", ["sealed", "decided"])
+def test_new_servers_that_have_lost_the_copy_get_it_again(tmp_path, step):
     async def count(directory):
         """Return how many checks the cluster remembers."""
         async with open_client(cluster.load(directory), None, REGISTRY) as core:
@@ -229,13 +237,36 @@ def test_new_servers_that_have_lost_the_copy_get_it_again(tmp_path):
     c = tmp_path / "c"
     with running(c, t=1):
         done("status", c, "--check", "--timeout", 60)
-        killed_when("sealed", c, "-t", 0)
-        new = cluster.load(c).sets()[1]
-        processes.stop(new, [0])
-        shutil.rmtree(new.data_directory(0))
-        assert "have lost what was copied" in said("resize", c)
+        killed_when(step, c, "-t", 0)
+        lose_the_copy(c)
+        assert "have lost what was copied" in said("resize", c, "--force")
         assert "HEALTHY" in said("status", c, "--check", "--timeout", 60)
         assert trio.run(count, c) == 2
+
+
+def test_no_force_ends_a_resize_whose_open_servers_have_lost_the_copy(tmp_path):
+    c = tmp_path / "c"
+    with running(c, t=1):
+        done("status", c, "--check", "--timeout", 60)
+        killed_when("open", c, "-t", 0)
+        lose_the_copy(c)
+        ended = qunfs("resize", c, "--force")
+        assert ended.returncode == 1
+        assert "keep the old servers" in ended.stderr
+        assert cluster.load(c).resize is not None
+
+
+def test_no_force_brings_a_cancelled_resize_back(tmp_path):
+    c = tmp_path / "c"
+    with running(c, t=1):
+        killed_when("sealed", c, "-t", 0)
+        begun = (c / "cluster.toml").read_bytes()
+        done("resize", c, "--cancel")
+        cancelled = (c / "cluster.toml").read_bytes()
+        (c / "cluster.toml").write_bytes(begun)
+        assert "which it would undo" in qunfs("reload", c, "--force").stderr
+        (c / "cluster.toml").write_bytes(cancelled)
+        assert "HEALTHY" in said("status", c, "--check", "--timeout", 60)
 
 
 def test_users_objects_move_and_their_registers_need_consent(tmp_path):
