@@ -57,7 +57,7 @@ def resize(
     \b
     Example:
       qunfs resize c -b 2
-      qunfs resize c -b 1 --servers a:9100,b:9100,c:9100,d:9100,e:9100,f:9100
+      qunfs resize c -b 1 --servers a:9200,b:9200,c:9200,d:9200,e:9200,f:9200
       qunfs resize c --cancel
 
     Exit codes: 0 done, 1 not done (one line says why), 2 wrong usage, 3 it waits for the steps that it has named,
