@@ -115,7 +115,7 @@ def test_a_replica_goes_on_with_a_file_that_it_cannot_take_over(six: Cluster) ->
     pids = [processes.replica_pid(six, server) for server in range(six.n)]
     for text, why in (
         ((six.directory / "cluster.toml.old").read_text(), "version 1 is older than version 2"),
-        (newest[: len(newest) // 2], "not TOML"),
+        (newest[: newest.index("[[client]]") + 5], "not TOML"),
         (newest.replace("b = 1\n", "b = 0\n"), "cannot change"),
     ):
         path.write_text(text)
