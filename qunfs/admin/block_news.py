@@ -1,4 +1,4 @@
-"""This module asks the block servers for their losses and snapshots, and words what is wrong.  Any client may."""
+"""This module asks the block servers for their room, losses and snapshots, and words what is wrong."""
 
 import math
 import shlex
@@ -10,19 +10,22 @@ import trio
 
 from qunfs.admin.upkeep_health import date
 from qunfs.blocks.client import BlockClient
-from qunfs.blocks.messages import Entered
+from qunfs.blocks.messages import Entered, Usage
 from qunfs.cluster import Cluster
 from qunfs.snapshots import schedule
 from qunfs.snapshots.catalog import Listing, believed
+from qunfs.upkeep.shortage import HOW_TO_FREE, shortage_of
 
 
 class BlockNews:
-    """This holds what the block servers have said within some seconds."""
+    """This holds what the block servers have said within some seconds.  Any client may ask."""
 
     def __init__(self, loaded: Cluster) -> None:
         self._cluster = loaded
         self._catalogs: dict[int, list[Entered]] = {}
         self.losses: dict[int, int] = {}
+        self.usages: dict[int, Usage] = {}
+        self.why_unreached: dict[int, str] = {}
 
     async def ask(self, client: str | None, seconds: float) -> None:
         """Ask all servers.  One that does not answer in time shows as another problem."""
@@ -30,8 +33,10 @@ class BlockNews:
 
         async def one(server: int) -> None:
             with trio.move_on_after(seconds), suppress(OSError):
+                self.usages[server] = await blocks.usage(server)
                 self.losses[server] = (await blocks.condition(server)).losses
                 self._catalogs[server] = await blocks.catalog(server)
+            self.why_unreached |= blocks.why_unreached()
 
         async with blocks.running(), trio.open_nursery() as nursery:
             for server in range(self._cluster.n):
@@ -47,6 +52,8 @@ class BlockNews:
         where, now = shlex.quote(str(self._cluster.directory)), time.time()
         for server in sorted(server for server, count in self.losses.items() if count):
             yield f"block server {server}: has lost blocks; see its log, and run: qunfs contents scrub {where} --quick"
+        if shortage_of(self._cluster, list(self.usages.values())).disks:
+            yield f"the block servers have no room for snapshots or large writes: {HOW_TO_FREE}"
         if (listings := self.listings()) is not None:
             newest_s = max((one.at_ns // 10**9 for one in listings if one.at_ns / 1e9 < now + 600), default=0)
             if schedule.is_missed(self._cluster, newest_s, now, up_s):

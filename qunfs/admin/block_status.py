@@ -11,7 +11,6 @@ from qunfs.admin.causes import cause_of
 from qunfs.admin.suspects import Suspect, hearsay
 from qunfs.admin.upkeep_health import jobs_on
 from qunfs.blocks import placing
-from qunfs.blocks.client import BlockClient, Usage
 from qunfs.blocks.names import SEALED_BYTES_MAX
 from qunfs.cluster import Client, Cluster
 from qunfs.driver.registers import Registers, open_registers
@@ -26,8 +25,6 @@ class BlockStatus:
 
     def __init__(self, loaded: Cluster, client: str | None) -> None:
         self.cluster, self._client, self.copies = loaded, client, placing.copies(loaded.quorums)
-        self._usages: dict[int, Usage] = {}
-        self._why: dict[int, str] = {}
         self.mounts: list[Notice] = []
         self.scrub: Notice | None = None
         self.pinned: Notice | None = None
@@ -40,21 +37,8 @@ class BlockStatus:
 
     async def _ask(self) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._ask_servers)
             nursery.start_soon(self._read_registers)
             nursery.start_soon(self.news.ask, self._client, ANSWER_SECONDS_MAX)
-
-    async def _ask_servers(self) -> None:
-        blocks = BlockClient(self.cluster, self._client)
-
-        async def ask(server: int) -> None:
-            with trio.move_on_after(ANSWER_SECONDS_MAX), suppress(OSError):
-                self._usages[server] = await blocks.usage(server)
-            self._why |= blocks.why_unreached()
-
-        async with blocks.running(), trio.open_nursery() as nursery:
-            for server in range(self.cluster.n):
-                nursery.start_soon(ask, server)
 
     async def _read_registers(self) -> None:
         async with open_registers(self.cluster, client=self._client) as registers, trio.open_nursery() as nursery:
@@ -110,12 +94,12 @@ class BlockStatus:
         rows = []
         for server in self.cluster.servers:
             row = {"server": server.index, "address": f"{server.host}:{server.block_port}", "state": "silent"}
-            if usage := self._usages.get(server.index):
+            if usage := self.news.usages.get(server.index):
                 state = "running" if usage.free >= SEALED_BYTES_MAX else "full"
                 row |= {"state": state, "blocks": usage.blocks, "bytes": usage.bytes, "free": usage.free}
                 row["losses"] = self.news.losses.get(server.index, 0)
             else:
-                reason = self._why.get(server.index)
+                reason = self.news.why_unreached.get(server.index)
                 row |= {"cause": cause_of(reason), "reason": reason}
             rows.append(row)
         return rows
@@ -125,7 +109,7 @@ class BlockStatus:
 
         The b highest figures are cut down, since they may be lies.
         """
-        told, b = sorted(usage.clients.get(client.index, 0) for usage in self._usages.values()), self.cluster.b
+        told, b = sorted(usage.clients.get(client.index, 0) for usage in self.news.usages.values()), self.cluster.b
         if len(told) <= b:
             return 0
         return sum(min(one, told[-1 - b]) for one in told) * self.cluster.n // len(told) // self.copies

@@ -31,7 +31,6 @@ from qunfs.host import mounts
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.passes import View
 from qunfs.protocol.model.errors import LocalError, QunfsError
-from qunfs.snapshots.taking import HOW_TO_FREE
 from qunfs.upkeep import records
 from qunfs.upkeep.schedule import Record
 
@@ -155,5 +154,3 @@ class _Check:
         up_s = sorted([0] * len(status.silent()) + [one.count("uptime_s") for one in status.replicas.values()])
         yield from upkeep_health.complaints(self._loaded, self._upkeep, up_s[len(up_s) // 2])
         yield from self._news.complaints(up_s[len(up_s) // 2])
-        if "disk full" in self._block_faults.values() and self._news.listings():
-            yield f"to make room for blocks: {HOW_TO_FREE}"

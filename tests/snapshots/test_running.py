@@ -196,6 +196,12 @@ def test_full_disks_stay_manageable(tmp_path: Path) -> None:
         with up(cluster.load(made.directory)) as site:
             site.do(User.write, b"large", data := os.urandom(12 << 20))
             taken = site.take()
+            assert not problems(made)
+            (small / "other").write_bytes(bytes(site.do(lambda user: user.blocks.usage(0)).free - (3 << 20)))
+            assert "are full" in site.text("snapshot take", code=1)
+            assert [line.split(":")[0] for line in problems(made)] == [
+                "the block servers have no room for snapshots or large writes"
+            ]
             with refused(errno.ENOSPC):
                 (small / "other").write_bytes(bytes(40 << 20))
             assert "qunfs snapshot drop" in site.text("snapshot take", code=1)
