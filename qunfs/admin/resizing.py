@@ -107,7 +107,6 @@ class Resizing:
         self.force = self.drop_registers = False
         self.pause_s: float | None = None
         """Clients have waited so long, if all of the pause was in this run."""
-        self.needs_scrub = False
         self._sealed_at: float | None = None
 
     def makes_clients_wait(self) -> bool:
@@ -131,7 +130,10 @@ class Resizing:
         trio.run(self._move)
         time.sleep(_FOLLOWING_S)
         switched = resizing.end(self._old.directory, switch=True)
-        self._clean_up(switched, self._old)
+        try:
+            self._clean_up(switched, self._old)
+        except LocalError as error:  # The switch stands, so there is nothing to go on with or to cancel.
+            self._say(f"see to this, and then run qunfs reload: {error}")
         return switched
 
     def cancel(self) -> Cluster:
@@ -177,7 +179,6 @@ class Resizing:
                 await objects.finish(sealed.core)
                 if blocks and sealed.blocks:
                     await blocks.finish(sealed.blocks, _SEALED_PATIENCE_S)
-                    self.needs_scrub = blocks.lacks_pins()
 
     async def _copy_beside_mounts(self, objects: ObjectMover, blocks: BlockMover | None) -> None:
         """Make passes until little is left, or until the mounts prove to be faster."""
@@ -219,8 +220,10 @@ class Resizing:
 
     def _clean_up(self, stays: Cluster, leaves: Cluster) -> None:
         shutil.rmtree(stays.resize_directory, ignore_errors=True)
-        reload_replicas(stays, 0.0, self._show)
-        processes.stop(leaves, range(leaves.n))
+        try:
+            reload_replicas(stays, 0.0, self._show)
+        finally:
+            processes.stop(leaves, range(leaves.n))
 
     def _has_reached(self, step: str) -> bool:
         return (self._old.resize_directory / step).exists()

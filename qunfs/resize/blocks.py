@@ -42,7 +42,7 @@ _GONE: Final = placing.error_of(Status.MISSING).args
 _BYTES_PER_S: Final = 8 << 20
 
 Told = Mapping[bytes, Mapping[int, Promise]]
-"""For each block, this has what each server that lists it says."""
+"""This maps each block to the promises of the servers that list it."""
 
 
 class BlockMover:
@@ -68,10 +68,6 @@ class BlockMover:
         old = dict.fromkeys(self.listener.unheard, "it is too slow to list its blocks") | self._unread
         lines = [f"old block server {server}: {why}" for server, why in sorted(old.items())]
         return lines + [f"new block server {server}: {why}" for server, why in sorted(self._new.left_out.items())]
-
-    def lacks_pins(self) -> bool:
-        """Return whether a new server may lack pins or snapshots, which a scrub then gives it."""
-        return bool(self._new.left_out)
 
     async def one_pass(self, old: BlockClient, patience_s: float = 0.0, rests: float = 0.0) -> int:
         """Bring over what has been put or pinned since the last pass, and return how many blocks that were."""

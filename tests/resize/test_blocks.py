@@ -4,7 +4,7 @@ import os
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import replace
 
 import pytest
@@ -41,7 +41,7 @@ from tests.snapshots.intruder import (
     asks,
     listing_only,
 )
-from tests.snapshots.site import LARGE, running
+from tests.snapshots.site import LARGE, remove_all, running
 
 LIAR = 5
 PATIENT_S = 30.0
@@ -259,7 +259,7 @@ async def test_others_take_the_copies_of_a_new_server_that_has_been_left_out(mov
     await move.pin(blocks, until_ns)
     await move.finish()
     assert [until for name in blocks for _, until in move.pins(name)] == [until_ns] * 60
-    assert move.mover.lacks_pins()
+    assert move.mover.troubles() == ["new block server 2: it does not answer"]
 
 
 async def test_a_single_new_server_that_loses_blocks_stops_the_run_and_the_next_copies_them_again(tmp_path):
@@ -473,3 +473,49 @@ def test_what_happens_up_to_the_seal_is_there_afterwards():
             assert {name: site.then(name) for name in pictures} == pictures
         finally:
             processes.stop(new, range(new.n))
+
+
+@contextmanager
+def resized_by_command(site):
+    """Provide a function that runs the command, and stop whatever servers the cluster has in the end."""
+
+    def resize(code):
+        try:
+            return site.text("resize", "-t", 1, code=code)
+        finally:
+            site.reread()
+
+    try:
+        yield resize
+    finally:
+        new = site.cluster.sets()[-1]
+        processes.stop(new, range(new.n))
+
+
+def test_pins_that_no_pass_has_heard_of_are_there_when_the_command_ends(monkeypatch):
+    """A liar hides them, and the one correct server that has them is slower than the pause."""
+    believed = BlockMover._believed
+    monkeypatch.setattr(BlockMover, "_believed", lambda *given: believed(*given)._replace(since_ns=0, until_ns=0))
+    with running(0) as site, resized_by_command(site) as resize:
+        before, taken = site.planted(), site.take()
+        site.do(remove_all)
+        assert "you may remove" in resize(0)
+        site.wreck()
+        assert site.then(taken) == before
+
+
+def test_nobody_is_told_to_remove_old_servers_that_have_the_last_copy_of_a_snapshot(monkeypatch):
+    fetch = BlockMover._fetch
+
+    async def without_large_blocks(*given):
+        return {name: block for name, block in (await fetch(*given)).items() if len(block) < 50_000}
+
+    monkeypatch.setattr(BlockMover, "_fetch", without_large_blocks)
+    with running(0) as site, resized_by_command(site) as resize:
+        site.do(lambda user: user.write(b"large", os.urandom(len(LARGE))))
+        taken = site.take()
+        site.do(remove_all)
+        said = resize(4)
+        assert f"snapshot {taken} cannot be read in full" in said
+        assert "keep the old servers' folders" in said
+        assert "you may remove" not in said
