@@ -26,6 +26,7 @@ from qunfs.host import mounts, processes
 from qunfs.host.fuse_checks import require_fuse
 from qunfs.protocol.model.errors import LocalError
 
+QUNFS: Final = (sys.executable, "-m", "qunfs.cli.main")
 INTERRUPTIONS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 STOP_SECONDS_MAX: Final = 10.0
 MOUNT_END_SECONDS_MAX: Final = 5.0
@@ -223,12 +224,12 @@ def mount(system: System, options: str = "", client: str | None = None) -> None:
 
 def command_line(system: System, *words: str) -> list[str]:
     """Return what runs a command of qunfs whose last argument is the system's cluster."""
-    return [sys.executable, "-m", "qunfs.cli.main", *words, str(system.cluster.directory)]
+    return [*QUNFS, *words, str(system.cluster.directory)]
 
 
 def run_command(system: System, name: str, *words: str) -> None:
     """One of ours, on the system's cluster.  Raises LocalError with the reason when it fails."""
-    command = [sys.executable, "-m", "qunfs.cli.main", name, str(system.cluster.directory), *words]
+    command = [*QUNFS, name, str(system.cluster.directory), *words]
     done = subprocess.run(
         command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, start_new_session=True, cwd="/"
     )

@@ -297,9 +297,8 @@ class Cluster:
         has_files, host = self.server_directory(server).is_dir(), self.servers[server].host
         if is_loopback(host) or not has_files:
             return is_loopback(host)
-        listens_on = self.listen_host(
-            server
-        )  # Later sets are made on a machine that is in use, so names are looked up.
+        listens_on = self.listen_host(server)
+        # Later sets are made on a machine that is in use, so names are looked up.
         return any(map(_can_be_ours, [listens_on] if self.server_set == 1 else _addresses_of(listens_on)))
 
     def client(self, name: str | None = None) -> Client:

@@ -2,17 +2,32 @@
 
 import contextlib
 import os
+import subprocess
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 KTHREADD: Final = 2
 """The parent of all kernel threads."""
 PROCESSORS: Final = os.cpu_count() or 1
+
+
+class Spent(NamedTuple):
+    """A process has used so much processor time, and so much memory at most."""
+
+    processor_s: float
+    memory_mib: float
+
+
+def wait_for(child: subprocess.Popen[Any]) -> Spent:
+    """Wait until a child has ended, set its ``returncode``, and return what it has used."""
+    _, status, usage = os.wait4(child.pid, 0)
+    child.returncode = os.waitstatus_to_exitcode(status)
+    return Spent(usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024)
 
 
 def cpu_s(pid: int) -> float:

@@ -1,12 +1,11 @@
 """The parts with small files: PostMark."""
 
 import subprocess
-import sys
 from functools import partial
 
 from qunfs.bench.harness import mounting
 from qunfs.bench.harness.document import Figures, read
-from qunfs.bench.system import System, processes_of
+from qunfs.bench.system import QUNFS, System, processes_of
 from qunfs.bench.workloads.contents.stage import Stage
 from qunfs.bench.workloads.postmark import mounted
 from qunfs.protocol.model.errors import LocalError
@@ -47,7 +46,7 @@ def _on(stage: Stage, system: System) -> Figures:
 
 def against(stage: Stage) -> list[Figures]:
     """With local contents against another program.  Each runs its own ``bench postmark``."""
-    programs = {"this program": [sys.executable, "-m", "qunfs.cli.main"], "other program": [str(stage.plan.against)]}
+    programs = {"this program": [*QUNFS], "other program": [str(stage.plan.against)]}
     sides = {name: partial(_by, stage, program) for name, program in programs.items()}
     return stage.race("PostMark, local contents", "transactions/s", sides)
 

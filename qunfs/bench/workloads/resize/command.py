@@ -8,7 +8,7 @@ import time
 from typing import Final
 
 from qunfs.bench.harness.document import FOREIGN_MAX, Figures
-from qunfs.bench.harness.processor import Moment, children_cpu_s, foreign, moment
+from qunfs.bench.harness.processor import Moment, children_cpu_s, foreign, moment, wait_for
 from qunfs.bench.harness.runs import Tell
 from qunfs.bench.system import System, command_line, processes_of
 from qunfs.protocol.model.errors import LocalError
@@ -52,9 +52,7 @@ class Command:
         if self._reader.is_alive():
             return True
         if self._child.returncode is None:
-            _, status, usage = os.wait4(self._child.pid, 0)
-            self._child.returncode = os.waitstatus_to_exitcode(status)
-            self._figures |= {"processor_s": usage.ru_utime + usage.ru_stime, "memory_mib": usage.ru_maxrss / 1024}
+            self._figures |= wait_for(self._child)._asdict()
         if self._child.returncode:
             raise LocalError(f"qunfs resize ended with {self._child.returncode}: {'; '.join(self._said[-3:])}")
         return False

@@ -7,7 +7,6 @@ the same.  ``--entries`` is how many files a directory has; the commands are tho
 """
 
 import argparse
-import os
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -18,8 +17,9 @@ from random import Random
 from typing import Final
 
 from qunfs import native
-from qunfs.bench.harness.processor import cpu_s, foreign, moment
+from qunfs.bench.harness.processor import cpu_s, foreign, moment, wait_for
 from qunfs.bench.harness.replicas import running_pids
+from qunfs.bench.system import QUNFS
 from qunfs.bench.workloads.scale.large_directory import temporary_cluster
 from qunfs.cluster import Cluster
 from qunfs.dump.lines import Directory, End, Header, Item, Line, Name, pack_line
@@ -79,15 +79,13 @@ def run(made: Cluster, *words: str | Path) -> str:
     """Run a command of qunfs: columns of the table."""
     replicas = running_pids(made)
     before, served = moment(replicas), sum(map(cpu_s, replicas))
-    running = subprocess.Popen([sys.executable, "-m", "qunfs.cli.main", *map(str, words)], stderr=subprocess.DEVNULL)
-    _, status, usage = os.wait4(running.pid, 0)
-    running.returncode = os.waitstatus_to_exitcode(status)
+    running = subprocess.Popen([*QUNFS, *map(str, words)], stderr=subprocess.DEVNULL)
+    processor, memory_mib = wait_for(running)
     if running.returncode:
         raise SystemExit(f"qunfs {words[0]} failed: {running.returncode}")
     after, served = moment(replicas), sum(map(cpu_s, replicas)) - served
-    processor = usage.ru_utime + usage.ru_stime
     others = foreign(before, after, processor).share
-    memory = f"{usage.ru_maxrss / 1024:.0f} MiB"
+    memory = f"{memory_mib:.0f} MiB"
     return f"{after.at - before.at:.0f} s | {processor:.0f} s | {served:.0f} s | {memory} | {100 * others:.0f} %"
 
 

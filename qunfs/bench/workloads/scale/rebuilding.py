@@ -22,6 +22,7 @@ import trio
 from qunfs import native
 from qunfs.bench.harness.processor import cpu_s, foreign, moment
 from qunfs.bench.harness.replicas import running_pids
+from qunfs.bench.system import QUNFS
 from qunfs.bench.workloads.scale import dumping
 from qunfs.bench.workloads.scale.large_directory import temporary_cluster
 from qunfs.cluster import Cluster
@@ -81,7 +82,7 @@ def _peak_mib(pid: int | None) -> float:
 
 def _rebuild(made: Cluster) -> None:
     words: Sequence[str | Path] = ("rebuild", made.directory, "--server", str(SERVER), "--from-nothing", "--durability")
-    command = [sys.executable, "-m", "qunfs.cli.main", *map(str, words), "async"]
+    command = [*QUNFS, *map(str, words), "async"]
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 

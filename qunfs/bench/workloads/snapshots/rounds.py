@@ -1,13 +1,12 @@
 """The steps on one cluster: a tree is loaded, and snapshots are taken of it, alone and beside PostMark."""
 
-import os
 import subprocess
 from statistics import median
 
 import trio
 
 from qunfs.bench.harness.document import FOREIGN_MAX, MEASURED, Figures, record, significant
-from qunfs.bench.harness.processor import foreign, moment
+from qunfs.bench.harness.processor import foreign, moment, wait_for
 from qunfs.bench.harness.replicas import configuration, running_pids
 from qunfs.bench.harness.runs import Tell
 from qunfs.bench.system import System, command_line, mount
@@ -53,16 +52,14 @@ class Rounds:
         cluster = self._system.cluster
         servers = [*running_pids(cluster), *filter(None, (block_pid(cluster, one) for one in range(cluster.n)))]
         before, began, taker = self._stored(), moment(servers), self._start()
-        _, status, usage = os.wait4(taker.pid, 0)
-        ended, taker.returncode = moment(servers), os.waitstatus_to_exitcode(status)
-        others = foreign(began, ended, usage.ru_utime + usage.ru_stime).share
+        spent, ended = wait_for(taker), moment(servers)
+        others = foreign(began, ended, spent.processor_s).share
         self._check(taker)
         return {
             "seconds": ended.at - began.at,
             "foreign_cpu": others,
             "disturbed": others > FOREIGN_MAX,
-            "processor_s": usage.ru_utime + usage.ru_stime,
-            "memory_mib": usage.ru_maxrss / 1024,
+            **spent._asdict(),
             "stored_bytes": (self._stored() - before) / placing.copies(self._system.cluster.quorums),
         }
 
