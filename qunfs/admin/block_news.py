@@ -11,10 +11,11 @@ import trio
 from qunfs.admin.upkeep_health import date
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.messages import Entered, Usage
+from qunfs.blocks.names import SEALED_BYTES_MAX
 from qunfs.cluster import Cluster
 from qunfs.snapshots import schedule
 from qunfs.snapshots.catalog import Listing, believed
-from qunfs.upkeep.shortage import HOW_TO_FREE, shortage_of
+from qunfs.upkeep.shortage import shortage_of
 
 
 class BlockNews:
@@ -52,8 +53,12 @@ class BlockNews:
         where, now = shlex.quote(str(self._cluster.directory)), time.time()
         for server in sorted(server for server, count in self.losses.items() if count):
             yield f"block server {server}: has lost blocks; see its log, and run: qunfs contents scrub {where} --quick"
-        if shortage_of(self._cluster, list(self.usages.values())).disks:
-            yield f"the block servers have no room for snapshots or large writes: {HOW_TO_FREE}"
+        usages = list(self.usages.values())
+        if shortage_of(self._cluster, usages).disks or any(usage.free < SEALED_BYTES_MAX for usage in usages):
+            yield f"block servers are short of room; to free space, remove files and run: qunfs contents gc {where}"
+            if self.listings():
+                drop = f"qunfs snapshot drop {where} --since TIME"
+                yield f"snapshots hold removed files; the servers' operators can free their room: {drop}"
         if (listings := self.listings()) is not None:
             newest_s = max((one.at_ns // 10**9 for one in listings if one.at_ns / 1e9 < now + 600), default=0)
             if schedule.is_missed(self._cluster, newest_s, now, up_s):

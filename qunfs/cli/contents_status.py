@@ -23,11 +23,6 @@ class ContentsStatus(BlockStatus):
         taking = sum(row["state"] == "running" for row in rows)
         stuck = "" if taking >= self.copies else ", so nothing can be written"
         tell(f"{taking} of {counted(len(rows), 'block server')} can take blocks; each block needs {self.copies}{stuck}")
-        if any(row["state"] == "full" for row in rows):
-            tell(f"to free space, remove files and run: qunfs contents gc {where}")
-            if self.news.listings():
-                drop = f"qunfs snapshot drop {where} --since TIME"
-                tell(f"snapshots hold removed files; the servers' operators can free their room: {drop}")
         for client in self.cluster.clients:
             quota = "" if client.quota_bytes is None else f" of its quota of {size(client.quota_bytes)}"
             if (use := self.use(client)) or quota:

@@ -26,9 +26,13 @@ from qunfs.snapshots.table import ID_BYTES, Builder
 from qunfs.upkeep.collecting import require_right_clock
 from qunfs.upkeep.holders import left_out_lines
 from qunfs.upkeep.scrubbing import Scrub
-from qunfs.upkeep.shortage import HOW_TO_FREE, shortage_of
+from qunfs.upkeep.shortage import shortage_of
 from qunfs.upkeep.survey import Survey
 
+HOW_TO_FREE: Final = (
+    "add space, or remove files and run gc; what snapshots hold stays until their dates, "
+    "unless the servers' operators run: qunfs snapshot drop DIR --since TIME"
+)
 _UNSTORED_BYTES_MAX: Final = 4 << 20
 _SIZE_MAX: Final = (1 << 63) - 1
 _SHOWN_MAX: Final = 20

@@ -12,10 +12,6 @@ from qunfs.blocks.messages import Left, Status, Usage
 from qunfs.blocks.placing import share_of, space_left
 from qunfs.cluster import Cluster
 
-HOW_TO_FREE: Final = (
-    "add space, or remove files and run gc; what snapshots hold stays until their dates, "
-    "unless the servers' operators run: qunfs snapshot drop DIR --since TIME"
-)
 _SHORT_BYTES: Final = 4 << 20
 """With less space than this, the largest write may soon fail."""
 

@@ -199,9 +199,8 @@ def test_full_disks_stay_manageable(tmp_path: Path) -> None:
             assert not problems(made)
             (small / "other").write_bytes(bytes(site.do(lambda user: user.blocks.usage(0)).free - (3 << 20)))
             assert "are full" in site.text("snapshot take", code=1)
-            assert [line.split(":")[0] for line in problems(made)] == [
-                "the block servers have no room for snapshots or large writes"
-            ]
+            causes = [line.split(";")[0] for line in problems(made)]
+            assert causes == ["block servers are short of room", "snapshots hold removed files"]
             with refused(errno.ENOSPC):
                 (small / "other").write_bytes(bytes(40 << 20))
             assert "qunfs snapshot drop" in site.text("snapshot take", code=1)
