@@ -181,7 +181,7 @@ TIERS: Final = {
     "released/test_clusters.py::test_the_locks_of_a_killed_mount_are_listed_and_then_free[7074c879-local]": LONG,
     "released/test_replicas.py::test_killed_while_it_opens_and_shrinks_it_opens_again": FULL,
     "released/test_replicas.py::test_what_it_had_shrinks_to_one_row_for_each_object": FULL,
-    "resize/test_blocks.py::test_nobody_is_told_to_remove_old_servers_that_have_the_last_copy_of_a_snapshot": FULL,
+    "resize/test_blocks.py::test_a_resize_does_not_end_before_its_snapshots_are_checked": FULL,
     "resize/test_blocks.py::test_pins_that_no_pass_has_heard_of_are_there_when_the_command_ends": FULL,
     "resize/test_blocks.py::test_what_happens_up_to_the_seal_is_there_afterwards": FULL,
     "resize/test_command.py": LONG,

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from qunfs.protocol.model.quorum import QuorumSystem
 
 EXIT_WAITING: Final = 3
-EXIT_LEFT: Final = 4
-_WAIT_S: Final = 30.0
 
 Addresses = Sequence[tuple[str, int]] | None
 
@@ -63,7 +61,7 @@ def resize(
       qunfs resize c --cancel
 
     Exit codes: 0 done, 1 not done (one line says why), 2 wrong usage, 3 it waits for the steps that it has named,
-    4 the cluster has switched, but its snapshots are not known to be whole, 130 interrupted.
+    130 interrupted.
     """
     from qunfs import cluster
     from qunfs.admin.resizing import Resizing, in_charge
@@ -79,7 +77,7 @@ def resize(
     if loaded.resize is not None:
         _require_same(loaded, quorums, addresses)
     elif _is_so(loaded, quorums, addresses):
-        _tell_of_none(loaded, client)
+        _tell_of_none(loaded)
         return
     else:
         resizing.addresses_for(loaded, quorums, addresses)
@@ -104,12 +102,9 @@ def resize(
             say(text)
 
         run = Resizing(loaded, rarely(line), step)
-        run.force, run.drop_registers = force, drop_registers
+        run.force, run.drop_registers, run.client = force, drop_registers, client
         ended = run.cancel() if cancel else _run(run, loaded, line)
     _tell_end(loaded, ended, run.pause_s)
-    if not cancel:
-        _check_snapshots(ended, client)
-        _tell_of_folders(loaded.sets()[0])
 
 
 def _quorums(base: "Cluster", b: int | None, t: int | None, addresses: Addresses) -> "QuorumSystem":
@@ -135,18 +130,16 @@ def _require_same(loaded: "Cluster", quorums: "QuorumSystem", addresses: Address
         raise LocalError(f"another resize is under way, to {level_of(new)}; give no options to finish it, or --cancel")
 
 
-def _tell_of_none(loaded: "Cluster", client: str | None) -> None:
+def _tell_of_none(loaded: "Cluster") -> None:
     """Say that nothing is to be done.  A command that was killed at its very end has left its keys."""
     from qunfs.admin.resize_status import level_of
     from qunfs.cluster import FILE_NAME, changing
 
     with changing.locked(loaded.directory) as now:
-        if was_killed := now.resize is None and (now.resize_directory / "seal").is_dir():
+        if now.resize is None and (now.resize_directory / "seal").is_dir():
             shutil.rmtree(now.resize_directory, ignore_errors=True)
-    if was_killed:
-        say(f"the last resize has ended: bring {now.directory / FILE_NAME} to all machines that lack it")
-        _check_snapshots(now, client)
-        say(f"other servers then stop, and only folders named like servers/{now.label(0)} are still needed")
+            say(f"the last resize has ended: bring {now.directory / FILE_NAME} to all machines that lack it")
+            say(f"other servers then stop, and only folders named like servers/{now.label(0)} are still needed")
     say(f"no resize is under way, and the cluster has {level_of(loaded)}; -b, -t or --servers give it another level")
 
 
@@ -154,6 +147,7 @@ def _checked_status(loaded: "Cluster", client: str | None, drop_registers: bool)
     """Return the status, unless something speaks against beginning."""
     from qunfs.admin.asking import cluster_status
     from qunfs.admin.cluster_status import what_is_missing
+    from qunfs.admin.credentials import superuser_of
     from qunfs.admin.members import require_newest_of
     from qunfs.admin.resizing import require_no_registers
     from qunfs.base.words import ways_out
@@ -161,6 +155,7 @@ def _checked_status(loaded: "Cluster", client: str | None, drop_registers: bool)
 
     if loaded.replicates_contents:
         any_key(loaded)
+        superuser_of(loaded, client, changes=True)
     status = cluster_status(loaded, client)
     if missing := what_is_missing(status):
         raise LocalError(f"nothing changed: operations wait {missing}; {ways_out(loaded.directory)}")
@@ -236,48 +231,11 @@ def _tell_end(before: "Cluster", ended: "Cluster", pause_s: float | None) -> Non
         say(f"bring {ended.directory / FILE_NAME} to all servers and clients; the {age} servers then stop{waits}")
     else:
         say(f"the {age} servers are stopped; if there are clients on other machines, bring them {FILE_NAME}")
-    if has_switched and units.are_installed(ended):
-        where = shlex.quote(str(ended.directory))
-        say("the units of systemd are for the old servers: generate them again (qunfs deploy) before a reboot")
-        say(f"then hand the new servers over to them: qunfs upgrade {where} --restart")
-
-
-def _tell_of_folders(old: "Cluster") -> None:
-    first, last = (old.server_directory(server).relative_to(old.directory) for server in (0, old.n - 1))
-    folders = f"{first}" if old.n == 1 else f"{first} to {last}"
-    say(f"nothing needs the old servers any more: you may remove {folders} in the cluster's directory")
-
-
-def _check_snapshots(ended: "Cluster", client: str | None) -> None:
-    """Scrub if there are snapshots, and end the command unless all have their copies and pins.
-
-    The pause does not wait for slow servers, and one of those may be the only correct one with a pin.
-    """
-    import trio
-
-    from qunfs.admin.block_news import BlockNews
-    from qunfs.admin.credentials import superuser_of
-    from qunfs.cli.contents_reports import tell_scrubbed
-    from qunfs.cli.contents_work import run_scrub
-    from qunfs.cli.progress import not_done
-
-    if not ended.replicates_contents:
-        return
-    scrub = f"qunfs contents scrub {shlex.quote(str(ended.directory))} --quick"
-    try:
-        trio.run((news := BlockNews(ended)).ask, client, _WAIT_S)
-        if news.listings() == []:
-            return
-        say(f"checking the snapshots while mounts work; if this is cut short, run: {scrub}")
-        done = run_scrub(ended, superuser_of(ended, client, True).name, _WAIT_S, quick=True)
-        if done.undone():
-            tell_scrubbed(done)
-        if not (done.damaged_snapshots or done.unpinned):
-            return
-        code = EXIT_LEFT
-    except typer.Exit as ending:
-        code = max(EXIT_LEFT, ending.exit_code)
-    except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
-        code = not_done(error, EXIT_LEFT)
-    say(f"keep the old servers' folders until this finds all snapshots whole: {scrub}")
-    raise typer.Exit(code)
+    if has_switched:
+        first, last = (old.server_directory(server).relative_to(old.directory) for server in (0, old.n - 1))
+        folders = f"{first}" if old.n == 1 else f"{first} to {last}"
+        say(f"nothing needs the old servers any more: you may remove {folders} in the cluster's directory")
+        if units.are_installed(ended):
+            where = shlex.quote(str(ended.directory))
+            say("the units of systemd are for the old servers: generate them again (qunfs deploy) before a reboot")
+            say(f"then hand the new servers over to them: qunfs upgrade {where} --restart")

@@ -55,13 +55,13 @@ def take(loaded: Cluster, client: str, wait: float, keep_s: float, label: str, s
 def snapshots(loaded: Cluster, client: str, wait: float) -> list[Snapshot]:
     """Return all snapshots."""
     with working(1):
-        return trio.run(_with_catalog, loaded, client, wait, Catalog.snapshots)
+        return trio.run(_with_catalog, loaded, client, wait, _snapshots_in)
 
 
 def listed_since(loaded: Cluster, client: str | None, wait: float, since_s: float) -> list[Snapshot] | None:
     """Return the snapshots from a time on, or None if they are unknown.  A server's machine has no client's keys."""
     try:
-        found = trio.run(_with_catalog, loaded, snapshot_client(loaded, client), wait, Catalog.snapshots)
+        found = trio.run(_with_catalog, loaded, snapshot_client(loaded, client), wait, _snapshots_in)
     except* LocalError as errors:
         say(f"the snapshots cannot be listed here: {in_words(main_error(errors))}")
     else:
@@ -73,7 +73,7 @@ def diff(loaded: Cluster, client: str, wait: float, wanted: Wanted, against: str
     """Print what has changed.  Two snapshots are compared without replicas."""
 
     async def compare(live: QueryUpdate | None, catalog: Catalog) -> bool:
-        found = await catalog.snapshots()
+        found = await _snapshots_in(catalog)
         first = choose(found, wanted.name, wanted.before_s)
         second = None if against is None else choose(found, against)
         other = live if second is None else catalog.open(second)
@@ -104,7 +104,7 @@ def restore(
     async def work(core: QuClient, service: MetadataService) -> tuple[Snapshot, Restored]:
         async with surveying(core, client, show) as survey, impatient(survey.holders.blocks, wait):
             catalog = Catalog(survey.holders, survey.seal)
-            found = await catalog.snapshots()
+            found = await _snapshots_in(catalog)
             snapshot = choose(found, wanted.name, wanted.before_s)
             frozen, pinned = catalog.open(snapshot), Pinned(catalog, snapshot, loaded.times.full_grace_s)
             along = await follow(frozen, wanted.path)
@@ -123,13 +123,21 @@ def dump(loaded: Cluster, client: str, wait: float, name: str, file: BinaryIO, s
     """Write a snapshot as a dump.  Raises what stops it."""
 
     async def work(catalog: Catalog) -> Written:
-        snapshot = choose(await catalog.snapshots(), name)
+        snapshot = choose(await _snapshots_in(catalog), name)
         with Tree(catalog.open(snapshot), loaded.n, show) as tree:
             say(f"snapshot {snapshot}; its blocks are kept until {moment_text(snapshot.until_ns)}")
             await tree.read(ROOT)
             return await write_copy(tree, file, show, snapshot.head.moment, loaded.key_fingerprint)
 
     return trio.run(_with_catalog, loaded, client, wait, work)
+
+
+async def _snapshots_in(catalog: Catalog) -> list[Snapshot]:
+    """Return the snapshots that can be opened, and name the others.  Without them, ``latest`` means an older one."""
+    found = await catalog.snapshots()
+    for lost in catalog.headless:
+        say(f"snapshot {lost.id} of {moment_text(lost.at_ns)} is lost: no block server has served its head")
+    return found
 
 
 async def _with_catalog(loaded: Cluster, client: str, wait: float, work: Callable[[Catalog], Awaitable[T]]) -> T:

@@ -74,6 +74,10 @@ class Listing(NamedTuple):
     takers: tuple[int, ...]
     """Each of these clients has entered it as its own.  None is known once most servers are replaced."""
 
+    @property
+    def id(self) -> str:
+        return self.name.hex()[:ID_DIGITS]
+
 
 class Snapshot(NamedTuple):
     """A snapshot is a listing whose head can be read."""
@@ -83,7 +87,7 @@ class Snapshot(NamedTuple):
 
     @property
     def id(self) -> str:
-        return self.listing.name.hex()[:ID_DIGITS]
+        return self.listing.id
 
     @property
     def until_ns(self) -> int:
@@ -141,6 +145,8 @@ class Catalog:
         self._holders, self._seal = holders, seal
         self.rows: dict[int, list[Entered]] = {}
         """This is what each server listed when it was last asked."""
+        self.headless: list[Listing] = []
+        """The last call of :meth:`snapshots` has found these listed, and their heads lost."""
 
     async def listings(self) -> list[Listing]:
         """Return what is listed, oldest first."""
@@ -162,12 +168,14 @@ class Catalog:
     async def snapshots(self, taker: int | None = None) -> list[Snapshot]:
         """Return the snapshots of all clients or of one, oldest first.  A listed block that is no head is skipped."""
         listings = [one for one in await self.listings() if taker is None or taker in one.takers]
-        found = []
+        found, self.headless = [], []
         for start in range(0, len(listings), READ_TOGETHER):
             some = listings[start : start + READ_TOGETHER]
             for listing, copies in zip(some, await self._holders.read([one.name for one in some]), strict=True):
                 if head := self._head_in(copies.sealed):
                     found.append(Snapshot(listing, head))
+                elif copies.sealed is None and listing.until_ns > time.time_ns():
+                    self.headless.append(listing)
         return [one for one in found if one.until_ns > time.time_ns()]
 
     def open(self, snapshot: Snapshot) -> Frozen:

@@ -60,6 +60,15 @@ async def scrub_all(survey: Survey, *, quick: bool = False, dry_run: bool = Fals
     return done
 
 
+async def scrub_snapshots(survey: Survey) -> Scrubbed:
+    """Scrub the snapshots alone, quickly and without any replica.  Raises LocalError when too few servers answer."""
+    keeper, scrub = Keeper(survey.holders), Scrub(survey, quick=True)
+    await keeper.begin()
+    with closing(_Snapshots(survey, scrub, keeper, dry_run=False)) as snapshots:
+        await snapshots.scrub(are_live_files_done=False)
+    return scrub.done
+
+
 class _Snapshots:
     """This visits each block of all snapshots once."""
 
@@ -84,6 +93,7 @@ class _Snapshots:
         self._are_live_files_done, done = are_live_files_done, self._scrub.done
         self._keeper.leave_out_those_yet_to_drop()
         snapshots = sorted(await self._catalog.snapshots(), key=lambda one: one.until_ns, reverse=True)
+        done.damaged_snapshots += [listing.id for listing in self._catalog.headless]
         for were_whole in (True, False):
             self._db.execute("DELETE FROM block")
             self._visited = 0

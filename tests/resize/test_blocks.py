@@ -6,6 +6,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -16,6 +17,7 @@ from qunfs.admin.resizing import Resizing
 from qunfs.block_server import pins
 from qunfs.block_server.log import SUFFIX, footprint
 from qunfs.blocks import messages, placing
+from qunfs.blocks.client import BlockClient
 from qunfs.blocks.messages import GET, PROMISE, Entered, Status, Verb
 from qunfs.blocks.names import name_of
 from qunfs.blocks.sealing import Seal
@@ -41,7 +43,7 @@ from tests.snapshots.intruder import (
     asks,
     listing_only,
 )
-from tests.snapshots.site import LARGE, remove_all, running
+from tests.snapshots.site import LARGE, destroy, remove_all, running
 
 LIAR = 5
 PATIENT_S = 30.0
@@ -494,28 +496,35 @@ def resized_by_command(site):
 
 def test_pins_that_no_pass_has_heard_of_are_there_when_the_command_ends(monkeypatch):
     """A liar hides them, and the one correct server that has them is slower than the pause."""
-    believed = BlockMover._believed
+    believed, check = BlockMover._believed, Resizing._check_snapshots
     monkeypatch.setattr(BlockMover, "_believed", lambda *given: believed(*given)._replace(since_ns=0, until_ns=0))
+
+    async def after_an_attack(run):
+        blocks = BlockClient(run._new, UPKEEP)
+        async with blocks.running():
+            assert await destroy(SimpleNamespace(blocks=blocks)) > 0
+        return await check(run)
+
+    monkeypatch.setattr(Resizing, "_check_snapshots", after_an_attack)
     with running(0) as site, resized_by_command(site) as resize:
         before, taken = site.planted(), site.take()
         site.do(remove_all)
-        assert "you may remove" in resize(0)
+        assert "cannot be read" not in resize(0)
         site.wreck()
         assert site.then(taken) == before
 
 
-def test_nobody_is_told_to_remove_old_servers_that_have_the_last_copy_of_a_snapshot(monkeypatch):
-    fetch = BlockMover._fetch
+def test_a_resize_does_not_end_before_its_snapshots_are_checked(monkeypatch):
+    async def fail(_survey):
+        raise LocalError("too few block servers answer")
 
-    async def without_large_blocks(*given):
-        return {name: block for name, block in (await fetch(*given)).items() if len(block) < 50_000}
-
-    monkeypatch.setattr(BlockMover, "_fetch", without_large_blocks)
     with running(0) as site, resized_by_command(site) as resize:
-        site.do(lambda user: user.write(b"large", os.urandom(len(LARGE))))
-        taken = site.take()
-        site.do(remove_all)
-        said = resize(4)
-        assert f"snapshot {taken} cannot be read in full" in said
-        assert "keep the old servers' folders" in said
+        before, taken = site.planted(), site.take()
+        with monkeypatch.context() as patch:
+            patch.setattr("qunfs.admin.resizing.scrub_snapshots", fail)
+            said = resize(3)
+        assert "snapshots there are unchecked" in said
         assert "you may remove" not in said
+        assert "you may remove" in resize(0)
+        site.wreck()
+        assert site.then(taken) == before

@@ -131,6 +131,18 @@ def test_a_snapshot_that_has_lost_blocks_is_named(small: Site) -> None:
     assert "snapshots cannot be read in full" in small.text("status")
 
 
+def test_a_snapshot_that_has_lost_its_head_is_named(small: Site) -> None:
+    small.planted()
+    older, taken = small.take(), small.take()
+    (segment,) = small.cluster.blocks_directory(0).glob("*.segment")
+    with segment.open("r+b") as file:
+        file.seek(file.read().rindex(bytes.fromhex(taken)) + 150)
+        file.write(b"rotten")
+    said = small.text("snapshot list")
+    assert (older in said, f"snapshot {taken} of" in said, "is lost" in said) == (True, True, True)
+    assert small.json("contents scrub", code=4)["damaged_snapshots"] == [taken]
+
+
 @pytest.mark.parametrize(
     ("words", "code", "why"),
     [
