@@ -47,7 +47,7 @@ class Dispatcher:
     def __init__(self, quorums: QuorumSystem) -> None:
         self.wall_ns = 0
         self.has_patience = True
-        """Without it, a block is gone as soon as that is proven, even if a slow server may have a last copy."""
+        """A dispatcher without patience gives a block up once a quorum denies it, though a slow server may have it."""
         self.evidence: Final = Evidence(quorums)
         self.counters: Final = Counter(blocks_put=0, blocks_got=0, block_requests=0, block_servers_late=0)
         self.usages: Final[dict[int, Usage]] = {}

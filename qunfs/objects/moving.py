@@ -16,7 +16,7 @@ from qunfs.protocol.model.removal import LONG_AGO
 READ: Final = "move.read"
 PUT: Final = "move.put"
 PAGE_BYTES: Final = 48 * 1024
-"""With one more chunk, a page still fits into an argument."""
+"""A page of this size fits into an argument even with one more chunk."""
 _CHUNK_BYTES: Final = 8 * 1024
 _FRAMING_BYTES: Final = 16
 

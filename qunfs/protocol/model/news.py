@@ -13,7 +13,7 @@ from qunfs.protocol.model.history import LT_BYTES
 ROWS_MAX: Final = 512
 """A page has at most so many rows."""
 CHANGES_MAX: Final = 500_000
-"""With more changes that nobody has fetched, a server stops noting them.  Its next answer begins with everything."""
+"""A server notes at most so many changes that nobody has fetched.  Beyond that, its next answer lists everything."""
 
 _CURSOR: Final = struct.Struct(">qq?15x32s")
 """A cursor has the time at which the server began to note changes, the number of changes that were told, whether the
