@@ -1,0 +1,83 @@
+"""A resize checks the snapshots at the new servers before it lets the old ones go."""
+
+import os
+import signal
+
+import trio
+
+from qunfs.admin.resizing import Resizing
+from qunfs.block_server.supervisor import block_pid
+from qunfs.blocks.names import name_of
+from qunfs.cluster import changing
+from qunfs.objects.ids import ROOT
+from qunfs.resize.blocks import BlockMover
+from tests.resize.test_blocks import resized_by_command
+from tests.snapshots.intruder import OPERATOR, Forger, directory
+from tests.snapshots.site import remove_all, running
+
+
+def test_a_table_arrives_whose_only_holder_hangs_during_the_pause(monkeypatch):
+    """The other server that has promised to keep it is a liar, and has thrown it away."""
+    copy, check, taken = Resizing._copy_beside_mounts, Resizing._check_snapshots, []
+
+    async def take(user):
+        forger = Forger(user.blocks, user.survey.seal)
+        top = forger.build(directory(ROOT, {}))
+        nodes, forger._unput = forger._unput, {}
+        await user.blocks.put_to(0, nodes)
+        await user.blocks.pin(0, list(nodes), forger.until_ns)
+        taken.extend(await forger.enter([forger.head(top)]))
+
+    async def then_hang(*given):
+        await copy(*given)
+        await trio.to_thread.run_sync(site.do, take)
+        os.kill(holder, signal.SIGSTOP)
+
+    async def after_waking(run):
+        os.kill(holder, signal.SIGCONT)
+        return await check(run)
+
+    monkeypatch.setattr(Resizing, "_copy_beside_mounts", then_hang)
+    monkeypatch.setattr(Resizing, "_check_snapshots", after_waking)
+    with running(0, t=1) as site, resized_by_command(site):
+        holder = block_pid(site.cluster, 0)
+        said = site.text("resize", "-t", 0)
+        site.reread()
+        assert "cannot be read" not in said
+        site.wreck()
+        assert list(site.then(taken[0].hex())) == [""]
+
+
+def test_false_snapshots_do_not_stop_a_resize():
+    async def forge(user):
+        forger = Forger(user.blocks, user.survey.seal)
+        await user.blocks.put_to(0, {name_of(b"unsealed"): b"unsealed"})
+        await user.blocks.pin(0, [name_of(b"unsealed")], forger.until_ns)
+        assert await user.blocks.enter(0, name_of(b"unsealed"), forger.until_ns)
+        tops = [(0, name_of(b"never put")), (3, forger.add(b"no node"))]
+        return await forger.enter([b"no head", *map(forger.head, tops)])
+
+    with running(0) as site, resized_by_command(site) as resize:
+        before, taken = site.planted(), site.take()
+        _, *damaged = site.do(forge)
+        named = {line.split()[1] for line in resize(0).splitlines() if "cannot be read in full" in line}
+        assert named == {name.hex()[:12] for name in damaged}
+        site.wreck()
+        assert site.then(taken) == before
+
+
+def test_a_check_that_runs_into_a_quota_keeps_the_old_servers_for_another_client(monkeypatch):
+    async def hear_nothing(*_):
+        """The passes bring the catalog, but neither blocks nor pins."""
+
+    with running(0) as site, resized_by_command(site) as resize:
+        before, taken = site.planted(), site.take()
+        site.do(remove_all)
+        changing.set_quota(site.cluster.directory, OPERATOR, 1000)
+        monkeypatch.setattr(BlockMover, "_copy", hear_nothing)
+        said = site.text("resize", "-t", 1, "--client", OPERATOR, code=3)
+        site.reread()
+        assert "quota is used up" in said
+        assert "cannot be read" not in resize(0)
+        site.wreck()
+        assert site.then(taken) == before
