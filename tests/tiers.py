@@ -198,6 +198,7 @@ TIERS: Final = {
     "resize/test_guards.py::test_keys_that_a_client_has_made_for_itself_seal_nothing": FULL,
     "resize/test_guards.py::test_the_seal_ends_the_connections_that_clients_have": FULL,
     "resize/test_machines.py": LONG,
+    "resize/test_snapshots.py": FULL,
     "rolling/test_command.py": LONG,
     "rolling/test_command.py::test_the_old_file_does_not_undo_the_finish": FULL,
     "rolling/test_promise.py::test_a_changed_format_is_noticed_and_a_changed_comment_is_not": FULL,

@@ -24,7 +24,7 @@ from qunfs.base.exception_groups import main_error
 from qunfs.base.system_errors import is_expected
 from qunfs.base.words import counted, in_words
 from qunfs.blocks.placing import copies
-from qunfs.cluster import Client, Cluster
+from qunfs.cluster import FILE_NAME, Client, Cluster
 from qunfs.driver.client import open_client
 from qunfs.driver.registers import open_registers
 from qunfs.host import mounts
@@ -148,6 +148,8 @@ class _Check:
                     "goes by a fork of this machine's cluster.toml": server in forks,
                 }
                 yield from (f"replica {server}: {text}" for text, is_so in faults.items() if is_so)
+        if self._loaded.resize is not None and self._loaded.is_new_set:
+            yield f"this machine lacks the last {FILE_NAME} of a resize, so upkeep and commands fail; see: qunfs status"
         yield from links.complaints(status)
         yield from (f"block server {server}: {fault}" for server, fault in self._block_faults.items())
         yield from (f"server {server}: proven to lie" for server in sorted(liars))

@@ -1,6 +1,6 @@
 """This module takes a resize through its steps: copy, seal, finish, open, check (docs/internals/resize.md).
 
-Two files beside its keys record the steps that cannot simply be repeated, so it goes on after a kill at any point.
+Files beside its keys record the steps that cannot simply be repeated, so it goes on after a kill at any point.
 """
 
 import fcntl
@@ -16,12 +16,10 @@ import trio
 
 from qunfs.admin import starting
 from qunfs.admin.cluster_status import ClusterStatus
-from qunfs.admin.contents import surveying
-from qunfs.admin.credentials import superuser_of
 from qunfs.admin.members import reload_replicas
+from qunfs.admin.resize_check import check_snapshots
 from qunfs.admin.resize_status import Readiness, as_key, has_switched, is_closed
 from qunfs.admin.superuser import OBJECTS_KEPT
-from qunfs.base.exception_groups import main_error
 from qunfs.base.paths import sync_directory
 from qunfs.base.words import named
 from qunfs.blocks.client import BlockClient
@@ -39,13 +37,13 @@ from qunfs.resize.blocks import BlockMover
 from qunfs.resize.listener import SILENT_MAX_S
 from qunfs.resize.notes import Notes
 from qunfs.resize.objects import ObjectMover
-from qunfs.snapshots.scrubbing import scrub_snapshots
-from qunfs.upkeep.holders import left_out_lines
 
 _SEALING: Final = "sealing"
 """From the moment of this file on, old servers may be sealed."""
 _DECIDED: Final = "decided"
 """From the moment of this file on, new servers may be open."""
+_OPENED: Final = "opened"
+"""From the moment of this file on, clients can work with the new servers."""
 
 _RESTS: Final = 1.0
 """While mounts work, a pass rests for as long as it has worked."""
@@ -114,16 +112,17 @@ class Resizing:
         """This client checks the snapshots at the new servers."""
         self.pause_s: float | None = None
         """Clients have waited so long, if all of the pause was in this run."""
+        self.is_unchecked = False
+        """The resize was forced to end although snapshots may lack what the old servers have."""
         self._sealed_at: float | None = None
-        self._is_open = False
 
     def makes_clients_wait(self) -> bool:
         """Return whether the old servers may be sealed, and the new ones closed."""
-        return self._has_reached(_SEALING) and not self._is_open
+        return self._has_reached(_SEALING) and not self._has_reached(_OPENED)
 
     def may_cancel(self) -> bool:
         """Return whether no new server can be open."""
-        return not (self._is_open or self._has_reached(_DECIDED))
+        return self._old.resize_directory.exists() and not self._has_reached(_DECIDED)
 
     def run(self) -> Cluster:
         """Take all steps that are left, and return the cluster with the new servers."""
@@ -131,15 +130,19 @@ class Resizing:
         if not self._has_reached(_SEALING):
             reload_replicas(self._old, 0.0, self._show)
             self._require_ready()
-        else:
+        elif self._has_reached(_DECIDED) and is_closed(self._old):  # Whatever they have lost can still be copied.
+            for step in (_OPENED, _DECIDED):
+                (self._old.resize_directory / step).unlink(missing_ok=True)
+        if self.makes_clients_wait():
             self._say("this resize has sealed the old servers before, so operations may be waiting")
-            if self._has_reached(_DECIDED) and is_closed(self._old):  # Whatever they have lost can still be copied.
-                (self._old.resize_directory / _DECIDED).unlink()
+        skips_check = self.force and self._has_reached(_OPENED)  # A false snapshot can make it last for hours.
         trio.run(self._move)
-        self._is_open = True
+        self._reach(_OPENED)
         time.sleep(_FOLLOWING_S)
         if self._old.replicates_contents:
-            self._require(trio.run(self._check_snapshots), True)
+            steps = ["check the snapshots"] if skips_check else trio.run(self._check_snapshots)
+            self._require(steps, True)
+            self.is_unchecked = bool(steps)
         switched = resizing.end(self._old.directory, switch=True)
         try:
             self._clean_up(switched, self._old)
@@ -230,25 +233,8 @@ class Resizing:
             raise LocalError(f"no answer from new {named('server', sorted(set(range(new.n)).difference(opened)))}")
 
     async def _check_snapshots(self) -> list[str]:
-        """Scrub the snapshots at the new servers, with blocks from the old ones, and return what is left to do.
-
-        The pause does not wait for slow servers, and one of those may be the only correct one with a block's pin.
-        """
-        steps = []
-        try:
-            client = superuser_of(self._new, self.client, changes=True).name
-            core = QuClient(self._new, client, REGISTRY, OBJECTS_KEPT)
-            async with surveying(core, client, self._show, as_key(self._old, "seal")) as survey:
-                done = await scrub_snapshots(survey)
-            for name in done.damaged_snapshots:
-                self._say(f"snapshot {name} cannot be read in full, and no old server has served what it lacks")
-            for line in left_out_lines(done.troubles()) if done.snapshots else ():
-                self._say(f"new {line}; it gets the snapshots from: qunfs contents scrub --quick")
-            if done.unpinned:
-                steps.append(f"see to the new block servers: {done.unpinned} blocks of snapshots have too few pins")
-        except* LocalError as errors:
-            steps.append(f"mounts use the new servers, but the snapshots there are unchecked: {main_error(errors)}")
-        return steps
+        self._say("mounts use the new servers now; checking the snapshots, which a rerun with --force leaves out")
+        return await check_snapshots(self._old, self.client, self._show, self._say)
 
     def _clean_up(self, stays: Cluster, leaves: Cluster) -> None:
         shutil.rmtree(stays.resize_directory, ignore_errors=True)

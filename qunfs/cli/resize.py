@@ -104,7 +104,7 @@ def resize(
         run = Resizing(loaded, rarely(line), step)
         run.force, run.drop_registers, run.client = force, drop_registers, client
         ended = run.cancel() if cancel else _run(run, loaded, line)
-    _tell_end(loaded, ended, run.pause_s)
+    _tell_end(loaded, ended, run)
 
 
 def _quorums(base: "Cluster", b: int | None, t: int | None, addresses: Addresses) -> "QuorumSystem":
@@ -216,7 +216,7 @@ def _run(run: "Resizing", loaded: "Cluster", line: Status) -> "Cluster":
         raise typer.Exit(code) from error
 
 
-def _tell_end(before: "Cluster", ended: "Cluster", pause_s: float | None) -> None:
+def _tell_end(before: "Cluster", ended: "Cluster", run: "Resizing") -> None:
     from qunfs.admin import units
     from qunfs.admin.resize_status import level_of
     from qunfs.cluster import FILE_NAME
@@ -224,7 +224,7 @@ def _tell_end(before: "Cluster", ended: "Cluster", pause_s: float | None) -> Non
     old, new = before.sets()
     has_switched = ended.server_set == new.server_set
     age = "old" if has_switched else "new"
-    paused = "" if pause_s is None else f"; the servers paused for {pause_s:.1f} s"
+    paused = "" if run.pause_s is None else f"; the servers paused for {run.pause_s:.1f} s"
     say(f"the cluster has {level_of(ended)} now{paused}" if has_switched else "the resize is cancelled")
     if any(not one.is_here(server) for one in (old, new) for server in range(one.n)):
         waits = "" if has_switched else "; sealed servers serve again when they have it"
@@ -234,8 +234,11 @@ def _tell_end(before: "Cluster", ended: "Cluster", pause_s: float | None) -> Non
     if has_switched:
         first, last = (old.server_directory(server).relative_to(old.directory) for server in (0, old.n - 1))
         folders = f"{first}" if old.n == 1 else f"{first} to {last}"
-        say(f"nothing needs the old servers any more: you may remove {folders} in the cluster's directory")
+        where = shlex.quote(str(ended.directory))
+        if run.is_unchecked:
+            say(f"snapshots may lack blocks that {folders} have, so run now: qunfs contents scrub {where} --quick")
+        else:
+            say(f"nothing needs the old servers any more: you may remove {folders} in the cluster's directory")
         if units.are_installed(ended):
-            where = shlex.quote(str(ended.directory))
             say("the units of systemd are for the old servers: generate them again (qunfs deploy) before a reboot")
             say(f"then hand the new servers over to them: qunfs upgrade {where} --restart")

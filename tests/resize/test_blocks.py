@@ -521,9 +521,9 @@ def test_a_resize_does_not_end_before_its_snapshots_are_checked(monkeypatch):
     with running(0) as site, resized_by_command(site) as resize:
         before, taken = site.planted(), site.take()
         with monkeypatch.context() as patch:
-            patch.setattr("qunfs.admin.resizing.scrub_snapshots", fail)
+            patch.setattr("qunfs.admin.resize_check.scrub_snapshots", fail)
             said = resize(3)
-        assert "snapshots there are unchecked" in said
+        assert "check the snapshots at the new servers: too few" in said
         assert "you may remove" not in said
         assert "you may remove" in resize(0)
         site.wreck()

@@ -9,6 +9,7 @@ from qunfs.admin.resizing import Resizing
 from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks.names import name_of
 from qunfs.cluster import changing
+from qunfs.host import processes
 from qunfs.objects.ids import ROOT
 from qunfs.resize.blocks import BlockMover
 from tests.resize.test_blocks import resized_by_command
@@ -79,5 +80,31 @@ def test_a_check_that_runs_into_a_quota_keeps_the_old_servers_for_another_client
         site.reread()
         assert "quota is used up" in said
         assert "cannot be read" not in resize(0)
+        site.wreck()
+        assert site.then(taken) == before
+
+
+def test_a_missing_block_waits_for_old_servers_that_do_not_answer_and_costs_no_other_its_pin(monkeypatch):
+    believed, check = BlockMover._believed, Resizing._check_snapshots
+    monkeypatch.setattr(BlockMover, "_believed", lambda *given: believed(*given)._replace(since_ns=0, until_ns=0))
+
+    async def forge(user):
+        forger = Forger(user.blocks, user.survey.seal)
+        await forger.enter([forger.head((0, name_of(b"never put")))])
+
+    async def without_old_servers(run):
+        processes.stop(run._old, range(run._old.n))
+        return await check(run)
+
+    monkeypatch.setattr(Resizing, "_check_snapshots", without_old_servers)
+    with running(0) as site, resized_by_command(site) as resize:
+        before, taken = site.planted(), site.take("--keep", "1h")
+        site.do(forge)
+        assert "see to the old block servers" in resize(3)
+        assert "lacks the last cluster.toml" in site.text("status", "--check", "--timeout", 60, code=1)
+        monkeypatch.setattr(Resizing, "_check_snapshots", None)
+        said = site.text("resize", "--force")
+        site.reread()
+        assert ("contents scrub" in said, "you may remove" in said, "waiting" in said) == (True, False, False)
         site.wreck()
         assert site.then(taken) == before
