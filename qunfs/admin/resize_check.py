@@ -44,8 +44,8 @@ async def check_snapshots(
         steps, troubles = [], left_out_lines(done.troubles())
         for name in done.damaged_snapshots:
             say(f"snapshot {name} cannot be read in full, and no old server has served what it lacks")
-        if done.damaged_snapshots and source.left_out:
-            steps.append(f"see to the old block servers that may have those blocks ({source.reasons()})")
+        if (done.lost_snapshot_blocks or done.damaged_snapshots) and source.left_out:
+            steps.append(f"see to the old block servers that may have what snapshots lack ({source.reasons()})")
         if done.unpinned:
             steps.append(f"see to the new block servers, or give another --client ({'; '.join(troubles)})")
         elif done.snapshots and troubles:

@@ -107,7 +107,7 @@ class Resizing:
     def __init__(self, cluster: Cluster, show: Callable[[str], None], say: Callable[[str], None]) -> None:
         self._old, self._new = cluster.sets()
         self._show, self._say = show, say
-        self.force = self.drop_registers = False
+        self.force = self.drop_registers = self.skip_check = False
         self.client: str | None = None
         """This client checks the snapshots at the new servers."""
         self.pause_s: float | None = None
@@ -135,13 +135,12 @@ class Resizing:
                 (self._old.resize_directory / step).unlink(missing_ok=True)
         if self.makes_clients_wait():
             self._say("this resize has sealed the old servers before, so operations may be waiting")
-        skips_check = self.force and self._has_reached(_OPENED)  # A false snapshot can make it last for hours.
         trio.run(self._move)
         self._reach(_OPENED)
         time.sleep(_FOLLOWING_S)
-        if self._old.replicates_contents:
-            steps = ["check the snapshots"] if skips_check else trio.run(self._check_snapshots)
-            self._require(steps, True)
+        self.is_unchecked = self._old.replicates_contents
+        if self.is_unchecked and not self.skip_check:
+            self._require(steps := trio.run(self._check_snapshots), True)
             self.is_unchecked = bool(steps)
         switched = resizing.end(self._old.directory, switch=True)
         try:
@@ -168,6 +167,7 @@ class Resizing:
                 objects = ObjectMover(self._old.quorums, new.core, notes, self._show)
                 if not await objects.has_all_arrived():
                     if self._has_reached(_DECIDED):
+                        (self._old.resize_directory / _OPENED).unlink(missing_ok=True)
                         raise LocalError(
                             "the new servers have lost what was copied to them, and may be in use already: bring their "
                             "data back, and keep the old servers"
@@ -233,7 +233,7 @@ class Resizing:
             raise LocalError(f"no answer from new {named('server', sorted(set(range(new.n)).difference(opened)))}")
 
     async def _check_snapshots(self) -> list[str]:
-        self._say("mounts use the new servers now; checking the snapshots, which a rerun with --force leaves out")
+        self._say("mounts use the new servers now; checking the snapshots")
         return await check_snapshots(self._old, self.client, self._show, self._say)
 
     def _clean_up(self, stays: Cluster, leaves: Cluster) -> None:

@@ -44,6 +44,9 @@ def resize(
     force: Annotated[
         bool, typer.Option("--force", help="Go on without servers that are down and clients that lack the file.")
     ] = False,
+    skip_check: Annotated[
+        bool, typer.Option("--skip-check", help="End without checking the snapshots, although they may lose blocks.")
+    ] = False,
     client: ClientName = None,
 ) -> None:
     """Change the fault level of a cluster that is in use.
@@ -102,7 +105,7 @@ def resize(
             say(text)
 
         run = Resizing(loaded, rarely(line), step)
-        run.force, run.drop_registers, run.client = force, drop_registers, client
+        run.force, run.drop_registers, run.skip_check, run.client = force, drop_registers, skip_check, client
         ended = run.cancel() if cancel else _run(run, loaded, line)
     _tell_end(loaded, ended, run)
 
@@ -236,7 +239,7 @@ def _tell_end(before: "Cluster", ended: "Cluster", run: "Resizing") -> None:
         folders = f"{first}" if old.n == 1 else f"{first} to {last}"
         where = shlex.quote(str(ended.directory))
         if run.is_unchecked:
-            say(f"snapshots may lack blocks that {folders} have, so run now: qunfs contents scrub {where} --quick")
+            say(f"snapshots may not be whole, so keep {folders}, and run: qunfs contents scrub {where} --quick")
         else:
             say(f"nothing needs the old servers any more: you may remove {folders} in the cluster's directory")
         if units.are_installed(ended):

@@ -3,6 +3,7 @@
 import os
 import signal
 
+import pytest
 import trio
 
 from qunfs.admin.resizing import Resizing
@@ -11,9 +12,10 @@ from qunfs.blocks.names import name_of
 from qunfs.cluster import changing
 from qunfs.host import processes
 from qunfs.objects.ids import ROOT
+from qunfs.objects.state import ROOT_ROW
 from qunfs.resize.blocks import BlockMover
 from tests.resize.test_blocks import resized_by_command
-from tests.snapshots.intruder import OPERATOR, Forger, directory
+from tests.snapshots.intruder import OPERATOR, Forger, directory, some_id
 from tests.snapshots.site import remove_all, running
 
 
@@ -84,13 +86,16 @@ def test_a_check_that_runs_into_a_quota_keeps_the_old_servers_for_another_client
         assert site.then(taken) == before
 
 
-def test_a_missing_block_waits_for_old_servers_that_do_not_answer_and_costs_no_other_its_pin(monkeypatch):
+@pytest.mark.parametrize("excused", [0, 1])
+def test_a_missing_block_waits_for_silent_old_servers_and_costs_no_other_its_pin(monkeypatch, excused):
+    """A head that tells of a lost block does not tell which, so it may be another one that is missing now."""
     believed, check = BlockMover._believed, Resizing._check_snapshots
     monkeypatch.setattr(BlockMover, "_believed", lambda *given: believed(*given)._replace(since_ns=0, until_ns=0))
 
     async def forge(user):
         forger = Forger(user.blocks, user.survey.seal)
-        await forger.enter([forger.head((0, name_of(b"never put")))])
+        file = {(some_id(1), ROOT_ROW): b"\0" + name_of(b"never put")}
+        await forger.forge(directory(ROOT, {}) | file, lost_blocks=excused)
 
     async def without_old_servers(run):
         processes.stop(run._old, range(run._old.n))
@@ -103,7 +108,7 @@ def test_a_missing_block_waits_for_old_servers_that_do_not_answer_and_costs_no_o
         assert "see to the old block servers" in resize(3)
         assert "lacks the last cluster.toml" in site.text("status", "--check", "--timeout", 60, code=1)
         monkeypatch.setattr(Resizing, "_check_snapshots", None)
-        said = site.text("resize", "--force")
+        said = site.text("resize", "--skip-check")
         site.reread()
         assert ("contents scrub" in said, "you may remove" in said, "waiting" in said) == (True, False, False)
         site.wreck()
