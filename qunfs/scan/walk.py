@@ -53,7 +53,7 @@ class Walk:
 
     def __init__(self, core: QueryUpdate, book: Book, n: int, on_progress: Callable[[str], None]) -> None:
         self._core, self._book, self._n, self._on_progress = core, book, n, on_progress
-        self._seen = 0
+        self._seen = self._files = 0
         self.pace = Pace()
         self.mistyped: list[int] = []
         """These are some of the nameless objects that are of another type than their ids say."""
@@ -82,10 +82,11 @@ class Walk:
             files = self._book.pending(False, _MESSAGES_AT_ONCE * _FILES_TOGETHER)
             if files and (not directories or len(files) >= _MESSAGES_AT_ONCE * _FILES_TOGETHER):
                 await self._at_once(self._read, files, _FILES_TOGETHER)
+                self._files += len(files)
             if not directories and not files:
                 return
             self._seen += len(directories)
-            self._on_progress(f"{self._seen} directories read")
+            self._on_progress(f"directories read: {self._seen:,}; files: {self._files:,}")
 
     async def _at_once(
         self,

@@ -27,6 +27,16 @@ async def test_many_objects_travel_together(bench: Bench) -> None:
     assert count <= 1 + 6 * (60 // 16 // 6 + 1) + 6 * 2
 
 
+async def test_progress_counts_the_files_too(bench: Bench) -> None:
+    """Files are read after their directories, and take most of the time."""
+    for number in range(3):
+        await bench.make(ROOT, b"f%d" % number)
+    shown = []
+    with Book(N) as book:
+        await Walk(bench.checker(), book, N, shown.append).from_root()
+    assert shown == ["directories read: 1; files: 0", "directories read: 1; files: 3"]
+
+
 async def test_a_long_directory_takes_few_pages(bench: Bench) -> None:
     state, where = bench.state, await bench.make_dir(ROOT, b"long")
     file = await bench.make(ROOT, b"f")
