@@ -13,10 +13,7 @@ from typing import Final, NamedTuple
 
 import msgpack
 
-from qunfs.compat.old_names import attributes_of
 from qunfs.protocol.model.packing import pack
-
-__getattr__ = attributes_of(__name__)
 
 LEASE_S: Final = 2.0
 """How long a holder relies on a lease, counted from when it last sent a query that found it open."""
@@ -154,6 +151,11 @@ def home_of_chains(lease: bytes, beside: int, n: int) -> int:
 def is_lease_object(obj: int) -> bool:
     """Whether an id is among those of lease objects, which bells, ledgers and the homes of chains are too."""
     return obj >> 8 * (_ID_END - 1) == _FIRST_BYTE
+
+
+def is_bell(obj: int) -> bool:
+    """Return whether an id is that of a client's bell, the object through which its locks are recalled."""
+    return is_lease_object(obj) and obj.to_bytes(_ID_END, "big").endswith(BELL_TAG)
 
 
 def serial_of(lease: bytes) -> int:
