@@ -26,7 +26,7 @@ def filled(template: str, /, **values: object) -> str:
 
 def plain(path: Path) -> str:
     """A path that means itself between the quotes of systemd, YAML and logrotate.  Raises LocalError for others."""
-    if odd := re.search(r"[^\w/ .+,=@~-]", str(path)):
+    if odd := re.search(r"[^\w/ .+,=@~()-]", str(path)):
         raise LocalError(f"{str(path)!r}: {odd[0]!r} cannot stand in these files; move it to a path without")
     return str(path)
 

@@ -29,7 +29,7 @@ for line in sys.stdin:
 
 @pytest.fixture
 def made(tmp_path: Path) -> Path:
-    return cluster.create(tmp_path / "my cluster", contents="replicated").directory
+    return cluster.create(tmp_path / "my cluster (1)", contents="replicated").directory
 
 
 def tool(name: str, *words: str | Path) -> str:
