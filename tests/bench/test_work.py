@@ -95,6 +95,7 @@ def test_eight_untars_leave_the_same_trees_in_a_row_and_at_once(tmp_path: Path) 
     assert len(list(top.glob("*/*/tree/lib"))) == 16
 
 
+@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 def test_cold_steps_run_on_one_tree(tmp_path: Path) -> None:
     job = Job(tmp_path, ["cold-ls", "cold-git-status", "cold-rm"], 10, 1)
     assert [step.name for step in job.steps if step.cold] == ["cold-ls", "cold-git-status", "cold-rm"]

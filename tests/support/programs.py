@@ -4,8 +4,10 @@ import contextlib
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -17,11 +19,23 @@ PATIENCE_S = 240.0
 
 
 def _why_no_fuse() -> str:
-    """Opens it, for a container may forbid that whatever its mode says.  Not by the code under test."""
+    """Try a mount without the code under test: a container may show the device and forbid its use."""
     try:
         os.close(os.open("/dev/fuse", os.O_RDWR))
     except OSError as error:
         return f"needs /dev/fuse: {error.strerror}"
+    if not shutil.which("fusermount3"):
+        return "needs fusermount3: install fuse3"
+    with tempfile.TemporaryDirectory() as folder:
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            environment = os.environ | {"_FUSE_COMMFD": str(theirs.fileno())}
+            tried = subprocess.run(
+                ["fusermount3", folder], env=environment, pass_fds=[theirs.fileno()], capture_output=True, text=True
+            )
+        if tried.returncode != 0:
+            return f"needs permission to mount: {tried.stderr.strip()}"
+        subprocess.run(["fusermount3", "-uz", folder], check=True)
     return ""
 
 
