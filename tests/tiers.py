@@ -47,6 +47,8 @@ TIERS: Final = {
     "cli/bench/test_bench_commands.py::test_counter_prints_one_document": QUICK,
     "cli/test_clocks.py": LONG,
     "cli/test_compact.py": FULL,
+    "cli/test_demo.py::test_it_goes_on_when_the_kernel_refuses_the_mount": FULL,
+    "cli/test_demo.py::test_it_mounts_where_it_can": FULL,
     "cli/test_demo_story.py": FULL,
     "cli/test_dump.py": FULL,
     "cli/test_empty_start.py": FULL,

@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from qunfs import native
 from qunfs.cli.bench.options import FILES_MAX
 from qunfs.cli.bench.postmark import FILES, TRANSACTIONS
 from qunfs.cli.options import Durability, DurabilityOption
@@ -13,7 +12,8 @@ from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from qunfs.bench.system import System
-    from qunfs.bench.workloads.postmark.postmark import Counts, Progress, Result
+    from qunfs.bench.workloads.postmark.postmark import Counts, Progress
+    from qunfs.cli.demo_replay import Replay
     from qunfs.cli.demo_story import Story
     from qunfs.cli.demo_view import View
 
@@ -25,7 +25,7 @@ SETTLE_SECONDS: Final = 1.5
 
 
 def demo(
-    malevolent: Annotated[int, typer.Option("-b", min=0, metavar="N", help="Malevolent replicas to tolerate.")] = 1,
+    malevolent: Annotated[int, typer.Option("-b", min=0, metavar="N", help="Lying servers to tolerate.")] = 1,
     durability: DurabilityOption = Durability.ASYNC,
     files: Annotated[
         int, typer.Option(min=1, max=FILES_MAX, metavar="N", help="Files that PostMark starts with.")
@@ -39,6 +39,9 @@ def demo(
     counts are checked and tables say what happened.  All of it lives in a temporary directory and is gone
     afterwards, also after Ctrl-C.
 
+    Without FUSE or the postmark program, the same operations and faults run through the client library instead,
+    on names and attributes only.
+
     \b
     Example:
       qunfs demo
@@ -46,70 +49,109 @@ def demo(
 
     Exit codes: 0 PostMark counted right, 1 it did not or something failed, 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.system import interruptible, temporary_system
-    from qunfs.bench.workloads.postmark import postmark
+    from qunfs.bench.harness.machine import warn_if_uncompiled
+    from qunfs.bench.system import interruptible, temporary_replicas
+    from qunfs.bench.workloads.postmark import postmark, postmark_trace
+    from qunfs.cli.demo_replay import Replay
     from qunfs.cli.demo_view import View
     from qunfs.cli.output import console
 
-    postmark.find_program()
+    if transactions > postmark.COUNT_MAX:
+        raise LocalError(f"PostMark counts only up to {postmark.COUNT_MAX}; give fewer transactions")
+    may_mount = _check_machine()
     out = console()
     began = time.monotonic()
     out.print(f"b={malevolent}, durability {durability}, PostMark with {files} files and {transactions} transactions")
     if malevolent == 0:
         out.print("b=0 tolerates no fault: one replica, and the part with crashes and lies is left out")
-    if not native.active():
-        out.print(f"pure Python runs, which is slower: install with a C compiler, without {native.PURE}")
     view = View(out, transactions)
-    with interruptible(), temporary_system(malevolent, durability.value, on_step=view.step) as system:
-        expected = postmark.expected_counts(system.scratch, files, transactions)
-        out.print(f"mounted on {system.mountpoint}")
-        _run(system, view, expected, files, transactions)
+    with interruptible():
+        expected = postmark_trace.counts(files, transactions)
+        with temporary_replicas(malevolent, durability.value, on_step=view.step) as system:
+            replay = None if may_mount and _mount(system, view) else Replay(system, files, transactions)
+            _run(system, replay, view, expected, files, transactions)
     out.print(f"nothing is left of it; {time.monotonic() - began:.0f} s in all")
+    warn_if_uncompiled()
 
 
-def _run(system: "System", view: "View", expected: "Counts", files: int, transactions: int) -> None:
-    """Run PostMark with the faults, and print the tables.  Raises LocalError if PostMark got a wrong result."""
+def _check_machine() -> bool:
+    """Return whether FUSE and PostMark are available, and say what is missing if not."""
+    from qunfs.bench.workloads.postmark.postmark import find_program
+    from qunfs.host.fuse_checks import require_fuse
+
+    try:
+        find_program()
+        require_fuse()
+    except LocalError as error:
+        _announce_replay(error)
+        return False
+    return True
+
+
+def _mount(system: "System", view: "View") -> bool:
+    """Mount the system.  Return False if the kernel refuses, as it does in an unprivileged container."""
+    from qunfs.bench.system import mount
+
+    view.step("mounting")
+    try:
+        mount(system)
+    except LocalError as error:
+        if "cannot be mounted" not in str(error):  # any other failure is ours, and must not be hidden
+            raise
+        _announce_replay(error)
+        return False
+    print(f"mounted on {system.mountpoint}", flush=True)
+    return True
+
+
+def _announce_replay(reason: LocalError) -> None:
+    print(reason)
+    print("continuing without a mount: PostMark's metadata operations go through the client library", flush=True)
+
+
+def _run(
+    system: "System", replay: "Replay | None", view: "View", expected: "Counts", files: int, transactions: int
+) -> None:
+    """Run PostMark or its replay with the faults, and print the tables.  Raise LocalError if the result is wrong."""
+    from qunfs.admin.asking import cluster_status
     from qunfs.bench.workloads.postmark import postmark
     from qunfs.bench.workloads.postmark.mounted import check
     from qunfs.cli.demo_story import Story
+    from qunfs.cli.demo_view import tables
     from qunfs.cli.output import console
 
+    client = replay or system
     story = Story(system, view.event)
-    watch = _Watch(system, story, view)
+    watch = _Watch(client, story, view)
     with view:
-        result = postmark.run(system.mountpoint, system.scratch, files, transactions, watch)
+        if replay:
+            result = replay.run(watch)
+        else:
+            result = postmark.run(system.mountpoint, system.scratch, files, transactions, watch)
         on_time = story.finished
         story.complete()
-    console().print(_report(system, story, result))
+    if not replay:
+        time.sleep(SETTLE_SECONDS)
+    console().print(tables(result, cluster_status(system.cluster).rows(), story.roles, client.statistics()))
     check(result, expected)
-    left = list(system.mountpoint.iterdir())
-    if left:
+    if not replay and (left := list(system.mountpoint.iterdir())):
         raise LocalError(f"PostMark deleted everything, yet the mount shows {len(left)} names")
     console().print("PostMark's counts are right and it left no file behind")
     if not on_time:
         console().print("the run was too short for all its faults; give more --transactions to see PostMark meet them")
 
 
-def _report(system: "System", story: "Story", result: "Result") -> "object":
-    from qunfs.admin.asking import cluster_status
-    from qunfs.cli.demo_view import tables
-
-    time.sleep(SETTLE_SECONDS)
-    rows = cluster_status(system.cluster).rows()
-    return tables(result, rows, story.roles, system.statistics())
-
-
 class _Watch:
     """This is called with PostMark's progress.  It plays the story, draws, and gives up when nothing moves any more."""
 
-    def __init__(self, system: "System", story: "Story", view: "View") -> None:
-        self._system, self._story, self._view = system, story, view
+    def __init__(self, client: "System | Replay", story: "Story", view: "View") -> None:
+        self._client, self._story, self._view = client, story, view
         self._last: object = None
         self._moved = time.monotonic()
 
     def __call__(self, progress: "Progress") -> None:
         self._story.advance(progress)
-        statistics, waiting = self._system.statistics(), self._system.waiting()
+        statistics, waiting = self._client.statistics(), self._client.waiting()
         self._view.progress(progress, self._story.doing, statistics, waiting)
         state = (progress.phase, progress.tenths, progress.share, statistics.get("operations"))
         if state != self._last:

@@ -146,7 +146,7 @@ def _postmark_table(result: Result) -> Table:
 
 def _client_table(statistics: Mapping[str, float]) -> Table:
     shown = {name: statistics.get(name, 0) for name in ALWAYS_COUNTED} | dict(statistics)
-    table = Table("counter", title="The mount's client", title_justify="left")
+    table = Table("counter", title="The client", title_justify="left")
     table.add_column("value", justify="right")
     for name, value in shown.items():
         table.add_row(name.replace("_", " "), f"{value:,.0f}" if float(value).is_integer() else f"{value:,.2f}")

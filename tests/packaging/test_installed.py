@@ -16,6 +16,7 @@ from qunfs.bench.system import temporary_directory
 from qunfs.fuse_client.binding import hooks_library
 from tests.packaging.environments import Environment, build, git, run
 from tests.support.namespaces import with_own_mounts
+from tests.support.programs import needs, needs_fuse
 
 BUILT = (native.BUILDS / native.digest()).is_dir()
 VERSION = "0.1.1.post7+g1a2b3c4"
@@ -25,9 +26,7 @@ COUNTER = ("bench", "counter", "-b", "0", "--clients", "1", "--seconds", "1", "-
 AS_NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
 OWN_DEVICE = 'mount -t tmpfs none "$0" && mknod -m %s "$0/f" c 10 229 && mount --bind "$0/f" /dev/fuse && exec "$@"'
 
-needs_demo = pytest.mark.skipif(
-    not (os.access("/dev/fuse", os.W_OK) and shutil.which("postmark")), reason="needs FUSE and postmark"
-)
+needs_demo = needs_fuse if shutil.which("postmark") else needs("postmark")
 
 
 @pytest.fixture(scope="module")
@@ -169,20 +168,24 @@ def test_the_installed_completion_is_what_the_program_prints(installed: Environm
 def test_the_demo_runs(installed: Environment) -> None:
     said = run(installed.qunfs, *DEMO)
     assert "PostMark's counts are right" in said
-    assert ("pure Python runs" in said) != BUILT
+    assert "mounted on" in said
+    assert ("ran uncompiled" in said) != BUILT
 
 
 @needs_demo
 def test_the_demo_runs_for_an_ordinary_user(installed: Environment, tmp_path: Path) -> None:
     if "NoNewPrivs:\t1" in Path("/proc/self/status").read_text():
         pytest.skip("fusermount3 cannot become root here")
-    assert "PostMark's counts are right" in run(*as_ordinary_user(installed, tmp_path, "666"), installed.qunfs, *DEMO)
+    said = run(*as_ordinary_user(installed, tmp_path, "666"), installed.qunfs, *DEMO)
+    assert "mounted on" in said
+    assert "PostMark's counts are right" in said
 
 
 @needs_demo
 def test_a_user_without_fuse_is_told_the_remedy(installed: Environment, tmp_path: Path) -> None:
-    said = run(*as_ordinary_user(installed, tmp_path, "600"), installed.qunfs, *DEMO, "-b", "0", code=1)
-    assert "chmod 666 /dev/fuse" in said.splitlines()[-1]
+    said = run(*as_ordinary_user(installed, tmp_path, "600"), installed.qunfs, *DEMO, "-b", "0")
+    assert "chmod 666 /dev/fuse" in said.splitlines()[0]
+    assert "PostMark's counts are right" in said
 
 
 def test_a_benchmark_runs_in_another_project(installed: Environment, place: Path) -> None:
@@ -197,7 +200,7 @@ def test_a_benchmark_runs_in_another_project(installed: Environment, place: Path
 
 
 def test_what_is_missing_is_said_before_anything_starts(installed: Environment, tmp_path: Path) -> None:
-    (line,) = run(installed.qunfs, "demo", code=1, PATH=str(tmp_path)).splitlines()
+    line, *_ = run(installed.qunfs, *DEMO, "-b", "0", PATH=str(tmp_path)).splitlines()
     assert "install the package postmark" in line
     (line,) = run(installed.qunfs, *COUNTER, "--plot", tmp_path, code=1).splitlines()
     assert "plots need matplotlib; install" in line

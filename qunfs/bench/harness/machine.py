@@ -27,6 +27,22 @@ def machine() -> dict[str, Any]:
     }
 
 
+def how_to_compile() -> str:
+    """Return the steps that give this installation compiled code."""
+    steps = [f"unset {native.PURE}"] if os.environ.get(native.PURE) else []
+    if (native.ROOT / "scripts/build-native").exists():
+        steps.append(f"run ./scripts/setup in {native.ROOT}")
+    elif not (steps and native.BUILDS.is_dir()):
+        steps.append("install gcc and python3-dev, then reinstall with pip's --force-reinstall --no-cache-dir")
+    return " and ".join(steps)
+
+
+def warn_if_uncompiled() -> None:
+    """Say on standard error if speeds come from uncompiled code, and how to compile it."""
+    if not native.active():
+        print(f"note: qunfs ran uncompiled, which is slower; to compile it, {how_to_compile()}", file=sys.stderr)
+
+
 def versions() -> dict[str, Any]:
     """The software: releases of everything on the hot path, and the state of this checkout."""
     known: dict[str, Any] = {"qunfs": qunfs.__version__, "python": platform.python_version()}

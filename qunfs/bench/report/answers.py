@@ -34,6 +34,13 @@ def warnings(table: Table) -> list[str]:
     return ["Other programs disturbed most of these runs. Measure again on an idle machine."] if are_most else []
 
 
+def uncompiled(documents: Sequence[Figures]) -> list[str]:
+    """Return a note if any of the documents was measured without compiled code."""
+    names = sorted({one["workload"] for one in documents if one.get("versions", {}).get("compiled") is False})
+    remedy = "To compile qunfs, run ./scripts/setup or pip install with a C compiler and without QUNFS_PURE."
+    return [f"These benchmarks ran uncompiled, which is slower: {', '.join(names)}. {remedy}"] if names else []
+
+
 def for_want_of_time(documents: Sequence[Figures]) -> list[str]:
     """Return a sentence on the levels at which ``compare`` has skipped some of the paper's benchmarks, if any."""
     names = ", ".join(dict.fromkeys(f"b={b}" for one in documents for b in one.get("left_out") or ()))

@@ -66,6 +66,7 @@ def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[
         f"<h1>{title}</h1>",
         "<p class='small'>At level b, qunfs stays correct and available while b servers lie.</p>" * bool(tables),
         *(f"<p class='damaged'><b>Missing from this page:</b> {html.escape(why)}</p>" for why in missing),
+        *(f"<p>{html.escape(line)}</p>" for line in answers.uncompiled(documents)),
         *(f"<h2>{html.escape(table.conditions)}</h2>" * (len(tables) > 1) + _answer(table) for table in tables),
         *(f"<p class='small'>{html.escape(line)}</p>" for line in answers.for_want_of_time(documents)),
         _folded(_title_of_plots(documents), f"<div class='plots'>{''.join(drawn)}</div>", is_open=not tables)

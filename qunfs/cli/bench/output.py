@@ -99,6 +99,8 @@ class Sink:
 @contextlib.contextmanager
 def sink(json_to: str | None, plot_to: Path | None = None) -> Iterator[Sink]:
     """Where the block's results go.  Raises LocalError for a file or directory that cannot be written to."""
+    from qunfs.bench.harness.machine import warn_if_uncompiled
+
     if plot_to is not None:
         from qunfs.bench.harness.drawing import require_matplotlib
 
@@ -118,6 +120,7 @@ def sink(json_to: str | None, plot_to: Path | None = None) -> Iterator[Sink]:
         if made is not None:
             made.unlink(missing_ok=True)
         raise
+    warn_if_uncompiled()
 
 
 def make_directory(directory: Path) -> None:

@@ -37,6 +37,7 @@ def report(
     """
     from qunfs.bench.harness.document import read, read_all
     from qunfs.bench.harness.drawing import why_no_plots
+    from qunfs.bench.report.answers import uncompiled
     from qunfs.bench.report.html_page import page_of
     from qunfs.bench.system import interruptible
 
@@ -61,6 +62,8 @@ def report(
         write(directory / "report.html" if out is None else out, text)
     if out is None or not out.exists() or out.is_file():  # not into a page that goes to standard output
         print_levels(documents)
+    for line in uncompiled(documents):
+        say(line)
 
 
 def _tried(path: Path) -> dict[str, Any]:

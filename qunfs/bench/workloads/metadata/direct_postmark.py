@@ -29,8 +29,12 @@ class Mailbox:
         self._files: dict[str, nfs_fh3] = {}
         self.done = dict.fromkeys(Kind, 0)
 
-    async def do(self, action: Action) -> None:
-        """What a mount asks of the service for one action: names it knows, an open asks for attributes."""
+    def counts(self) -> Counts:
+        """Return the actions so far, as PostMark reports them."""
+        return Counts(*(self.done[kind] for kind in (Kind.CREATE, Kind.READ, Kind.APPEND, Kind.DELETE)))
+
+    async def do(self, action: Action) -> int | None:
+        """Make the calls that a mount would make.  For a read or an append, return the size that the open found."""
         self.done[action.kind] += 1
         name = action.name.encode()
         if action.kind is Kind.CREATE:
@@ -42,9 +46,12 @@ class Mailbox:
             file = self._files.pop(action.name)
             sound((await self._service.remove(self._who, self._directory, name, file)).status, "REMOVE")
         else:
-            sound((await self._service.getattr(self._who, self._files[action.name])).status, "GETATTR")
+            opened = await self._service.getattr(self._who, self._files[action.name])
+            sound(opened.status, "GETATTR")
             if action.kind is Kind.APPEND:
                 await self._wrote(action)
+            return opened.obj_attributes.size if opened.obj_attributes else None
+        return None
 
     async def _wrote(self, action: Action) -> None:
         wrote = sattr3(size=action.size, wrote=True, store=_STORE)
@@ -70,8 +77,7 @@ async def run_postmark(bench: Bench) -> Figures:
                 await box.do(action)
         times[phase] = time.monotonic() - began
     sound((await bench.service.rmdir(bench.credentials, ROOT, name)).status, "RMDIR")
-    done = box.done
-    counts = Counts(done[Kind.CREATE], done[Kind.READ], done[Kind.APPEND], done[Kind.DELETE])
+    counts = box.counts()
     return {**figures, **{f"{phase}_s": round(seconds, 3) for phase, seconds in times.items()}, **asdict(counts)}
 
 

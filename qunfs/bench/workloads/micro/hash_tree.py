@@ -204,7 +204,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     given = parser.parse_args(arguments)
     if not 2 <= given.batch_max <= BATCH_MAX or given.repeat < 1:
         parser.error(f"give --batch-max from 2 to {BATCH_MAX}, and --repeat from 1")
-    print("Processor time and bytes for one history at one replica")
+    print("Processor time and bytes for one history at one replica (always uncompiled, like the model)")
     try:
         for b in given.faults:
             _level(b, [1 << power for power in range(given.batch_max.bit_length())], given.repeat)

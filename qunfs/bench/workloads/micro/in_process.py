@@ -20,6 +20,7 @@ from typing import Any, Final
 import trio
 
 from qunfs import native
+from qunfs.bench.harness.machine import warn_if_uncompiled
 from qunfs.bench.harness.metered_service import WARM_UP, sound
 from qunfs.bench.workloads.metadata.nfs_parts import Result, make_places, make_target, parts
 from qunfs.nfs.service import MetadataService
@@ -172,6 +173,7 @@ def main(argv: Sequence[str]) -> int:
     print("| | a request at a replica | an operation at the client |\n| --- | --- | --- |")
     with in_process(asked.b) as core:
         trio.run(run, core, threshold(asked.b).n, asked.count, print)
+    warn_if_uncompiled()
     return 0
 
 

@@ -8,7 +8,6 @@ the same.  ``--entries`` is how many files a directory has; the commands are tho
 
 import argparse
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from hashlib import sha256
 from itertools import chain
@@ -16,7 +15,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from qunfs import native
+from qunfs.bench.harness.machine import warn_if_uncompiled
 from qunfs.bench.harness.processor import cpu_s, foreign, moment, wait_for
 from qunfs.bench.harness.replicas import running_pids
 from qunfs.bench.system import QUNFS
@@ -103,8 +102,7 @@ def main() -> None:
     parser.add_argument("--entries", default="100,100000", help="files in a directory, by commas")
     parser.add_argument("-b", type=int, default=1)
     given = parser.parse_args()
-    if not native.active():
-        print("not compiled", file=sys.stderr)
+    warn_if_uncompiled()
     print("| files | in a directory | | time | its processor time | replicas' | its memory | others had |")
     print("| --- | --- | --- | --- | --- | --- | --- | --- |")
     for entries in map(int, given.entries.split(",")):

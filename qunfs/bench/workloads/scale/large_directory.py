@@ -18,6 +18,7 @@ from typing import Final
 
 import trio
 
+from qunfs.bench.harness.machine import warn_if_uncompiled
 from qunfs.bench.harness.replicas import running_pids
 from qunfs.bench.system import interruptible, temporary_replicas
 from qunfs.cluster import Cluster
@@ -146,6 +147,7 @@ def main() -> None:
     given = parser.parse_args()
     with interruptible(), temporary_cluster(given.b) as made:
         print(trio.run(measure, made, given.entries, given.batches))
+    warn_if_uncompiled()
 
 
 if __name__ == "__main__":

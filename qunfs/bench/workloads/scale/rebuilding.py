@@ -9,7 +9,6 @@ and remove files all the time, and ``qunfs rebuild --from-nothing`` has a server
 import argparse
 import random
 import subprocess
-import sys
 import time
 from array import array
 from collections.abc import Awaitable, Sequence
@@ -19,7 +18,7 @@ from typing import Any, Final
 
 import trio
 
-from qunfs import native
+from qunfs.bench.harness.machine import warn_if_uncompiled
 from qunfs.bench.harness.processor import cpu_s, foreign, moment
 from qunfs.bench.harness.replicas import running_pids
 from qunfs.bench.system import QUNFS
@@ -119,8 +118,7 @@ def main() -> None:
     parser.add_argument("--entries", type=int, default=100, help="files in a directory")
     parser.add_argument("-b", type=int, default=1)
     given = parser.parse_args()
-    if not native.active():
-        print("not compiled", file=sys.stderr)
+    warn_if_uncompiled()
     with temporary_cluster(given.b) as made:
         tree = made.directory.parent / "made up"
         dumping.write(tree, given.files, given.entries)
