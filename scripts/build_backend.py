@@ -1,5 +1,6 @@
 """setuptools' build backend, with what only a wheel needs: an sdist or an editable install fetches none of it."""
 
+import os
 import tomllib
 from pathlib import Path
 
@@ -13,4 +14,6 @@ def get_requires_for_build_wheel(config_settings: object = None) -> list[str]:  
     """
     libraries = tomllib.loads(Path("pyproject.toml").read_text("utf-8"))["project"]["dependencies"]
     compiler = [line for line in Path("constraints.txt").read_text("utf-8").split() if line.startswith("mypy==")]
+    if os.environ.get("QUNFS_PURE"):
+        compiler = []
     return compiler + [library for library in libraries if not library.startswith("pyfuse3")]

@@ -12,7 +12,7 @@ import pytest
 from qunfs import native
 
 BUILT = (native.BUILDS / native.digest()).is_dir()
-needs_build = pytest.mark.skipif(not BUILT, reason="not compiled: run ./scripts/setup (build/native.log says why not)")
+needs_build = pytest.mark.skipif(not BUILT, reason="not compiled: run ./scripts/setup (build/setup.log says why not)")
 
 
 def _run(arguments: list[str], **environment: str) -> str:
