@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from qunfs.cli.members import RECONNECT_SECONDS, await_clients, directory_and, take_over, tell_others
-from qunfs.cli.options import AsJson
+from qunfs.cli.options import AsJson, cluster_directory
 from qunfs.cli.output import console, say
 from qunfs.protocol.model.errors import LocalError
 
@@ -56,7 +56,14 @@ def top() -> None:
 @app.command("list")
 def list_clients(
     directory: Annotated[
-        Path, typer.Argument(metavar="DIR", help="Directory of the cluster; may be left out in it.", show_default=False)
+        Path,
+        typer.Argument(
+            parser=Path,
+            callback=cluster_directory,
+            metavar="DIR",
+            help="Directory of the cluster; may be left out in it.",
+            show_default=False,
+        ),
     ] = Path(),
     as_json: AsJson = False,
 ) -> None:

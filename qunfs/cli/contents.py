@@ -9,7 +9,7 @@ import typer
 
 from qunfs.admin.litter import litter_objects
 from qunfs.cli.enable_contents import enable
-from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait
+from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait, cluster_directory
 from qunfs.cluster.times import SAFE_GRACE_S as SAFE_GRACE_S
 from qunfs.protocol.model.errors import LocalError
 
@@ -98,7 +98,13 @@ def scrub(
     quick: Annotated[bool, typer.Option("--quick", help="Read only blocks that a server says it lacks.")] = False,
     source: Annotated[
         Path | None,
-        typer.Option("--from", metavar="DIR", help="After a load: the old cluster, to take missing blocks from."),
+        typer.Option(
+            "--from",
+            parser=Path,
+            callback=cluster_directory,
+            metavar="DIR",
+            help="After a load: the old cluster, to take missing blocks from.",
+        ),
     ] = None,
     dry_run: DryRun = False,
     client: ClientName = None,

@@ -39,6 +39,7 @@ def inspect(
     from qunfs.admin.asking import with_client
     from qunfs.admin.inspect_asking import look_at
     from qunfs.admin.which_mount import cluster_of, mount_of
+    from qunfs.cli.cluster_directory import refuse_mount
     from qunfs.cli.inspect_view import describe, lines
 
     target: int | bytes
@@ -47,6 +48,7 @@ def inspect(
         loaded, its_client = cluster_of(mountpoint)
         target, client = os.fsencode(below), client or its_client
     else:
+        refuse_mount(where)
         target, loaded = _target(what), cluster.load(where)
     sight = with_client(loaded, client, lambda core: look_at(core, loaded.client(client), target))
     told = describe(loaded.quorums, sight)

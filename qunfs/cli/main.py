@@ -33,10 +33,12 @@ def run(words: Sequence[str]) -> None:
     """
     _refuse_endless_numbers(words)
     if words[:1] == ["serve"]:
+        from qunfs.cli.cluster_directory import refuse_mount
         from qunfs.daemons import serve_process
 
         replica = serve_process.read_back(words[1:])
         if replica is not None:
+            refuse_mount(replica.directory)
             sys.exit(serve_process.be_replica(replica))
     if words[:1] == ["mount"]:
         from qunfs.daemons import mount_request

@@ -21,7 +21,11 @@ RECONNECT_SECONDS: Final = 0.5
 
 def directory_and(first: str, second: str | None) -> tuple[Path, str]:
     """``DIR NAME``, or ``NAME`` alone in the cluster's directory."""
-    return (Path("."), first) if second is None else (Path(first), second)
+    from qunfs.cli.cluster_directory import refuse_mount
+
+    directory, name = (Path("."), first) if second is None else (Path(first), second)
+    refuse_mount(directory)
+    return directory, name
 
 
 def tell_others(loaded: "Cluster", running: Sequence[int], last: int | None = None) -> None:

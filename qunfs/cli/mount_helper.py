@@ -9,6 +9,7 @@ from typing import Annotated, Final
 
 import typer
 
+from qunfs.cli.cluster_directory import refuse_mount
 from qunfs.cli.main import plain_errors
 from qunfs.cli.mount import WAIT_SECONDS, start
 from qunfs.cli.output import say
@@ -45,7 +46,7 @@ def helper(
     with umount.fuse.qunfs(8):
 
     \b
-      sudo ln -sf "$(dirname "$(command -v qunfs)")"/*mount.*qunfs /sbin/
+      sudo ln -sf "$(dirname "$(realpath "$(command -v qunfs)")")"/*mount.*qunfs /sbin/
 
     The generic options of mount(8) are accepted, and those of qunfs-mount(1).  These matter most:
 
@@ -76,6 +77,7 @@ def helper(
     except LocalError as error:
         say(f"{NAME}: {error}")
         raise typer.Exit(EXIT_USAGE) from error
+    refuse_mount(directory)
     contents = Path(flags["contents"]) if "contents" in flags else None
     request = prepare(Path(os.path.realpath(directory)), mountpoint, flags.get("client"), contents, given, wait)
     if request.hides_files():

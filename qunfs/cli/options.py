@@ -18,7 +18,26 @@ class Durability(StrEnum):
     ASYNC = "async"
 
 
-ClusterDirectory = Annotated[Path, typer.Argument(metavar="DIR", help="Directory of the cluster, made by: qunfs init")]
+def cluster_directory(directory: Path | None) -> Path | None:
+    """Check a parameter that names a cluster's directory.
+
+    Declare it with ``parser=Path``, because typer's own check of a path blocks on a mount that hangs.
+    """
+    if directory is not None:
+        from qunfs.cli.cluster_directory import refuse_mount
+
+        refuse_mount(directory)
+        if os.path.exists(directory) and not os.access(directory, os.R_OK):
+            raise typer.BadParameter(f"Path {str(directory)!r} is not readable.")
+    return directory
+
+
+ClusterDirectory = Annotated[
+    Path,
+    typer.Argument(
+        parser=Path, callback=cluster_directory, metavar="DIR", help="Directory of the cluster, made by: qunfs init"
+    ),
+]
 
 DurabilityOption = Annotated[
     Durability,

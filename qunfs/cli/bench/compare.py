@@ -24,7 +24,7 @@ from qunfs.cli.bench.options import (
 from qunfs.cli.bench.output import Figures, View, make_directory, sink
 from qunfs.cli.bench.report import print_levels, write
 from qunfs.cli.init import Contents
-from qunfs.cli.options import Durability
+from qunfs.cli.options import Durability, cluster_directory
 from qunfs.cli.output import say
 from qunfs.compat.old_names import attributes_of
 from qunfs.protocol.model.errors import LocalError
@@ -70,7 +70,13 @@ def compare(
     contents: Annotated[Contents, typer.Option(help="Where files' bytes are kept.")] = Contents.LOCAL,
     cluster: Annotated[
         list[Path] | None,
-        typer.Option("--cluster", metavar="DIR", help="Measure this running cluster, without faults; may be repeated."),
+        typer.Option(
+            "--cluster",
+            parser=Path,
+            callback=lambda given: given and [*map(cluster_directory, given)],
+            metavar="DIR",
+            help="Measure this running cluster, without faults; may be repeated.",
+        ),
     ] = None,
     client: ClientOption = None,
     repeat: Annotated[

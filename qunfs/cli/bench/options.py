@@ -7,6 +7,8 @@ from typing import Annotated, Final
 
 import typer
 
+from qunfs.cli.options import cluster_directory
+
 FAULTS_MAX: Final = 20
 """101 replicas: more than one machine runs in earnest."""
 CLIENTS_MAX: Final = 1024
@@ -87,10 +89,10 @@ ONE_TO_PEAK: Final = Numbers([1, 4, 16])
 
 FaultsOption = Annotated[
     Numbers,
-    typer.Option("--faults", "-b", parser=faults, metavar="B", help="Malevolent replicas to tolerate: 1, 0-5, 0,2."),
+    typer.Option("--faults", "-b", parser=faults, metavar="B", help="Lying servers to tolerate: 1, 0-5, 0,2."),
 ]
 OneLevelOption = Annotated[
-    int, typer.Option("--faults", "-b", min=0, max=FAULTS_MAX, metavar="B", help="Malevolent replicas to tolerate.")
+    int, typer.Option("--faults", "-b", min=0, max=FAULTS_MAX, metavar="B", help="Lying servers to tolerate.")
 ]
 ClientsOption = Annotated[
     Numbers,
@@ -123,7 +125,13 @@ PlaceOption = Annotated[
 ]
 ClusterOption = Annotated[
     Path | None,
-    typer.Option("--cluster", metavar="DIR", help="Measure this running cluster instead of a temporary one."),
+    typer.Option(
+        "--cluster",
+        parser=Path,
+        callback=cluster_directory,
+        metavar="DIR",
+        help="Measure this running cluster instead of a temporary one.",
+    ),
 ]
 ClientOption = Annotated[
     str | None,

@@ -1,0 +1,52 @@
+"""Catch a mount point that was given in place of a cluster's directory."""
+
+import os
+import shlex
+import threading
+from pathlib import Path
+from typing import Final
+
+from qunfs import cluster
+from qunfs.admin.which_mount import cluster_of, mount_of
+from qunfs.host import mounts
+from qunfs.protocol.model.errors import LocalError
+
+_LOOKUP_SECONDS: Final = 5.0
+
+
+def refuse_mount(directory: Path) -> None:
+    """Raise LocalError, naming the right directory, if ``directory`` is in a qunfs mount and holds no cluster.
+
+    The mount's cluster is not used instead: ``qunfs down m``, typed for ``qunfs umount m``, would stop the servers.
+    """
+    try:
+        mountpoint, below = mount_of(directory, remedy="")
+    except LocalError:
+        return
+    if mounts.filesystem_at(mountpoint) != "fuse.qunfs":  # plain "fuse" can be any file system
+        return
+    found = _exists(directory / cluster.FILE_NAME)
+    if found:  # one cluster may store the directory of another
+        return
+    what = "a qunfs mount point" if below == Path("/") else f"inside the qunfs mount {mountpoint}"
+    state = ", which does not answer" if found is None else ""
+    raise LocalError(f"{directory} is {what}{state}; {_advice(mountpoint)}")
+
+
+def _exists(path: Path) -> bool | None:
+    """Return whether a path exists, or None if its mount hangs, as it does without a quorum."""
+    answers: list[bool] = []
+    thread = threading.Thread(target=lambda: answers.append(os.path.exists(path)), daemon=True)
+    thread.start()
+    thread.join(_LOOKUP_SECONDS)
+    return answers[0] if answers else None
+
+
+def _advice(mountpoint: Path) -> str:
+    directory = mounts.source_at(mountpoint) or ""  # with show_source, this outlives the mount's process
+    if not os.path.isabs(directory):
+        try:
+            directory = str(cluster_of(mountpoint)[0].directory)
+        except LocalError:
+            return "its process is gone or another user's; give the directory that it was mounted from"
+    return f"give its cluster's directory instead: {shlex.quote(directory)}"
