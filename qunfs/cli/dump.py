@@ -43,7 +43,7 @@ def dump(
         str | None, typer.Option(metavar="ID", help="Dump this snapshot, which needs no replica.")
     ] = None,
 ) -> None:
-    """Write the whole namespace to a file, from which qunfs load makes it again.
+    """Write the whole namespace to a file, for qunfs load.
 
     Names, attributes, links, extended attributes, and which store has the contents; not the contents themselves.
     FILE appears only when it is complete.  Mounts may go on working meanwhile.

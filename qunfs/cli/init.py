@@ -22,11 +22,11 @@ class Contents(StrEnum):
 
 def init(
     directory: Annotated[Path, typer.Argument(metavar="DIR", help="New or empty directory for the cluster.")],
-    malevolent: Annotated[int, typer.Option("-b", min=0, metavar="N", help="Malevolent replicas to tolerate.")] = 1,
+    malevolent: Annotated[int, typer.Option("-b", min=0, metavar="N", help="Lying servers to tolerate.")] = 1,
     faulty: Annotated[
         int | None,
         typer.Option(
-            "-t", min=0, metavar="N", help="Faulty replicas to tolerate, malevolent ones included; -b's value."
+            "-t", min=0, metavar="N", help="Faulty servers to tolerate, lying ones included; by default as -b."
         ),
     ] = None,
     servers: Annotated[
@@ -41,7 +41,9 @@ def init(
     ] = Contents.LOCAL,
     times: Annotated[
         str | None,
-        typer.Option(metavar="NAME=TIME,...", help="Other rest_after, bury_after, gc_every, gc_grace or scrub_every."),
+        typer.Option(
+            metavar="NAME=TIME,...", help="Set rest_after, bury_after, gc_every, gc_grace, scrub_every or keep_max."
+        ),
     ] = None,
 ) -> None:
     """Make a cluster.

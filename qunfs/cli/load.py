@@ -24,7 +24,7 @@ def load(
     client: ClientName = None,
     wait: Wait = 30.0,
 ) -> None:
-    """Make a namespace again from a dump, in a new cluster that is up.
+    """Load a dump into a new, running cluster.
 
     The cluster may tolerate other faults than the old one.  Nothing shows before everything is there; what was broken
     off can be run again.  File contents are not in a dump: give the cluster a copy of the old contents folder, or

@@ -40,17 +40,32 @@ def mount(
     "qunfs umount" or SIGTERM; with -f this process does, and Ctrl-C ends it.  Names and attributes live on the
     replicas, file contents in the local directory, unless the cluster replicates them.
 
-    Options: attr_timeout=SECONDS, entry_timeout=SECONDS (1 each; 0 = always ask the replicas), nocto (an open does not
-    ask again, nor does a name that was not there; other mounts' changes show after the time-outs), allow_other (the
-    default when root mounts), writeback (faster: changes reach the replicas some 30 ms late, or at fsync; a crash of
-    this machine loses them; also spelled async), nodeleg (hold no delegations, so that no other client ever waits for
-    this one), locallocks (locks hold only within this mount), cache_mb=N (disk space for cached blocks of replicated
-    contents; 1024), metrics=[HOST:]PORT (for Prometheus), subdir=PATH (mount only this directory of the tree),
-    snapshot=ID (show a snapshot, read-only and without the replicas; also a label or "latest").
+    \b
+    Mount options for -o, with defaults in parentheses:
+      subdir=PATH          mount only this directory of the tree
+      snapshot=ID          show a snapshot, read-only: an id, label or "latest"
+      ro                   mount read-only
+      noexec               do not allow programs to be executed
+      noatime              do not update access times
+      allow_other          let other users in (on when root mounts)
+      writeback            faster, but a crash here loses unsynced changes
+      async                same as writeback
+      async_updates        same as writeback
+      sync                 make all writes synchronous
+      dirsync              make directory changes synchronous
+      attr_timeout=S       seconds to cache attributes; 0 always asks (1)
+      entry_timeout=S      seconds to cache names; 0 always asks (1)
+      nocto                use those caches for opens and missing names too
+      cache_mb=N           disk space for caching replicated contents (1024)
+      nodeleg              hold no delegations, which make other clients wait
+      locallocks           make locks hold only within this mount
+      soft                 fail a request with EIO when it has waited too long
+      timeo=N              how long soft waits, in tenths of a second (600)
+      metrics=[HOST:]PORT  serve metrics for Prometheus
+      nonempty             do not warn if the mount point contains files
+      show_source          show DIR as the source in the mount table
 
-    As elsewhere: ro, noexec, noatime, sync, soft (a request that has waited too long fails with EIO), timeo=N (how long
-    that is, in tenths of a second; 600), nonempty (no warning that the mount point has files in it), show_source (the
-    mount table names DIR).  For /etc/fstab see mount.qunfs(8).
+    For /etc/fstab, see mount.qunfs(8).
 
     \b
     Example:

@@ -3,21 +3,45 @@
 import sys
 from collections.abc import Sequence
 from importlib import import_module
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
+from typer.core import TyperGroup
 
 import qunfs
 
+if TYPE_CHECKING:
+    from typer._click import Context, HelpFormatter
+
 GROUPS: Final = ("client", "server", "contents", "snapshot", "bench")
 """Modules with several commands, which their ``app`` has."""
-COMMANDS: Final = (
-    *("init", "up", "down", "reload", "serve", "mount", "umount", "nfs", "status", "top", "inspect", "trace"),
-    *("locks", "rebuild", "fsck", "compact", "dump", "load", "handover", "upkeep", "bundle", "deploy", "demo"),
-    *("upgrade", "resize", "completion"),
-    *GROUPS,
-)
+_TASKS: Final = {
+    "Run a cluster": ("init", "up", "down", "serve"),
+    "Use the file system": ("mount", "umount", "nfs"),
+    "Monitor and debug": ("status", "top", "locks", "inspect", "trace"),
+    "Back up and restore": ("snapshot", "dump", "load", "handover"),
+    "Check and maintain": ("fsck", "rebuild", "compact", "contents", "upkeep"),
+    "Deploy and reconfigure": ("bundle", "deploy", "client", "server", "reload", "upgrade", "resize"),
+    "Try and measure": ("demo", "bench"),
+    "Get help": ("help", "completion"),
+}
+"""The headings of ``qunfs --help``, and the commands under each."""
+COMMANDS: Final = tuple(name for names in _TASKS.values() for name in names)
 """Each is a module of this package; if it is no group, the command is a function of the same name in it."""
+
+
+class _Group(TyperGroup):
+    """A command group whose help wraps long summaries, and lists the top-level commands by task."""
+
+    def format_commands(self, ctx: "Context", formatter: "HelpFormatter") -> None:
+        shown = {name: command for name, command in self.commands.items() if not command.hidden}
+        width = max(map(len, shown))  # aligns the summaries across sections
+        sections = _TASKS if ctx.parent is None else {"Commands": tuple(shown)}
+        for heading, names in sections.items():
+            rows = [(name.ljust(width), shown[name].get_short_help_str(sys.maxsize)) for name in names if name in shown]
+            if rows:
+                with formatter.section(heading):
+                    formatter.write_dl(rows)
 
 
 def _version(wanted: bool) -> None:
@@ -35,11 +59,15 @@ def top(
         bool, typer.Option("--version", callback=_version, is_eager=True, help="Print version and formats, and exit.")
     ] = False,
 ) -> None:
-    """A Byzantine-fault-tolerant file system: replicas keep the names, and the contents if you like.
+    """A file system that keeps working, and stays correct, when some of its servers fail or lie.
 
     \b
     Example:
-      qunfs init c -b 1 && qunfs up c && mkdir m && qunfs mount c m
+      qunfs init c --contents replicated
+      qunfs up c
+      mkdir m && qunfs mount c m
+      cp -a docs m/
+      qunfs status c
       qunfs umount m && qunfs down c
 
     Exit codes: 0 done, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
@@ -53,6 +81,7 @@ def program(words: Sequence[str]) -> typer.Typer:
     """
     app = typer.Typer(
         name="qunfs",
+        cls=_Group,
         no_args_is_help=True,
         add_completion=False,
         rich_markup_mode=None,
@@ -63,7 +92,7 @@ def program(words: Sequence[str]) -> typer.Typer:
     for name in words[:1] if words[:1] and words[0] in COMMANDS else COMMANDS:
         module = import_module(f"qunfs.cli.{name}")
         if name in GROUPS:
-            app.add_typer(module.app, name=name)
+            app.add_typer(module.app, name=name, cls=_Group)
         else:
             app.command(no_args_is_help=False)(getattr(module, name))
     return app

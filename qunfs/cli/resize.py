@@ -27,10 +27,10 @@ Addresses = Sequence[tuple[str, int]] | None
 def resize(
     directory: ClusterDirectory,
     malevolent: Annotated[
-        int | None, typer.Option("-b", min=0, metavar="N", help="Malevolent replicas to tolerate; as now by default.")
+        int | None, typer.Option("-b", min=0, metavar="N", help="Lying servers to tolerate; as now by default.")
     ] = None,
     faulty: Annotated[
-        int | None, typer.Option("-t", min=0, metavar="N", help="Faulty replicas to tolerate; with -b, its value.")
+        int | None, typer.Option("-t", min=0, metavar="N", help="Faulty servers to tolerate; with -b, its value.")
     ] = None,
     servers: Annotated[
         str | None,

@@ -4,7 +4,7 @@ from qunfs.cli.options import ClientName, ClusterDirectory, MetricsAddress
 
 
 def upkeep(directory: ClusterDirectory, client: ClientName = None, metrics: MetricsAddress = None) -> None:
-    """Collect garbage, scrub and take snapshots, whenever that is due.
+    """Collect garbage, scrub and take snapshots on schedule.
 
     It stays in the foreground until SIGTERM or Ctrl-C.  "up" and the files of "deploy" start it for you.  It needs a
     client that may act for root, and works at a low priority.  Several machines may run it.

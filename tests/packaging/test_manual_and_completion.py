@@ -30,6 +30,7 @@ TYPED = {
     "load c some": "load c some-file",
     "bench counter --json some": "bench counter --json some-file",
     "completion z": "completion zsh",
+    "help snap": "help snapshot",
     "newc": "newcomer",
     "newcomer --no-o": "newcomer --no-odd",
 }

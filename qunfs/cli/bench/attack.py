@@ -49,7 +49,7 @@ def kinds(text: str) -> Kinds:
 
 def attack(
     faults: Annotated[
-        Numbers, typer.Option("--faults", "-b", parser=faults, metavar="B", help="Malevolent replicas to tolerate.")
+        Numbers, typer.Option("--faults", "-b", parser=faults, metavar="B", help="Lying servers to tolerate.")
     ] = USUAL_FAULTS,
     attackers: Annotated[
         Numbers,

@@ -14,7 +14,7 @@ FaultyOption = Annotated[
         "-t",
         parser=faults,
         metavar="T",
-        help="Faulty replicas to tolerate, malevolent ones included: 2, 1-3; B if not.",
+        help="Faulty servers to tolerate, lying ones included: 2, 1-3; B if not.",
     ),
 ]
 UnderOption = Annotated[

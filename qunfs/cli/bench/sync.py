@@ -19,7 +19,7 @@ VARIANTS: Final = ("object sync", "inline repair")
 
 def sync(
     faults: Annotated[
-        int, typer.Option("--faults", "-b", min=1, max=FAULTS_MAX, metavar="B", help="Malevolent replicas to tolerate.")
+        int, typer.Option("--faults", "-b", min=1, max=FAULTS_MAX, metavar="B", help="Lying servers to tolerate.")
     ] = 1,
     count: Annotated[int, typer.Option(min=1, max=2000, metavar="N", help="Counters that are worked on.")] = 200,
     repeat: RepeatOption = 1,
