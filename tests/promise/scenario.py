@@ -15,6 +15,7 @@ from http.client import HTTPConnection
 from prometheus_client.parser import text_string_to_metric_families
 
 QUNFS = (sys.executable, "-m", "qunfs.cli.main")
+GROUPS = ("bench", "client", "contents", "server", "snapshot")
 BRIEFLY = "--attempts 1 --in . --json -"
 MEASURED = ("counter: ", "postmark: ")
 """A figure of these is null when a run is too short to measure it."""
@@ -31,7 +32,7 @@ class Scenario:
         if self.offered is None:
             return True
         words = line.split()
-        command = " ".join(["qunfs", *words[: 2 if words[0] in ("bench", "client", "contents", "server") else 1]])
+        command = " ".join(["qunfs", *words[: 2 if words[0] in GROUPS else 1]])
         flags = [f"{command} {word}" for word in words if re.match(r"--?[a-z]", word)]
         return all(name in self.offered for name in (command, *flags))
 
@@ -76,6 +77,16 @@ class Scenario:
             finally:
                 server.terminate()
 
+    def use_snapshots(self):
+        step = self.step
+        step("snapshot take", "snapshot take c --label first --json")
+        step("snapshot list", "snapshot list c --json")
+        step("snapshot restore", "snapshot restore c first /d/kept --to /copy --json")
+        step("snapshot restore of an unknown label", "snapshot restore c unknown /d")
+        step("snapshot diff", "snapshot diff c first --json")
+        step("snapshot schedule", "snapshot schedule c --json")
+        step("snapshot drop", "snapshot drop c --since 2020-01-01 --dry-run --json")
+
     def live(self):
         step = self.step
         step("init", "init c -b 0")
@@ -114,6 +125,10 @@ class Scenario:
         self.scrape("replica", replica)
         if self.has("nfs --metrics"):
             self.serve_nfs()
+        self.use_snapshots()
+        step("upgrade", "upgrade c --json")
+        step("upgrade with nothing to finish", "upgrade c --finish")
+        step("resize", "resize c -b 1 --dry-run")
         step("down", "down c")
         step("status when down", "status c --json")
         step("check when down", "status c --check --timeout 1")
