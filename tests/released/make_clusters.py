@@ -1,6 +1,6 @@
 """Makes ``clusters-COMMIT.tar.xz``: two clusters as the program of a commit leaves them, and what it showed of them.
 
-    python -m tests.released.make_clusters 7074c879       # as root, with FUSE
+    python -m tests.released.make_clusters 9489ef97       # as root, with FUSE
 
 For ``local`` and ``replicated`` contents each, the archive has a folder with
 
@@ -13,6 +13,10 @@ The local mount was killed with a chain in flight, which the replicas then ran, 
 other mount ended when its replicas had been killed.  In both clusters a mount of the second client was killed while it
 held locks, and with replicated contents had unsaved writes to ./abandoned/written.  That client's folder lists an NFS
 client, which an NFS server would try to call: run none on it.
+
+From 9489ef97 on, the replicated cluster was filled on one server and then resized to four. It has a snapshot from
+before the resize and one from after it. In seen.json, ``snapshots`` is their listing, and ``snapshot_trees`` has
+their files.
 
 The archive of 51d6617 has no chain in flight, nothing of a second client, and no small writes to large files.
 """
@@ -34,6 +38,7 @@ import venv
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from qunfs import cluster
 from tests.nfsd.rfc1813 import FILE_SYNC, GUARDED
 from tests.released.looking import behind, nfs_server, tree
 from tests.support.programs import eventually, stopped
@@ -81,6 +86,7 @@ class Release:
         venv.create(place / "env", symlinks=True)
         (packages,) = place.glob("env/lib/*/site-packages")
         (packages / "release.pth").write_text(f"{source}\n{sysconfig.get_path('purelib')}\n")
+        self.can_resize = (source / "qunfs/resize").is_dir()
         self.python = place / "env/bin/python"
         self.qunfs = (self.python, "-m", "qunfs.cli.main")
         self.how = {"cwd": "/", "env": os.environ | {"QUNFS_PURE": "1", "PYTHONPATH": ""}}
@@ -106,8 +112,8 @@ class Release:
                 subprocess.run(["fusermount3", "-uqz", point], check=False)
 
     @contextlib.contextmanager
-    def mounted(self, directory, point):
-        self("mount", directory, point)
+    def mounted(self, directory, point, *options):
+        self("mount", directory, point, *options)
         try:
             yield
         finally:
@@ -183,6 +189,26 @@ def held_handles(call):
     return {one.hex(): behind(call, one) for one in (top, folder, file, call("lookup", top, b"link").handle)}
 
 
+def resize_between_snapshots(release, directory, point):
+    """Take a snapshot, resize the cluster and take another. Return the entries for seen.json."""
+    trees = {}
+
+    def take(label):
+        release("snapshot", "take", directory, "--label", label, "--keep", "30d", "--still")
+        with release.mounted(directory, point, "-o", f"snapshot={label}"):
+            trees[label] = tree(point)
+
+    with release.mounted(directory, point):
+        (point / "work/removed").write_bytes(random.Random(1).randbytes(5000))
+    take("before-resize")
+    with release.mounted(directory, point):
+        (point / "work/removed").unlink()  # Only the snapshot's pin keeps its block now.
+    release("resize", directory, "-b", "0", "-t", "1")
+    take("after-resize")
+    listing = subprocess.check_output([*release.qunfs, "snapshot", "list", directory, "--json"], **release.how)
+    return {"snapshots": json.loads(listing)["snapshots"], "snapshot_trees": trees}
+
+
 def await_gathering(here, journal):
     def gathers():
         (here / "probe").mkdir()
@@ -215,7 +241,8 @@ def leave_unsent(here):
 
 
 def pids_of(directory, servers):
-    return [int((directory / f"run/server-{server}.pid").read_text()) for server in servers]
+    label = cluster.load(directory).label
+    return [int((directory / f"run/server-{label(server)}.pid").read_text()) for server in servers]
 
 
 def kill_replicas(directory, servers):
@@ -282,7 +309,9 @@ def crash(release, directory, point, kind):
 def make(release, kind, place, point):
     directory, seen = place / "cluster", {"registers": {}}
     place.mkdir()
-    release("init", directory, "-b", "1" if kind == "local" else "0", "-t", "1", "--clients", "3", "--contents", kind)
+    resizes = kind == "replicated" and release.can_resize
+    level = ("-b", "1" if kind == "local" else "0", "-t", "0" if resizes else "1")
+    release("init", directory, *level, "--clients", "3", "--contents", kind)
     if kind == "local":  # so cluster.toml is one after changes of members
         release("client", "remove", directory, "client-3")
         release("server", "replace", directory, "5")
@@ -292,6 +321,8 @@ def make(release, kind, place, point):
             fill(point, kind)
         with nfs_server(release.qunfs, directory, "client-1", **release.how) as call:
             seen["handles"] = held_handles(call)
+        if resizes:
+            seen |= resize_between_snapshots(release, directory, point)
         for variant in REGISTERS[kind]:
             value = seen["registers"][variant] = f"hello, {variant}"
             release.run(WRITE_REGISTERS, directory, variant, value)

@@ -7,11 +7,8 @@ import json
 import os
 import re
 import shutil
-import subprocess
-import time
 from hashlib import sha256
 from ipaddress import ip_address
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -23,74 +20,17 @@ from qunfs.nfsd.locks.monitor_list import MonitorList
 from qunfs.nfsd.locks.owners import Host, Quota
 from qunfs.registers import variants
 from qunfs.vfs.journal import JournalFile
-from qunfs.vfs.power_cuts import PowerCuts, boot_id
+from qunfs.vfs.power_cuts import PowerCuts
 from tests.released.looking import behind, nfs_server, tree
-from tests.support import other_clock
+from tests.released.opening import mounted, move_ports, running, soon_after, undo_restart, unpack
 from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, needs_fuse
 
 pytestmark = needs_fuse
 
-COMMITS = ("51d6617", "7074c879", "f5e91829")
-"""The last is no release, but has replica data 6 and mount journal 3."""
-DAY_S = 24 * 3600
+COMMITS = ("51d6617", "7074c879", "f5e91829", "9489ef97")
+"""All but f5e91829 are releases."""
 AT = 300_000
 """In the second block of a file."""
-
-
-@contextlib.contextmanager
-def running(directory):
-    try:
-        done("up", directory)
-        yield
-    finally:
-        done("down", directory)
-
-
-@contextlib.contextmanager
-def mounted(directory, *options):
-    point = directory.with_suffix(".mount")
-    point.mkdir(exist_ok=True)
-    done("mount", directory, point, *options)
-    try:
-        yield point
-    finally:
-        done("umount", point)
-
-
-def move_ports(directory, kind):
-    """Those in the archive may be taken."""
-    old = cluster.load(directory)
-    free = cluster.create(directory.with_name("free"), b=old.b, t=old.t, contents=kind)
-    ports = iter(port for server in free.servers for _, port in server.addresses)
-    path = directory / "cluster.toml"
-    path.write_text(re.sub(r"(?<=port = )\d+", lambda _: str(next(ports)), path.read_text()))
-
-
-def undo_restart(path):
-    """What a killed mount has left counts only until its machine restarts, which it tells by the first line."""
-    boot = boot_id().encode()
-    path.write_bytes(re.sub(rb"\A(qunfs [a-z ]+ \d+ )[0-9a-f-]{36}", rb"\g<1>" + boot, path.read_bytes()))
-
-
-@contextlib.contextmanager
-def soon_after(path):
-    """For all programs that are started within the block, at most a day has passed since a file was written.
-
-    A journal counts for 30 days only, and the archives get older.
-    """
-    hook = path.with_name("hook")
-    hook.mkdir()
-    shutil.copy(other_clock.__file__, hook)
-    (hook / "sitecustomize.py").write_text("import other_clock\nother_clock.shift()\n")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv(other_clock.AHEAD_S, str(min(0, int(path.stat().st_mtime + DAY_S - time.time()))))
-        patch.setenv("PYTHONPATH", str(hook), prepend=os.pathsep)
-        yield
-
-
-def unpack(commit, top, *members):
-    archive = Path(__file__).with_name(f"clusters-{commit}.tar.xz")
-    subprocess.run(["tar", "-xpof", archive, "-C", top, *members], check=True)
 
 
 def go_on(work):
@@ -186,7 +126,7 @@ def test_registers_have_their_values_and_take_new_ones(old):
         assert trio.run(read_and_write, variant) == (value.encode(), b"new")
 
 
-@pytest.mark.parametrize("old", ["7074c879-local", "7074c879-replicated"], indirect=True)
+@pytest.mark.parametrize("old", ["7074c879-local", "7074c879-replicated", "9489ef97-replicated"], indirect=True)
 def test_the_locks_of_a_killed_mount_are_listed_and_then_free(old):
     assert "client-2" in done("locks", old.directory)
     with mounted(old.directory) as point, (point / "abandoned/locked").open("r+") as file:
@@ -199,7 +139,7 @@ def test_the_locks_of_a_killed_mount_are_listed_and_then_free(old):
         eventually(takes)
 
 
-@pytest.mark.parametrize("old", ["7074c879-replicated"], indirect=True)
+@pytest.mark.parametrize("old", ["7074c879-replicated", "9489ef97-replicated"], indirect=True)
 def test_a_file_with_unsaved_writes_replaces_no_other(old):
     undo_restart(old.directory / "clients/client-2/contents/unsaved")
     with mounted(old.directory, "--client", "client-2") as point:
@@ -219,9 +159,25 @@ def test_the_journals_have_what_they_are_kept_for(tmp_path):
     assert sealed.startswith(b"qunfs mount journal 2 sealed\n")
 
 
-def test_the_notes_of_a_contents_folder_are_read(tmp_path):
+@pytest.mark.parametrize(
+    ("name", "mark"),
+    [
+        ("local/cluster/servers/0/data/data.mdb", b"qunfs 6 "),
+        ("local/cluster/clients/client-1/contents/journal", b"qunfs mount journal 3 "),
+        ("replicated/cluster/clients/client-1/contents/journal", b"qunfs mount journal 3 sealed\n"),
+        ("replicated/cluster/servers/2.0/blocks/format", b"qunfs blocks 2"),
+        ("replicated/cluster/cluster.toml", b"protocol = 13\n"),
+    ],
+)
+def test_9489ef97_has_the_formats_that_it_released(tmp_path, name, mark):
+    unpack("9489ef97", tmp_path, name)
+    assert mark in (tmp_path / name).read_bytes()
+
+
+@pytest.mark.parametrize("commit", ["7074c879", "9489ef97"])
+def test_the_notes_of_a_contents_folder_are_read(tmp_path, commit):
     name = "local/cluster/clients/client-2/contents"
-    unpack("7074c879", tmp_path, name)
+    unpack(commit, tmp_path, name)
     folder = tmp_path / name
     assert MonitorList(folder, Quota("hosts", 9, 9)).hosts == {Host(ip_address("192.0.2.7"), b"ann\xff")}
     path = folder / "power.json"

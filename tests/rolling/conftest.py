@@ -9,5 +9,10 @@ def previous(tmp_path_factory):
 
 
 @pytest.fixture(scope="session")
+def protocol_12(tmp_path_factory):
+    return releases.protocol_12(tmp_path_factory.mktemp("protocol-12"))
+
+
+@pytest.fixture(scope="session")
 def successor(tmp_path_factory):
     return releases.successor(tmp_path_factory.mktemp("successor"))

@@ -1,9 +1,11 @@
 """These are the releases that tests run side by side: the previous one, this checkout, and an imagined next one.
 
-``python -m tests.rolling.releases`` makes the checkout's source the previous release.  That is done once at each
+``python -m tests.rolling.releases COMMIT`` makes that commit the previous release.  That is done once at each
 release, and never to get a test to pass.  The source is kept as an archive, so that a shallow clone has it too.
 """
 
+import argparse
+import io
 import lzma
 import os
 import re
@@ -17,6 +19,8 @@ from qunfs.native import ROOT
 from tests.support.programs import qunfs
 
 ARCHIVE = Path(__file__).with_name("previous.tar.xz")
+PROTOCOL_12 = Path(__file__).with_name("protocol-12.tar.xz")
+"""The source of 136d1957, which is not a release. No release has 12 as its newest protocol."""
 SAME_BYTES = Path(__file__).with_name("same_bytes.txt")
 NUMBERS = "qunfs/protocol/model/protocols.py"
 _NUMBER = re.compile(r"^PROTOCOL: Final = (\d+)$", re.MULTILINE)
@@ -59,8 +63,11 @@ THIS = Release(ROOT)
 
 
 def previous(folder):
-    subprocess.run(["tar", "-xC", folder], input=lzma.decompress(ARCHIVE.read_bytes()), check=True)
-    return _named(folder, "0.0.1+previous")
+    return _unpacked(ARCHIVE, folder, "0.0.2+previous")
+
+
+def protocol_12(folder):
+    return _unpacked(PROTOCOL_12, folder, "0.0.1+protocol12")
 
 
 def copy(folder, name="99.0+copy"):
@@ -81,22 +88,28 @@ def change_symlinks(release, protocol):
     release.edit("qunfs/objects/naming.py", _SYMLINK, _SYMLINK + change)
 
 
+def _unpacked(archive, folder, name):
+    subprocess.run(["tar", "-xC", folder], input=lzma.decompress(archive.read_bytes()), check=True)
+    return _named(folder, name)
+
+
 def _named(folder, name):
     (folder / "qunfs/version.txt").write_text(name)
     return Release(folder)
 
 
-def _freeze():
-    """Archive what git knows of the package, without times and owners, so that the same source gives the same bytes."""
-    names = subprocess.check_output(["git", "ls-files", "qunfs"], cwd=ROOT, text=True).splitlines()
-    with tarfile.open(ARCHIVE, "w:xz") as archive:
-        for name in names:
-            entry = tarfile.TarInfo(name)
-            entry.size = (ROOT / name).stat().st_size
-            with (ROOT / name).open("rb") as file:
-                archive.addfile(entry, file)
+def _freeze(commit):
+    """Archive the package of a commit without times and owners, so that the same source gives the same bytes."""
+    exported = subprocess.check_output(["git", "archive", commit, "qunfs"], cwd=ROOT)
+    with tarfile.open(fileobj=io.BytesIO(exported)) as source, tarfile.open(ARCHIVE, "w:xz") as archive:
+        for member in filter(tarfile.TarInfo.isfile, source):
+            entry = tarfile.TarInfo(member.name)
+            entry.size = member.size
+            archive.addfile(entry, source.extractfile(member))
     SAME_BYTES.write_text("".join(line for line in SAME_BYTES.read_text().splitlines(True) if line.startswith("#")))
 
 
 if __name__ == "__main__":
-    _freeze()
+    parser = argparse.ArgumentParser(prog="python -m tests.rolling.releases")
+    parser.add_argument("commit", help="the release to archive")
+    _freeze(parser.parse_args().commit)

@@ -43,6 +43,25 @@ def test_options_that_do_not_go_together_are_wrong_usage(tmp_path, words):
     THIS.said("upgrade", tmp_path, *words.split(), code=2)
 
 
+@pytest.mark.parametrize("line", ["protocol = 12\n", ""], ids=["12", "none"])
+def test_a_cluster_with_protocol_12_starts_and_finishes_its_upgrade(protocol_12, tmp_path, line):
+    c = tmp_path / "c"
+    protocol_12.said("init", c, "-b", 0)
+    path = c / "cluster.toml"
+    path.write_text(line + path.read_text().replace("protocol = 12\n", ""))
+    try:
+        THIS.said("up", c)
+        shown = told(THIS, c)
+        assert (shown["protocol"], shown["unfinished"]) == (12, True)
+        assert "no faults" in THIS.said("fsck", c)
+        THIS.said("upgrade", c, "--finish")
+        shown = told(THIS, c)
+        assert (shown["protocol"], shown["unfinished"]) == (THIS.protocol, False)
+        assert "no faults" in THIS.said("fsck", c)
+    finally:
+        THIS.said("down", c)
+
+
 def test_nothing_is_done_to_a_stopped_cluster(c, successor):
     before, shown = (c / "cluster.toml").read_text(), told(successor, c)
     assert not shown["may_stop"]

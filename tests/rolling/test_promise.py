@@ -25,6 +25,7 @@ RECORDED = (
     "locks",
     "dump",
     "fsck",
+    "simulation/test_resize_rules.py",
     "rolling/test_promise.py::test_arguments_of_all_kinds_reach_every_method",
 )
 """The first tier of these runs while calls are recorded."""

@@ -6,7 +6,9 @@ import os
 import re
 from contextlib import ExitStack
 
-from qunfs.protocol.model.protocols import RESIZING
+import pytest
+
+from qunfs.protocol.model.protocols import FIRST, OLDEST, RESIZING
 from tests.rolling import load
 from tests.rolling.releases import THIS
 from tests.support.programs import eventually, needs_fuse, qunfs
@@ -19,6 +21,11 @@ MOUNTS = {"new": (True, "rw"), "new-back": (True, "writeback"), "old": (False, "
 
 def test_from_the_previous_release_to_this_one(previous, tmp_path):
     roll(previous, THIS, tmp_path, resizes=True)
+
+
+@pytest.mark.skipif(OLDEST > FIRST, reason="this release does not run beside programs of protocol 12")
+def test_from_protocol_12_to_this_release(protocol_12, tmp_path):
+    roll(protocol_12, THIS, tmp_path, resizes=True)
 
 
 def test_from_this_release_to_one_with_the_next_protocol(successor, tmp_path):

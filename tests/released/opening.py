@@ -1,0 +1,74 @@
+"""Unpack and run the clusters that ``make_clusters.py`` has archived."""
+
+import contextlib
+import os
+import re
+import shutil
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+
+from qunfs import cluster
+from qunfs.vfs.power_cuts import boot_id
+from tests.support import other_clock
+from tests.support.programs import done
+
+DAY_S = 24 * 3600
+
+
+@contextlib.contextmanager
+def running(directory):
+    try:
+        done("up", directory)
+        yield
+    finally:
+        done("down", directory)
+
+
+@contextlib.contextmanager
+def mounted(directory, *options):
+    point = directory.with_suffix(".mount")
+    point.mkdir(exist_ok=True)
+    done("mount", directory, point, *options)
+    try:
+        yield point
+    finally:
+        done("umount", point)
+
+
+def move_ports(directory, kind):
+    """Those in the archive may be taken."""
+    old = cluster.load(directory)
+    free = cluster.create(directory.with_name("free"), b=old.b, t=old.t, contents=kind)
+    ports = iter(port for server in free.servers for _, port in server.addresses)
+    path = directory / "cluster.toml"
+    path.write_text(re.sub(r"(?<=port = )\d+", lambda _: str(next(ports)), path.read_text()))
+
+
+def undo_restart(path):
+    """What a killed mount has left counts only until its machine restarts, which it tells by the first line."""
+    boot = boot_id().encode()
+    path.write_bytes(re.sub(rb"\A(qunfs [a-z ]+ \d+ )[0-9a-f-]{36}", rb"\g<1>" + boot, path.read_bytes()))
+
+
+@contextlib.contextmanager
+def soon_after(path):
+    """For all programs that are started within the block, at most a day has passed since a file was written.
+
+    Journals and snapshots expire after 30 days, and the archives get older.
+    """
+    hook = path.with_name("hook")
+    hook.mkdir()
+    shutil.copy(other_clock.__file__, hook)
+    (hook / "sitecustomize.py").write_text("import other_clock\nother_clock.shift()\n")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv(other_clock.AHEAD_S, str(min(0, int(path.stat().st_mtime + DAY_S - time.time()))))
+        patch.setenv("PYTHONPATH", str(hook), prepend=os.pathsep)
+        yield
+
+
+def unpack(commit, top, *members):
+    archive = Path(__file__).with_name(f"clusters-{commit}.tar.xz")
+    subprocess.run(["tar", "-xpof", archive, "-C", top, *members], check=True)
