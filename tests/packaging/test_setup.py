@@ -55,7 +55,7 @@ def test_tools_and_compilation_come_only_after_the_demo(checkout: Path) -> None:
     assert "build-native" not in calls
     assert "pip" not in set_up(checkout, "--for-demo")[1]
     _, calls = set_up(checkout)
-    assert "dev]" in calls
+    assert calls.index("uninstall --yes pyfuse3") < calls.index("dev]")
     assert "build-native\n" in calls
     assert "pip" not in set_up(checkout, "--for-demo")[1] + set_up(checkout)[1]
 
