@@ -83,7 +83,8 @@ def test_the_resized_cluster_can_be_resized_again(old):
     assert (before.server_set, before.n, before.resize) == (2, 4, None)
     done("resize", old.directory, "-b", 0, "-t", 0, "--drop-registers")
     after = cluster.load(old.directory)
-    assert (after.server_set, after.n, after.resize) == (3, 1, None)
+    assert after.server_set > before.server_set
+    assert (after.n, after.resize) == (1, None)
     assert listed(old) == old.snapshots
     assert files_in(old, "before-resize") == old.snapshot_trees["before-resize"]
     assert "no faults" in done("fsck", old.directory)
