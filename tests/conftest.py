@@ -4,6 +4,7 @@ With QUNFS_TEST_COMPILED=1 they run the compiled code themselves, less those tha
 """
 
 import gc
+import inspect
 import os
 import random
 from collections.abc import Generator
@@ -13,6 +14,7 @@ import pytest
 import trio
 from hypothesis import HealthCheck, settings
 
+from tests.support.waiting_clock import WaitingClock
 from tests.tiers import FULL, LONG, QUICK, Tier, tier_of
 
 COMPILED = bool(os.environ.get("QUNFS_TEST_COMPILED"))
@@ -28,8 +30,29 @@ elif not qunfs.native.active():
     raise pytest.UsageError("there is no compiled code of these sources: run ./scripts/setup")
 
 
-settings.register_profile("busy", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("busy")  # how long something takes says nothing on a machine that does other things, too
+IN_PROCESS: Final = (
+    "tests/contents/",
+    "tests/dump/",
+    "tests/fsck/",
+    "tests/nfsd/",
+    "tests/resize/test_blocks.py",
+    "tests/upkeep/test_revival.py",
+    "tests/vfs/",
+)
+"""The quick async tests here run code with short timeouts in their own process, so they get a ``WaitingClock``."""
+
+TERMINAL_VARIABLES: Final = (
+    "COLUMNS",
+    "FORCE_COLOR",
+    "GITHUB_ACTIONS",
+    "LINES",
+    "NO_COLOR",
+    "PY_COLORS",
+    "TERMINAL_WIDTH",
+    "TTY_COMPATIBLE",
+    "TTY_INTERACTIVE",
+)
+"""These change how rich and typer format their output."""
 
 SEPARATE: Final = ("tests/apps/test_cpython.py", "tests/cli/bench/test_bench_commands.py")
 """Files whose tests take long and share nothing that one process would have to keep: each may run anywhere."""
@@ -78,6 +101,19 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "pure: replaces or extends parts of modules that may be compiled")
     if worker := os.environ.get("PYTEST_XDIST_WORKER"):
         os.environ["QUNFS_PORTS"] = ports_of(int(worker[2:]), int(os.environ["PYTEST_XDIST_WORKER_COUNT"]))
+    explores = config.option.tier in (FULL, LONG)
+    settings.register_profile(
+        "qunfs", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=not explores
+    )
+    settings.load_profile("qunfs")
+
+
+def pytest_sessionstart() -> None:
+    """Hide the user's umask, terminal and locale from the tests and the programs that they start."""
+    os.umask(0o022)
+    for name in (*TERMINAL_VARIABLES, "LANGUAGE", *(name for name in os.environ if name.startswith("LC_"))):
+        os.environ.pop(name, None)
+    os.environ.update(LANG="C.UTF-8", TERM="xterm")
 
 
 def ports_of(worker: int, workers: int) -> str:
@@ -152,19 +188,46 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 @pytest.fixture(autouse=True)
-def _nothing_real_beside_a_simulated_clock(request: pytest.FixtureRequest) -> None:
-    """Gives a test with a simulated clock the same course in every run.
+def _controlled_time(request: pytest.FixtureRequest) -> None:
+    """Keep real time and chance out of tests with a simulated clock, and out of the quick tests in ``IN_PROCESS``.
 
-    Trio draws the order of tasks that wake at the same moment, and a file layer's caches expire by the real clock.
+    By default, trio shuffles the tasks that wake together, and a file layer's caches expire by the real clock.
     """
-    if {"autojump_clock", "mock_clock"}.isdisjoint(request.fixturenames):
+    nodeid = request.node.nodeid
+    is_simulated = not {"autojump_clock", "mock_clock"}.isdisjoint(request.fixturenames)
+    is_in_process = nodeid.startswith(IN_PROCESS) and tier_of(nodeid) == QUICK
+    if not (is_simulated or (is_in_process and inspect.iscoroutinefunction(request.function))):
         return
     from qunfs.vfs.inodes import Inodes
 
     patch = request.getfixturevalue("monkeypatch")
+    if not is_simulated:
+        patch.setattr(trio._core._run, "SystemClock", WaitingClock)
     patch.setattr(trio._core._run, "_r", random.Random(request.node.name))
     _, *others = Inodes.__init__.__defaults__ or ()
     patch.setattr(Inodes.__init__, "__defaults__", (trio.current_time, *others))
+
+
+@pytest.fixture
+def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the clients in this process wait for a slow server, for tests in which no server is faulty."""
+    from qunfs.blocks import lanes
+    from qunfs.driver.base import Driver
+    from tests.support.programs import PATIENCE_S
+
+    for timeout in (
+        "admin.asking._STATUS_SECONDS",
+        "blocks.client.SILENT_S",
+        "blocks.dispatcher._DIRECT_S",
+        "blocks.lanes.SILENT_S",
+        "scan.histories._AFTER_QUORUM_S",
+        "upkeep.shortage.SILENT_S",
+    ):
+        monkeypatch.setattr(f"qunfs.{timeout}", PATIENCE_S)
+    for kind in lanes.PATIENCE_S:
+        monkeypatch.setitem(lanes.PATIENCE_S, kind, PATIENCE_S)
+    first_connections = Driver.first_connections
+    monkeypatch.setattr(Driver, "first_connections", lambda driver, _: first_connections(driver, PATIENCE_S))
 
 
 @pytest.fixture(scope="session")

@@ -59,6 +59,7 @@ async def errno_of(operation):
 
 
 @pytest.mark.parametrize("tcp", ["", "1"])
+@pytest.mark.usefixtures("patient_clients")
 async def test_one_client_reads_what_another_has_put(directory, monkeypatch, tcp):
     monkeypatch.setenv("QUNFS_TCP", tcp)
     blocks = blocks_of(tcp, 40, SEALED_BYTES_MAX) | blocks_of(tcp, 300)

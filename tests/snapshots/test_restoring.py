@@ -41,6 +41,7 @@ def changes(site: Site, *words: str) -> dict:
     return {one["path"]: one["what"] or one["change"] for one in site.json("snapshot diff", *words)["changes"]}
 
 
+@pytest.mark.usefixtures("patient_clients")
 def test_a_tree_comes_back_with_all_that_it_had_and_no_new_block(site: Site) -> None:
     before = site.planted()
     site.take("--label", "good")

@@ -20,6 +20,7 @@ from qunfs.upkeep.survey import Survey
 from tests.upkeep.house import AT_ONCE, DATA, House, User, deleted, total
 
 
+@pytest.mark.usefixtures("patient_clients")
 def test_garbage_goes_after_the_grace_and_nothing_else_does(house: House) -> None:
     house.do(User.write, b"file", DATA + b"old")
     house.do(User.write, b"file", DATA)
