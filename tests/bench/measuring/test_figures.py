@@ -128,6 +128,9 @@ CHILD = """
 import sys, trio
 from qunfs.bench.harness import closed_loop
 from qunfs.protocol.model.errors import LocalError
+from tests.support.counted_runs import count_operations
+
+count_operations()
 
 async def run(task):
     if task.get("fail"):

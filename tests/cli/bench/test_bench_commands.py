@@ -42,14 +42,14 @@ def place(tmp_path: Path) -> Path:
     assert mounts.mounted_below(made) == []
 
 
-def bench(*words: object, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "qunfs.cli.main", "bench", *map(str, words)]
+def bench(*words: object, cwd: Path | None = None, module: str = "qunfs.cli.main") -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", module, "bench", *map(str, words)]
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_S, cwd=cwd)
 
 
-def result(*words: object) -> dict[str, Any]:
+def result(*words: object, **options: Any) -> dict[str, Any]:
     """The document of a benchmark that must succeed."""
-    ended = bench(*words, "--json", "-")
+    ended = bench(*words, "--json", "-", **options)
     assert ended.returncode == 0, ended.stderr
     made: dict[str, Any] = json.loads(ended.stdout)
     assert complaints(made) == []
@@ -57,7 +57,8 @@ def result(*words: object) -> dict[str, Any]:
 
 
 def test_counter_prints_one_document(place: Path) -> None:
-    made = result("counter", "--faults", "1", "--clients", "1", *QUICK, "--repeat", "2", "--in", place)
+    words = ("counter", "--faults", "1", "--clients", "1", *QUICK, "--repeat", "2", "--in", place)
+    made = result(*words, module="tests.support.counted_runs", cwd=Path(__file__).parents[3])
     assert made.keys() >= TOP
     assert (made["workload"], made["b"], made["t"], made["n"], made["q"]) == ("counter", 1, 1, 6, 5)
     assert made["latency_us"].keys() >= {"p50", "p90", "p99", "p99.9"}
