@@ -19,6 +19,7 @@ from qunfs.protocol.model.packing import pack
 from qunfs.protocol.replica.execution import run_method, run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay
 from tests.api import shelf
+from tests.support.programs import PATIENCE_S
 
 pytestmark = pytest.mark.pure
 
@@ -27,6 +28,13 @@ X = id_of("shelf", "x")
 METHODS = Registry()
 for each in shelf.shelf._methods.values():
     register(METHODS, each)
+
+
+@pytest.fixture(autouse=True)
+def _no_method_is_slow(monkeypatch):
+    """Keep a pause of this process from counting as a slow method.  Tests of the limits set their own."""
+    monkeypatch.setattr(time_limit, "SECONDS_MAX", PATIENCE_S)
+    monkeypatch.setattr(running, "_SLOW_S", PATIENCE_S)
 
 
 def operation_of(called, args, expected=b"", name="x", obj=X, token=None, since=0):

@@ -137,7 +137,9 @@ def test_an_index_that_has_not_counted_its_marks_does_so_once(tmp_path):
     assert store.usage().clients == {1: PAGE_BYTES}
 
 
-def test_others_hear_that_the_space_is_gone_before_the_put_returns(tmp_path):
+def test_others_hear_that_the_space_is_gone_before_the_put_returns(tmp_path, monkeypatch):
+    # With a stopped clock, no request is put off to the client's next turn.
+    monkeypatch.setattr("qunfs.block_server.service.time", Mock(monotonic=lambda: 0.0))
     made = cluster.create(tmp_path / "c", b=0, clients=1, contents="replicated")
     made = replace(made, clients=(replace(made.client(), quota_bytes=PAGE_BYTES),))
     service, sent = BlockService(made, 0, Answerer(BlockStore(tmp_path, made.identity), made.quorums)), []

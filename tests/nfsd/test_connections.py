@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import math
 import os
 import resource
 import socket
@@ -214,26 +215,24 @@ async def stall(connect, nfs, sources, each):
 
 
 async def test_addresses_that_stall_leave_room_for_another(site, top):
-    nfs = site.start(bounds=Bounds(buffered_bytes=33 * LARGEST, stalled_s=PATIENCE_S))
+    nfs = site.start(bounds=Bounds(buffered_bytes=33 * LARGEST, stalled_s=math.inf))
     file = await nfs.file(top)
     async with listening(nfs) as connect:
         await stall(connect, nfs, ["127.0.0.2", "127.0.0.3", "127.0.0.4"], 9)
         other = await connect()
         await other.ask("read", file, 0, 10)
-        await trio.testing.wait_all_tasks_blocked(0.01)
-        assert other.stream.socket.is_readable()
+        ok(result_in(await other.reply(), "read"))
 
 
 @pytest.mark.skipif(os.getuid() != 0, reason="only root has ports below 1024")
 async def test_a_user_who_stalls_leaves_room_for_the_kernel_of_that_machine(site, top):
-    nfs = site.start(bounds=Bounds(buffered_bytes=33 * LARGEST, stalled_s=PATIENCE_S))
+    nfs = site.start(bounds=Bounds(buffered_bytes=33 * LARGEST, stalled_s=math.inf))
     file = await nfs.file(top)
     async with listening(nfs) as connect:
         await stall(connect, nfs, ["127.0.0.2"], 9)
         kernel = await connect("127.0.0.2", port=700)
         await kernel.ask("read", file, 0, 10)
-        await trio.testing.wait_all_tasks_blocked(0.01)
-        assert kernel.stream.socket.is_readable()
+        ok(result_in(await kernel.reply(), "read"))
 
 
 async def test_a_queue_of_stalled_senders_is_waited_for_once(site, top, mock_clock):

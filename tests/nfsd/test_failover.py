@@ -3,6 +3,7 @@
 import socket
 import time
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -286,8 +287,10 @@ async def test_what_follows_bytes_that_lay_unread_is_late_too(ends, monkeypatch)
 
 
 async def test_a_suspend_makes_late(ends, monkeypatch):
+    clocks = SimpleNamespace(time=lambda: 0.0, monotonic=lambda: 0.0)
+    monkeypatch.setattr(arrival, "time", clocks)
     client, arrivals = ends[0], Arrivals(ends[1])
     client.send(b"a")
-    monkeypatch.setattr(time, "time", lambda real=time.time: real() + RECENT_S + 1)
+    clocks.time = lambda: RECENT_S + 1
     assert arrivals.receive(9) == b"a"
     assert not arrivals.last.is_recent

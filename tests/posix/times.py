@@ -8,13 +8,14 @@ from typing import Final
 
 TICK_S: Final = 0.012
 """Longer than a tick of the kernel's clock, which is what local file systems tell the time by."""
+_CLOCK_REALTIME_COARSE: Final = 5
 
 
 @contextmanager
 def moves(expected: Mapping[str | int, str]) -> Iterator[None]:
     """The block moves just these of the times (letters of "amc") of each path or descriptor, and forward."""
     before = {target: _times(target) for target in expected}
-    time.sleep(TICK_S)
+    _wait_for_tick()
     yield
     for target, letters in expected.items():
         after = _times(target)
@@ -35,6 +36,14 @@ def settle(*paths: str) -> None:
     for path in paths:
         now = os.lstat(path).st_ctime_ns  # an NFS server has a clock of its own
         os.utime(path, ns=(now + 3600 * 1_000_000_000, now), follow_symlinks=False)
+
+
+def _wait_for_tick() -> None:
+    """Wait until the kernel's clock has passed this moment.  Ticks can be late in a busy virtual machine."""
+    now = time.time_ns()
+    time.sleep(TICK_S)
+    while time.clock_gettime_ns(_CLOCK_REALTIME_COARSE) <= now:
+        time.sleep(TICK_S)
 
 
 def _times(target: str | int) -> dict[str, int]:

@@ -161,9 +161,9 @@ def test_a_write_that_every_server_refuses_does_not_pass_for_delivered(tmp_path)
 # ---- the driver
 
 
-async def test_a_reader_that_was_busy_does_not_hold_the_bound_against_correct_servers(system):
+async def test_a_reader_that_was_busy_does_not_hold_the_bound_against_correct_servers(system, monkeypatch):
     """Server 1 has forgotten everything.  The long replies of server 0 wait for the reader, not the other way round."""
-    variant, values = self_timed_dissemination(1, 0, 1.0), []
+    variant, values = self_timed_dissemination(1, 0, PATIENCE_S), []
     async with open_registers(system.cluster, variant) as registers:
         await registers.write("x", LARGE)
         assert await registers.flush(PATIENCE_S) == []
@@ -179,11 +179,13 @@ async def test_a_reader_that_was_busy_does_not_hold_the_bound_against_correct_se
             nursery.start_soon(read)
         while registers.statistics().get("operations", 0) < 64:
             await trio.lowlevel.checkpoint()
-        time.sleep(1.5 * variant.bound_s)  # noqa: ASYNC251 - the program computes
+        # The clock jumps as if the program had computed for longer than the bound.
+        monkeypatch.setattr(time, "monotonic", lambda real=time.monotonic: real() + 1.5 * variant.bound_s)
     assert values.count(None) == 0
 
 
-def test_writes_are_still_delivered_when_ctrl_c_meets_the_pump(single):
+def test_writes_are_still_delivered_when_ctrl_c_meets_the_pump(single, monkeypatch):
+    monkeypatch.setattr("qunfs.driver.registers.Registers.flush.__defaults__", (PATIENCE_S,))
     variant = a_dissemination(0)
 
     async def interrupted():
@@ -228,7 +230,7 @@ async def test_flush_does_not_wait_for_writes_that_begin_after_it(single):
         for number in range(64):
             nursery.start_soon(keep_writing, b"%d" % number)
         await registers.write("x", b"1")
-        lacking = await registers.flush()
+        lacking = await registers.flush(PATIENCE_S)
         nursery.cancel_scope.cancel()
     assert lacking == []
 

@@ -156,9 +156,12 @@ async def test_the_next_start_frees_what_a_kill_has_left(m):
             assert used(m) == 0
 
 
-def test_only_so_many_files_wait(m):
+@pytest.mark.parametrize(("descriptors", "waiting"), [(1 << 20, freeing.BEHIND_MAX), (1024, 128)])
+def test_only_so_many_files_wait(request, monkeypatch, descriptors, waiting):
+    monkeypatch.setattr(freeing.resource, "getrlimit", lambda _: (descriptors, descriptors))
+    m = request.getfixturevalue("m")
     with lagging(m) as goes:
-        for _ in range(freeing.BEHIND_MAX - 1):
+        for _ in range(waiting - 1):
             m.store.freeing.later(int)
         assert not goes.is_set()
         m.store.freeing.later(int)
