@@ -28,6 +28,7 @@ def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(census, "BUSY_MAX_S", 0.2)
+    monkeypatch.setattr(census, "_BUSY_S", 0.05)  # The test's clock runs only during waits.
 
 
 async def taken(bench: Bench, quorums=QUORUMS) -> tuple[Census, list[int]]:
