@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.objects import REGISTRY
-from qunfs.protocol.model.protocols import FIRST, version_in
+from qunfs.protocol.model.protocols import FIRST, RESIZING, version_in
 from tests.objects.outcomes import ARGUMENTS, outcomes
 from tests.rolling import releases
 from tests.rolling.releases import SAME_BYTES, THIS
@@ -25,10 +25,11 @@ RECORDED = (
     "locks",
     "dump",
     "fsck",
-    "simulation/test_resize_rules.py",
     "rolling/test_promise.py::test_arguments_of_all_kinds_reach_every_method",
 )
 """The first tier of these runs while calls are recorded."""
+RECORDED_RESIZES = ("simulation/test_resize_rules.py",)
+"""Run only in protocols that can resize. In earlier ones, their updates would wait forever."""
 DEFINES_BYTES = re.compile(r"Struct\(|struct\.pack|^_?(\w+_)?(FORMAT|MAGIC)\b|CREATE TABLE", re.MULTILINE)
 ALSO = (
     *("blocks/names", "blocks/sealing", "block_server/losses", "net/handshake", "net/introductions", "cluster/history"),
@@ -104,8 +105,9 @@ def recorded(previous, tmp_path_factory):
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST", "QUNFS_TEST"))}
     words = ["-p", "tests.rolling.recording", "-p", "no:cacheprovider", "--quick", "-q"]
     for protocol in range(FIRST, previous.protocol + 1):
+        tests = RECORDED + (RECORDED_RESIZES if protocol >= RESIZING else ())
         ended = subprocess.run(
-            [sys.executable, "-m", "pytest", *words, *(f"tests/{one}" for one in RECORDED)],
+            [sys.executable, "-m", "pytest", *words, *(f"tests/{one}" for one in tests)],
             env=environment | {"QUNFS_RECORD": str(calls), "QUNFS_RECORD_PROTOCOL": str(protocol)},
             cwd=THIS.folder,
             capture_output=True,
