@@ -101,10 +101,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "pure: replaces or extends parts of modules that may be compiled")
     if worker := os.environ.get("PYTEST_XDIST_WORKER"):
         os.environ["QUNFS_PORTS"] = ports_of(int(worker[2:]), int(os.environ["PYTEST_XDIST_WORKER_COUNT"]))
-    explores = config.option.tier in (FULL, LONG)
-    settings.register_profile(
-        "qunfs", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=not explores
-    )
+    settings.register_profile("qunfs", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True)
     settings.load_profile("qunfs")
 
 

@@ -16,6 +16,18 @@ from tests.support.programs import skip_without_fuse
 
 REPOSITORY = Path(__file__).parents[2]
 
+FROZEN = ("attr_timeout=1000", "entry_timeout=1000", "frozen=1")
+"""Options for tests that count requests: nothing expires in the kernel or in the mount."""
+
+
+def _shows_parent(name: str) -> bool:
+    """Return whether a child process, such as a mount, may read one of this process's files in /proc."""
+    return bool(subprocess.run(["cat", f"/proc/{os.getpid()}/{name}"], capture_output=True, check=False).stdout)
+
+
+needs_calls = pytest.mark.skipif(not _shows_parent("syscall"), reason="/proc does not show system calls to this user")
+needs_stacks = pytest.mark.skipif(not _shows_parent("stack"), reason="/proc does not show kernel stacks to this user")
+
 
 @dataclass
 class Mount:
@@ -128,9 +140,15 @@ def mount(mounter: Mounter, namespace: Namespace) -> Iterator[Mount]:
     yield from _checked(mounter(namespace))
 
 
+@pytest.fixture
+def frozen(mounter: Mounter, namespace: Namespace) -> Iterator[Mount]:
+    """A checked mount whose caches never expire."""
+    yield from _checked(mounter(namespace, "m", *FROZEN))
+
+
 @pytest.fixture(scope="module")
 def shared_mount() -> Iterator[tuple[Mount, Namespace]]:
-    """The same for all tests of a file, with its namespace."""
+    """A checked mount for all tests of a file, with its namespace."""
     with _open_directory() as base, closing(Namespace(base / "namespace")) as served, closing(Mounter(base)) as start:
         for made in _checked(start(served)):
             yield made, served

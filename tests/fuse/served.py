@@ -1,12 +1,15 @@
 """The process behind a mount of the tests: ``python -m tests.fuse.served MOUNTPOINT CONTENTS [SOCKET] [OPTION=VALUE]``.
 
 Writes "ready" when mounted.  Without a socket the namespace is in the process.  SIGTERM cancels, as Ctrl-C would.
+With ``frozen=1`` the clock of the mount's caches all but stands still.  ``clock=FILE`` then lets a test advance
+it: the size of that file is the time in seconds.
 """
 
 import logging
 import random
 import signal
 import sys
+from itertools import count
 from pathlib import Path
 
 import trio
@@ -15,6 +18,7 @@ from qunfs.base.garbage_collection import collect_rarely
 from qunfs.fuse_client.mount import MountOptions, serve
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
+from qunfs.vfs.inodes import Inodes
 from tests.fuse.namespace import SERVERS, RemoteQu, new_core
 
 
@@ -43,9 +47,12 @@ def main() -> int:
     mountpoint, contents, *rest = sys.argv[1:]
     path = next((word for word in rest if "=" not in word), None)
     given = dict(word.split("=") for word in rest if "=" in word)
-    options = {name: value if name == "subdir" else float(value) for name, value in given.items()}
+    options = {name: value if name in ("subdir", "clock") else float(value) for name, value in given.items()}
     if options.pop("noatime", False):
         options["flags"] = frozenset({"noatime"})
+    if options.pop("frozen", False):
+        ticks, clock = count(0.0, 1e-9), Path(options.pop("clock", "/dev/null"))
+        Inodes.__init__.__defaults__ = (lambda: clock.stat().st_size + next(ticks), *Inodes.__init__.__defaults__[1:])
     logging.basicConfig(level=logging.INFO)
     collect_rarely()
     status = 0

@@ -183,7 +183,8 @@ async def test_one_listing_fetches_nothing_ahead(site, autojump_clock):
 async def test_nearby_a_walk_asks_for_nothing_more(site, autojump_clock):
     site.core.round_trip_s = NEAR_S
     await site.waits(site.walk(await top_of(site, 2, (3,))))
-    assert (site.asked()["dir.readdir"], site.asked()["attr.getattr"]) == (4, 4 * 2 + 3)
+    entries, opens = 4 * 2 + 3, 4
+    assert site.asked() == {"dir.readdir": 4, "attr.getattr": entries + opens}
 
 
 async def test_a_listing_shows_what_was_done_before_its_open(site, autojump_clock):
@@ -239,11 +240,13 @@ async def test_names_at_hand_give_no_permission(site, autojump_clock, whose):
 async def test_an_open_goes_by_the_present_name(site, autojump_clock):
     directory = await site.listed_ahead()
     top = (await site.other.lookup(OWNER, ROOT, b"t")).object
-    await site.stat(top, b"d1")  # the listing gives no time-out to a directory that may be empty
+    entry = await site.mount.lookup(top, b"d1", site.user)
+    assert (entry.st_ino, entry.entry_timeout) == (directory, 0), "so the open begins with a LOOKUP"
+    site.call = OPEN
     await site.other.rename(OWNER, top, b"d1", top, b"moved")
     with pytest.raises(pyfuse3.FUSEError) as refused:
-        await site.list(directory)
-    assert refused.value.errno == errno.ESTALE
+        await site.list((await site.stat(top, b"d1")).st_ino)
+    assert refused.value.errno == errno.ENOENT
     assert not site.mount._directories._open
 
 

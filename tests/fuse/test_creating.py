@@ -9,10 +9,7 @@ import pytest
 
 from qunfs.fuse_client.purposes import flags_of_creation
 from qunfs.vfs.name_cache import PATIENCE_MIN
-from tests.fuse.conftest import as_user, refused
-
-OPTIONS = ("attr_timeout=1000", "entry_timeout=1000")
-"""Whatever a mount may believe, it believes for the length of a test."""
+from tests.fuse.conftest import FROZEN, as_user, needs_stacks, refused
 
 USER = 1234
 CREATE, EXCLUSIVE = os.O_CREAT | os.O_WRONLY, os.O_CREAT | os.O_EXCL | os.O_RDWR
@@ -20,17 +17,10 @@ OPENAT = {"x86_64": 257, "aarch64": 56}.get(os.uname().machine)
 STACK = "[<0>] fuse_lookup+0xb2/0x1e0\n[<0>] {}+0x12d/0x250\n[<0>] path_openat+0xca5/0x13d0\n"
 
 
-def sees_stacks() -> bool:
-    try:
-        return bool(Path("/proc/self/stack").read_bytes())
-    except OSError:
-        return False
-
-
 @pytest.fixture
 def two(mounter, namespace):
     """A directory at two mounts; the first has made it, and knows all names in it."""
-    b, a = mounter(namespace, "b", *OPTIONS), mounter(namespace, "a", *OPTIONS)
+    b, a = mounter(namespace, "b", *FROZEN), mounter(namespace, "a", *FROZEN)
     (a.path / "d").mkdir()
     yield a.path / "d", b.path / "d"
     for mount in (a, b):
@@ -53,7 +43,8 @@ def lookups(namespace, body) -> int:
     return namespace.calls().get("dir.lookup", 0) - before
 
 
-@pytest.mark.skipif(not sees_stacks() or OPENAT is None, reason="only who sees kernel stacks does without the lookup")
+@needs_stacks
+@pytest.mark.skipif(OPENAT is None, reason="the number of openat is not known here")
 def test_what_is_created_is_not_looked_up(two, namespace):
     a, _ = two
     assert lookups(namespace, lambda: make(a / "new", CREATE)) == 0
@@ -65,7 +56,8 @@ def test_what_is_created_is_not_looked_up(two, namespace):
     assert lookups(namespace, lambda: make(a / "read", os.O_CREAT | os.O_RDONLY)) == 1
 
 
-@pytest.mark.skipif(not sees_stacks() or OPENAT is None, reason="only who sees kernel stacks does without the lookup")
+@needs_stacks
+@pytest.mark.skipif(OPENAT is None, reason="the number of openat is not known here")
 def test_a_directory_in_which_much_is_created_is_listed_once(two, namespace):
     a, b = two
     (b.parent / "e").mkdir()

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from tests.fuse.conftest import in_child, refused
+from tests.fuse.conftest import in_child, needs_calls, refused
 from tests.support.programs import eventually
 
 
@@ -320,7 +320,10 @@ def test_set_id_bits(m):
     assert stat.S_IMODE((m / "f").stat().st_mode) == 0o4755, "the write came before"
 
 
-def test_no_calls_that_need_not_be(m, namespace):
+@needs_calls
+def test_no_calls_that_need_not_be(frozen, namespace):
+    m = frozen.path
+
     def counted(body):
         before = namespace.calls()
         body()

@@ -7,14 +7,22 @@ from contextlib import contextmanager
 
 import pytest
 
+from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
-from tests.fuse.conftest import as_user
+from tests.fuse.conftest import FROZEN, _checked, as_user
 from tests.fuse.namespace import SERVERS
 
 OPENS = 40
+
+
+@pytest.fixture(params=["seen", "hidden"])
+def mount(request, mounter, namespace, monkeypatch):
+    if request.param == "hidden":
+        monkeypatch.setenv(HIDE_CALLERS, "1")
+    yield from _checked(mounter(namespace, "m", *FROZEN))
 
 
 @contextmanager

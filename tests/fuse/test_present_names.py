@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager
 import pytest
 
 from qunfs.fuse_client.purposes import Purpose, purpose_of
-from tests.fuse.conftest import Mounter, _open_directory, as_user, refused
+from tests.fuse.conftest import Mounter, _open_directory, as_user, needs_calls, refused
 from tests.fuse.namespace import Namespace
 
 OPTIONS = ("attr_timeout=1000", "entry_timeout=1000")
@@ -328,14 +328,14 @@ def test_a_moved_directory_is_listed_while_something_else_is_renamed(two):
         renaming.result()
 
 
-def test_an_open_asks_once_and_a_stat_never(mounts):
-    here, _, served = mounts
-    path = here.path / "counted"
+@needs_calls
+def test_an_open_asks_once_and_a_stat_never(frozen, namespace):
+    path = frozen.path / "counted"
 
     def asked(call):
-        before = served.asked()
+        before = namespace.asked()
         call(path)
-        return served.asked() - before
+        return namespace.asked() - before
 
     path.write_text("one")
     assert [asked(call) for call in (os.stat, opened, os.stat, opened)] == [0, 1, 0, 1]

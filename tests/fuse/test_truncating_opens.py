@@ -5,7 +5,6 @@ import errno
 import mmap
 import os
 import random
-import statistics
 import struct
 from collections import Counter
 from contextlib import closing
@@ -20,7 +19,7 @@ from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.folder import ContentStore
-from tests.fuse.conftest import as_user, in_child, refused
+from tests.fuse.conftest import as_user, in_child, needs_calls, refused
 from tests.fuse.namespace import SERVERS, new_core
 from tests.fuse.samples import FIELDS
 
@@ -80,7 +79,10 @@ def test_nor_are_the_pages_of_a_mapping_lost(m):
 
 
 def test_a_file_that_was_replaced_elsewhere_is_not_emptied_in_its_place(mounter, namespace):
-    one, late = mounter(namespace, "one"), mounter(namespace, "late", "nocto", "attr_timeout=60", "entry_timeout=60")
+    one, late = (
+        mounter(namespace, "one"),
+        mounter(namespace, "late", "revalidate=0", "attr_timeout=60", "entry_timeout=60"),
+    )
     (late.path / "f").write_bytes(b"old")
     (one.path / "tmp").write_bytes(b"theirs")
     (one.path / "tmp").rename(one.path / "f")
@@ -89,6 +91,7 @@ def test_a_file_that_was_replaced_elsewhere_is_not_emptied_in_its_place(mounter,
     assert (late.path / "f").stat().st_ino == (one.path / "f").stat().st_ino
 
 
+@needs_calls
 def test_it_takes_a_file_over_before_the_open_returns(mounter, namespace):
     one, other = mounter(namespace, "one", "attr_timeout=0"), mounter(namespace, "other")
     (one.path / "f").write_bytes(b"old")
@@ -113,15 +116,14 @@ def test_a_truncation_that_the_replicas_refuse_fails_the_open(mounter, namespace
     assert (late.path / "f").read_bytes() == b"precious"
 
 
-def test_it_takes_no_round_trip_but_the_truncation_itself(mount, namespace):
+def test_it_takes_no_round_trip_but_the_truncation_itself(frozen, namespace):
     def calls(flags):
         before = Counter(namespace.calls())
-        os.close(os.open(mount.path / "f", flags))
+        os.close(os.open(frozen.path / "f", flags))
         return (Counter(namespace.calls()) - before).total()
 
-    (mount.path / "f").write_bytes(b"old")
-    extra = [calls(os.O_WRONLY | os.O_TRUNC) - calls(os.O_WRONLY) for _ in range(9)]  # some ask for expired names
-    assert statistics.mode(extra) == 1
+    (frozen.path / "f").write_bytes(b"old")
+    assert [calls(os.O_WRONLY | os.O_TRUNC) - calls(os.O_WRONLY) for _ in range(3)] == [1, 1, 1]
 
 
 def test_it_fails_if_the_mount_is_killed_before_the_file_is_empty(mounter, namespace):
@@ -165,7 +167,8 @@ async def test_a_writer_that_cannot_be_seen_gets_errors_until_it_has_truncated(t
 
 
 @pytest.mark.parametrize("keeps_backup", [True, False])
-def test_a_file_that_is_saved_elsewhere_after_the_open_request_is_left_alone(mount, namespace, keeps_backup):
+def test_a_file_that_is_saved_elsewhere_after_the_open_request_is_left_alone(frozen, namespace, keeps_backup):
+    mount = frozen
     editor, root = MetadataService(namespace.core, SERVERS, random.getrandbits), Credentials(0, 0)
 
     async def save():

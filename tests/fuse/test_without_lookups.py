@@ -4,11 +4,10 @@ import errno
 import os
 import stat
 import time
-from pathlib import Path
 
 import pytest
 
-from tests.fuse.conftest import as_user, refused
+from tests.fuse.conftest import FROZEN, as_user, needs_calls, refused
 
 TIMEOUT_S = 1.0
 OPTIONS = (f"attr_timeout={TIMEOUT_S}", f"entry_timeout={TIMEOUT_S}")
@@ -39,28 +38,23 @@ def keep_busy(directory, seconds=1.5 * TIMEOUT_S):
 def counted(namespace, body):
     before = namespace.calls()
     body()
-    calls = {name: n - before.get(name, 0) for name, n in namespace.calls().items() if n != before.get(name, 0)}
-    calls.pop("dir.find", None)  # for the directories on the way, as time passes
-    return calls
+    return {name: n - before.get(name, 0) for name, n in namespace.calls().items() if n != before.get(name, 0)}
 
 
-@pytest.fixture
-def opened(two):
-    """The directory by way of a descriptor: nobody has to look it up itself."""
-    fd = os.open(two[0], os.O_RDONLY)
-    yield Path(f"/proc/self/fd/{fd}")
-    os.close(fd)
-
-
-def test_a_busy_directory_needs_no_lookups(opened, namespace):
-    a = opened
+@needs_calls
+def test_a_busy_directory_needs_no_lookups(mounter, namespace, tmp_path):
+    clock = tmp_path / "clock"
+    clock.touch()
+    a = mounter(namespace, "a", *FROZEN, f"clock={clock}").path
     for name in "fgh":
         (a / name).write_bytes(b"text")
-    calls = counted(namespace, lambda: keep_busy(a))
-    assert calls["dir.lookup"] == 2 * calls["dir.create"], "touch() looks for a name that is not there, and makes it"
+    for seconds in (600, 1200):  # The attributes of the files expire, but the directory's are renewed in time.
+        os.truncate(clock, seconds)
+        calls = counted(namespace, (a / "busy").touch)
+        assert calls["dir.lookup"] == 2 * calls["dir.create"], "touch() looks for a missing name, and makes it"
+        (a / "busy").unlink()
     assert counted(namespace, lambda: (a / "f").exists()) == {"attr.getattr": 1}
-    # once if the open comes at once after the kernel's question, which it need not where others are at work
-    assert counted(namespace, lambda: (a / "g").read_bytes()) in [{"dir.lookup": n, "attr.getattr": n} for n in (1, 2)]
+    assert counted(namespace, lambda: (a / "g").read_bytes()) == {"dir.lookup": 1, "attr.getattr": 1}
     assert counted(namespace, lambda: (a / "h").unlink()) == {"dir.remove": 1}
     assert counted(namespace, lambda: (a / "none").exists()) == {"dir.lookup": 1}
 
@@ -83,7 +77,7 @@ def test_a_name_is_there_as_soon_as_another_mount_has_made_it(two, known):
 
 
 def test_where_mounts_believe_more_a_directory_that_was_listed_needs_no_lookups(mounter, namespace):
-    mount = mounter(namespace, "m", *OPTIONS, "revalidate=0")
+    mount = mounter(namespace, "m", *OPTIONS, "revalidate=0", "frozen=1")
     d = mount.path / "d"
     d.mkdir()
     (d / "f").touch()

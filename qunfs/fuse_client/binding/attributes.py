@@ -123,13 +123,20 @@ def unknown_entry(obj: int, kind: ftype3) -> pyfuse3.EntryAttributes:
     """Return a directory entry of which only the type and an id, perhaps a made-up one, are known.
 
     The kernel must only list it.  If it believed the entry, it would drop what it has under that name and detach what
-    is mounted below.  It believes no entry whose inode is 0.  pyfuse3 sets the inode and the id that readdir(3) shows
-    together, so the inode is cleared in the object's memory, at the beginning of its own data.
+    is mounted below.  It believes no entry whose node id is 0.
     """
     entry = pyfuse3.EntryAttributes()
     entry.st_ino = obj
     entry.st_mode = _FORMAT[kind]
-    ctypes.c_uint64.from_address(id(entry) + object.__basicsize__).value = 0
-    if entry.st_ino:
-        raise RuntimeError("this release of pyfuse3 keeps inodes elsewhere: install the one that constraints.txt names")
+    set_node_id(entry, 0)
     return entry
+
+
+def set_node_id(entry: pyfuse3.EntryAttributes, node_id: int) -> None:
+    """Change the node id of an entry, but not the inode number that programs see.
+
+    pyfuse3 only sets both together, so this writes to the object's memory, where the node id comes first.
+    """
+    ctypes.c_uint64.from_address(id(entry) + object.__basicsize__).value = node_id
+    if entry.st_ino != node_id:
+        raise RuntimeError("this release of pyfuse3 keeps inodes elsewhere: install the one that constraints.txt names")

@@ -1,0 +1,230 @@
+"""Which names the kernel and the mount may cache, tested without a kernel and on a simulated clock."""
+
+import errno
+import os
+import random
+from contextlib import closing
+from types import SimpleNamespace
+
+import pyfuse3
+import pytest
+import trio
+
+from qunfs.fuse_client import purposes
+from qunfs.fuse_client.kernel_names import SLACK_S, Dentries
+from qunfs.fuse_client.operations import QunfsOperations
+from qunfs.nfs.beliefs import BELIEF_S
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import createmode3, sattr3
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import OperationGivenUp
+from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.files import Files
+from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.inodes import Inodes
+from qunfs.vfs.name_cache import NameCache
+from tests.fuse.namespace import SERVERS, new_core
+from tests.fuse.samples import FIELDS
+
+WHO, THREAD = Credentials(0, 0), 1 << 30
+GUARDED = createmode3.GUARDED
+CONTEXT = SimpleNamespace(uid=0, gid=0, pid=THREAD)
+
+
+@pytest.fixture
+def service():
+    return MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)
+
+
+@pytest.fixture
+def store(tmp_path):
+    with closing(ContentStore(tmp_path)) as made:
+        yield made
+
+
+@pytest.fixture
+def opening(monkeypatch):
+    """Have /proc show every thread in an open(2)."""
+    monkeypatch.setattr(purposes, "call_of", lambda *_: max(purposes._FLAGS_AT, key=int) + b" 0x0 0x0 0x0")
+
+
+async def make_path(service, *names):
+    made = [ROOT]
+    for name in names:
+        made.append((await service.mkdir(WHO, made[-1], name)).obj)
+    return made[1:]
+
+
+async def walk(mount, *names):
+    obj = ROOT
+    for name in names:
+        obj = (await mount.lookup(obj, name, CONTEXT)).st_ino
+    return obj
+
+
+async def fails_with(code, request):
+    with pytest.raises(pyfuse3.FUSEError) as raised:
+        await request
+    assert raised.value.errno == code
+
+
+def record_lookups(service, monkeypatch):
+    asked, lookup = [], service.lookup
+    monkeypatch.setattr(service, "lookup", lambda who, at, name: asked.append(name) or lookup(who, at, name))
+    return asked
+
+
+async def test_the_kernel_caches_no_name_that_another_client_can_change(autojump_clock, service, store):
+    mount = QunfsOperations(service, store)
+    await make_path(service, b"d", b"entry")
+    await service.create(WHO, ROOT, b"f", GUARDED)
+    await service.symlink(WHO, ROOT, b"link", sattr3(), b"f")
+    await walk(mount, b"d", b"entry")
+    assert [(await mount.lookup(ROOT, name, CONTEXT)).entry_timeout for name in (b"d", b"f", b"link")] == [0, 0, 0]
+
+
+async def test_renaming_a_directory_outlasts_the_belief_in_its_name(autojump_clock, service, store, opening):
+    mount = QunfsOperations(service, store)
+    await make_path(service, b"cur", b"entry")
+    await walk(mount, b"cur", b"entry")
+    await QunfsOperations(service, store).rename(ROOT, b"cur", ROOT, b"old", 0, CONTEXT)
+    await fails_with(errno.ENOENT, walk(mount, b"cur"))
+
+
+async def test_an_expired_path_is_confirmed_by_its_first_lookup(autojump_clock, service, store, opening, monkeypatch):
+    mount, path = QunfsOperations(service, store), [b"a", b"b", b"c", b"d"]
+    await make_path(service, *path)
+    await walk(mount, *path)
+    await trio.sleep(2 * BELIEF_S)
+    asked = record_lookups(service, monkeypatch)
+    await walk(mount, b"a")
+    assert sorted(asked) == path
+    await walk(mount, b"a", b"b", b"c")
+    assert sorted(asked) == path
+
+
+async def test_a_hidden_caller_does_not_find_a_removed_directory(autojump_clock, service, store):
+    """It may be in mkdir(2), which the kernel would fail with EEXIST."""
+    mount = QunfsOperations(service, store)
+    directory, _ = await make_path(service, b"d", b"entry")
+    await walk(mount, b"d", b"entry")
+    await service.rmdir(WHO, directory, b"entry")
+    await service.rmdir(WHO, ROOT, b"d")
+    await fails_with(errno.ENOENT, walk(mount, b"d"))
+
+
+async def test_a_hidden_caller_uses_the_cached_path_to_a_delegated_object(autojump_clock, service, store, monkeypatch):
+    mount, lease = QunfsOperations(service, store), b"lease"
+    above = [ROOT, 0, *await make_path(service, b"a", b"b")]
+    monkeypatch.setattr(mount._files.write_back, "lease", lambda: lease)
+    monkeypatch.setattr(mount._files.write_back, "lease_on", lambda obj: b"" if obj in above else lease)
+    await mount.mkdir(await walk(mount, b"a", b"b"), b"own", 0o755, CONTEXT)
+    asked = record_lookups(service, monkeypatch)
+    await walk(mount, b"a", b"b")
+    assert asked == []
+    lease = b""
+    await walk(mount, b"a", b"b")
+    assert asked == [b"a", b"b"]
+
+
+async def test_the_retry_after_estale_gets_the_new_directory(autojump_clock, service, store, opening):
+    mount = QunfsOperations(service, store)
+    old, _ = await make_path(service, b"d", b"entry")
+    await walk(mount, b"d", b"entry")
+    await service.rmdir(WHO, old, b"entry")
+    await service.rmdir(WHO, ROOT, b"d")
+    (new,) = await make_path(service, b"d")
+    await trio.sleep(BELIEF_S / 10)
+    assert await walk(mount, b"d") == old
+    await fails_with(errno.ESTALE, walk(mount, b"d", b"f"))
+    assert await walk(mount, b"d") == new
+
+
+async def test_a_name_is_not_forgotten_for_lack_of_room_while_it_may_be_used(autojump_clock, store):
+    dentries = Dentries(Files(store, Inodes(1.0, trio.current_time, 3), NameCache()), 1.0)  # The root has an inode too.
+    for obj in (2001, 2002, 2003):
+        dentries.bind(ROOT, b"%d" % obj, obj, trio.current_time())
+    assert [dentry.name for dentry in dentries.of(2001)] == [b"2001"]
+    await trio.sleep(2.0 + SLACK_S)
+    dentries.bind(ROOT, b"2004", 2004, trio.current_time())
+    assert [obj for obj in range(2001, 2005) if dentries.of(obj)] == [2003, 2004]
+
+
+@pytest.mark.parametrize("size", [0, 3])
+async def test_only_an_empty_file_outlives_its_removal(autojump_clock, service, store, size):
+    mount = QunfsOperations(service, store)
+    obj = (await service.create(WHO, ROOT, b"f", GUARDED, sattr3(mode=0o644))).obj
+    await service.setattr(WHO, obj, sattr3(size=size))
+    await walk(mount, b"f")
+    await service.remove(WHO, ROOT, b"f")
+    if size:
+        await fails_with(errno.ESTALE, mount.open(obj, os.O_RDONLY, CONTEXT))
+    else:
+        opened = await mount.open(obj, os.O_RDONLY, CONTEXT)
+        assert (await mount.getattr(obj, CONTEXT)).st_nlink == 0
+        await mount.release(opened.fh)
+
+
+async def test_a_filled_file_does_not_outlive_its_removal_as_an_older_empty_version(autojump_clock, service, store):
+    mount = QunfsOperations(service, store)
+    opened, entry = await mount.create(ROOT, b"f", 0o100644, 0, CONTEXT)
+    await service.setattr(WHO, entry.st_ino, sattr3(size=3))
+    await walk(mount, b"f")
+    await service.remove(WHO, ROOT, b"f")
+    await fails_with(errno.ESTALE, mount.open(entry.st_ino, os.O_RDONLY, CONTEXT))
+    await mount.release(opened.fh)
+
+
+async def test_a_truncation_spares_a_backup_that_another_program_has_found(autojump_clock, service, store, opening):
+    mount = QunfsOperations(service, store)
+    created, entry = await mount.create(ROOT, b"f", 0o100644, os.O_RDWR, CONTEXT)
+    await mount.write(created.fh, 0, b"text")
+    await mount.release(created.fh)
+    opened = await mount.open(await walk(mount, b"f"), os.O_WRONLY, CONTEXT)
+    await service.rename(WHO, ROOT, b"f", ROOT, b"backup")
+    await walk(mount, b"backup")
+    size = SimpleNamespace(**dict.fromkeys(FIELDS, False) | {"update_size": True})
+    await fails_with(errno.ESTALE, mount.setattr(entry.st_ino, pyfuse3.EntryAttributes(), size, None, CONTEXT))
+    assert (await service.getattr(WHO, entry.st_ino)).obj_attributes.size == 4
+    await mount.release(opened.fh)
+
+
+async def test_the_purpose_is_read_when_the_caller_has_gone_to_sleep(autojump_clock, monkeypatch):
+    call = max(purposes._FLAGS_AT, key=int) + b" 0x0 0x0 0x0"
+    monkeypatch.setattr(purposes, "read_proc", lambda _: b"running" if trio.current_time() < 1 else call)
+    assert await purposes.wait_for_purpose(THREAD) is purposes.Purpose.OPENS
+
+
+@pytest.mark.parametrize("case", ["overtaken", "given up"])
+async def test_a_delegated_object_is_not_found_by_a_name_that_this_mount_took_away(service, store, monkeypatch, case):
+    mount, lookup, rename = QunfsOperations(service, store), service.lookup, service.rename
+    for method in ("lease", "lease_on"):
+        monkeypatch.setattr(mount._files.write_back, method, lambda *_: b"lease")
+
+    async def overtaken(*arguments):
+        monkeypatch.setattr(service, "lookup", lookup)
+        found = await lookup(*arguments)
+        await mount.rename(ROOT, b"old", ROOT, b"new", 0, CONTEXT)
+        return found
+
+    async def given_up(*arguments, **more):
+        await rename(*arguments, **more)
+        raise OperationGivenUp
+
+    await service.create(WHO, ROOT, b"old", GUARDED, sattr3())
+    await mount.on_lookup(ROOT, b"old", CONTEXT)
+    if case == "overtaken":
+        monkeypatch.setattr(service, "lookup", overtaken)
+        await mount.on_lookup(ROOT, b"old", CONTEXT)
+    else:
+        await mount.on_lookup(ROOT, b"old", CONTEXT)
+        with pytest.raises(pyfuse3.FUSEError):  # A refusal makes the name cache forget the name.
+            await mount.rename(ROOT, b"old", ROOT, b"x" * 256, 0, CONTEXT)
+        await mount.on_lookup(ROOT, b"old", CONTEXT)
+        monkeypatch.setattr(service, "rename", given_up)
+        with pytest.raises(pyfuse3.FUSEError):
+            await mount.rename(ROOT, b"old", ROOT, b"new", 0, CONTEXT)
+    assert (await lookup(WHO, ROOT, b"new")).object
+    with pytest.raises(pyfuse3.FUSEError) as raised:
+        await mount.on_lookup(ROOT, b"old", CONTEXT)
+    assert raised.value.errno == errno.ENOENT
