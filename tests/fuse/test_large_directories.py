@@ -181,7 +181,8 @@ async def test_a_long_listing_brings_attributes_only_if_they_are_used(site, auto
     if looks:
         await site.stat(site.top, b"f0")
     shown = await site.read(handle)
-    assert site.asked()["attr.getattr"] == (3000 if looks else prefetch.ANSWER_ENTRIES - 2)
+    entries, opens = 3000 if looks else prefetch.ANSWER_ENTRIES - 2, 1
+    assert site.asked()["attr.getattr"] == entries + opens
     assert list(shown) == list(site.objects)
     assert all(stat.S_ISREG(entry.st_mode) for entry in shown.values())
 

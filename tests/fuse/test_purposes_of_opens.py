@@ -18,7 +18,7 @@ pytestmark = pytest.mark.skipif(os.uname().machine != "x86_64", reason="the numb
         (b"2 0x7ffd 0x241 0x1b6 0x0", Purpose.OPENS, True),
         (b"2 0x7ffd 0xc1 0x3b6 0x0", Purpose.CLAIMS, False),
         (b"85 0x7ffd 0x1b6 0x0 0x0", Purpose.UNKNOWN, True),  # A 32-bit program's readlink has the number of creat.
-        (b"76 0x7ffd 0x200 0x200 0x0", Purpose.UNKNOWN, None),
+        (b"76 0x7ffd 0x200 0x200 0x0", Purpose.USES, None),
         (b"", Purpose.UNKNOWN, None),
     ],
 )
