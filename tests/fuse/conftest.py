@@ -22,7 +22,7 @@ FROZEN = ("attr_timeout=1000", "entry_timeout=1000", "frozen=1")
 
 def _shows_parent(name: str) -> bool:
     """Return whether a child process, such as a mount, may read one of this process's files in /proc."""
-    return bool(subprocess.run(["cat", f"/proc/{os.getpid()}/{name}"], capture_output=True, check=False).stdout)
+    return subprocess.run(["cat", f"/proc/{os.getpid()}/{name}"], capture_output=True, check=False).returncode == 0
 
 
 needs_calls = pytest.mark.skipif(not _shows_parent("syscall"), reason="/proc does not show system calls to this user")

@@ -129,15 +129,29 @@ async def test_a_hidden_caller_uses_the_cached_path_to_a_delegated_object(autoju
 
 async def test_the_retry_after_estale_gets_the_new_directory(autojump_clock, service, store, opening):
     mount = QunfsOperations(service, store)
-    old, _ = await make_path(service, b"d", b"entry")
-    await walk(mount, b"d", b"entry")
-    await service.rmdir(WHO, old, b"entry")
-    await service.rmdir(WHO, ROOT, b"d")
-    (new,) = await make_path(service, b"d")
+    outer, old, _ = await make_path(service, b"a", b"b", b"entry")
+    await walk(mount, b"a", b"b", b"entry")
+    for name in ((old, b"entry"), (outer, b"b"), (ROOT, b"a")):
+        await service.rmdir(WHO, *name)
+    _, new = await make_path(service, b"a", b"b")
     await trio.sleep(BELIEF_S / 10)
-    assert await walk(mount, b"d") == old
-    await fails_with(errno.ESTALE, walk(mount, b"d", b"f"))
-    assert await walk(mount, b"d") == new
+    assert await walk(mount, b"a", b"b") == old
+    await fails_with(errno.ESTALE, walk(mount, b"a", b"b", b"f"))
+    assert await walk(mount, b"a", b"b") == new
+
+
+@pytest.mark.parametrize("confirmed", [False, True])
+async def test_only_an_unconfirmed_move_leads_to_a_placeholder(autojump_clock, service, store, monkeypatch, confirmed):
+    monkeypatch.setattr(pyfuse3, "invalidate_inode", lambda *_, **__: None)  # The kernel keeps every inode.
+    mount = QunfsOperations(service, store)
+    parent, job = await make_path(service, b"old", b"job")
+    await walk(mount, b"old", b"job")
+    await service.rename(WHO, parent, b"job", ROOT, b"job")
+    entry = await mount.lookup(ROOT, b"job", CONTEXT)
+    assert (entry.st_ino, entry.attr_timeout) == (job, 0)
+    if confirmed:
+        await mount.getattr(job, CONTEXT)
+    assert (await walk(mount, b"job") == job) is confirmed
 
 
 async def test_a_name_is_not_forgotten_for_lack_of_room_while_it_may_be_used(autojump_clock, store):
