@@ -44,8 +44,9 @@ def store(tmp_path):
 
 @pytest.fixture
 def opening(monkeypatch):
-    """Have /proc show every thread in an open(2)."""
-    monkeypatch.setattr(purposes, "call_of", lambda *_: max(purposes._FLAGS_AT, key=int) + b" 0x0 0x0 0x0")
+    """Have /proc show every thread in an open(2), unless it is hidden."""
+    call = max(purposes._FLAGS_AT, key=int) + b" 0x0 0x0 0x0"
+    monkeypatch.setattr(purposes, "call_of", lambda thread, *_: call if thread else b"")
 
 
 async def make_path(service, *names):
@@ -189,18 +190,34 @@ async def test_a_filled_file_does_not_outlive_its_removal_as_an_older_empty_vers
     await mount.release(opened.fh)
 
 
-async def test_a_truncation_spares_a_backup_that_another_program_has_found(autojump_clock, service, store, opening):
+@pytest.mark.parametrize("threads", [(THREAD + 1, THREAD + 2), (0, 0)], ids=["seen", "hidden"])
+async def test_truncations_spare_a_file_renamed_since_their_lookups(autojump_clock, service, store, opening, threads):
     mount = QunfsOperations(service, store)
+    callers = [SimpleNamespace(uid=0, gid=0, pid=thread) for thread in threads]
     created, entry = await mount.create(ROOT, b"f", 0o100644, os.O_RDWR, CONTEXT)
     await mount.write(created.fh, 0, b"text")
-    await mount.release(created.fh)
-    opened = await mount.open(await walk(mount, b"f"), os.O_WRONLY, CONTEXT)
+    await mount.flush(created.fh)
+
+    def truncate(caller):
+        size = SimpleNamespace(**dict.fromkeys(FIELDS, False) | {"update_size": True})
+        return mount.setattr(entry.st_ino, pyfuse3.EntryAttributes(), size, None, caller)
+
+    for caller in callers:
+        await mount.lookup(ROOT, b"f", caller)
     await service.rename(WHO, ROOT, b"f", ROOT, b"backup")
-    await walk(mount, b"backup")
-    size = SimpleNamespace(**dict.fromkeys(FIELDS, False) | {"update_size": True})
-    await fails_with(errno.ESTALE, mount.setattr(entry.st_ino, pyfuse3.EntryAttributes(), size, None, CONTEXT))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(
+            fails_with, errno.ESTALE, mount.lookup(ROOT, b"backup", SimpleNamespace(uid=0, gid=0, pid=0))
+        )
+        await trio.sleep(BELIEF_S)
+        await walk(mount, b"backup")
+        for caller in callers:
+            await fails_with(errno.ESTALE, truncate(caller))
+        await fails_with(errno.ENOENT, walk(mount, b"f"))
     assert (await service.getattr(WHO, entry.st_ino)).obj_attributes.size == 4
-    await mount.release(opened.fh)
+    await mount.lookup(ROOT, b"backup", callers[0])
+    assert (await truncate(callers[0])).st_size == 0
+    await mount.release(created.fh)
 
 
 async def test_the_purpose_is_read_when_the_caller_has_gone_to_sleep(autojump_clock, monkeypatch):
