@@ -36,7 +36,8 @@ def tool(name: str, *words: str | Path) -> str:
     program = shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin") or pytest.skip(f"needs {name}")
     done = subprocess.run([program, *words], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout + done.stderr
+    # The units name whoever runs the tests.
+    return re.sub(".*Special user nobody configured.*\n", "", done.stdout + done.stderr)
 
 
 def test_systemd_accepts_the_units_and_finds_them_confined(made: Path, tmp_path: Path) -> None:

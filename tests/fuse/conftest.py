@@ -25,6 +25,7 @@ def _shows_parent(name: str) -> bool:
     return subprocess.run(["cat", f"/proc/{os.getpid()}/{name}"], capture_output=True, check=False).returncode == 0
 
 
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to change owners, make devices or mount")
 needs_calls = pytest.mark.skipif(not _shows_parent("syscall"), reason="/proc does not show system calls to this user")
 needs_stacks = pytest.mark.skipif(not _shows_parent("stack"), reason="/proc does not show kernel stacks to this user")
 
@@ -184,6 +185,8 @@ def in_child(body: Callable[[], None]) -> None:
 
 def as_user(uid: int, body: Callable[[], None], groups: tuple[int, ...] = ()) -> None:
     """Run a function as an unprivileged user."""
+    if os.geteuid() != 0:
+        pytest.skip("needs root to act as another user")
 
     def as_somebody_else() -> None:
         os.setgroups(groups)

@@ -1,5 +1,6 @@
 """A namespace that outlives the mounts on it: LocalQu behind a Unix socket, in a thread of the test process."""
 
+import os
 import pickle
 import random
 import secrets
@@ -44,8 +45,8 @@ class PlainLocalQu(LocalQu):
         return other
 
 
-def new_core() -> PlainLocalQu:
-    core = PlainLocalQu(REGISTRY, genesis_rows(0, 0, 0o755, time.time_ns()))
+def new_core(uid: int = 0, gid: int = 0) -> PlainLocalQu:
+    core = PlainLocalQu(REGISTRY, genesis_rows(uid, gid, 0o755, time.time_ns()))
     core.state.now = time.time_ns()
     return core
 
@@ -98,7 +99,7 @@ class Namespace:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.core = new_core()
+        self.core = new_core(os.geteuid(), os.getegid())
         self.clients: list[PlainLocalQu] = []
         self._answers_only = False
         self._asked = self._answered = 0
@@ -115,7 +116,8 @@ class Namespace:
         """The name of one in the root, of which no mount knows anything yet."""
         name = secrets.token_hex(8)
         service = MetadataService(self.core, SERVERS, random.getrandbits)
-        making = (service.mkdir, Credentials(0, 0), ROOT, name.encode(), sattr3(mode=0o755))
+        owner = Credentials(os.geteuid(), os.getegid())
+        making = (service.mkdir, owner, ROOT, name.encode(), sattr3(mode=0o755))
         assert trio.from_thread.run(*making, trio_token=self._token).status is nfsstat3.NFS3_OK
         return name
 

@@ -6,6 +6,7 @@ it: the size of that file is the time in seconds.
 """
 
 import logging
+import os
 import random
 import signal
 import sys
@@ -31,7 +32,7 @@ async def _cancel_on_signal(scope: trio.CancelScope) -> None:
 async def _run(mountpoint: Path, contents: Path, path: str | None, options: MountOptions) -> None:
     async with trio.open_nursery() as connection:
         if path is None:
-            core = new_core()
+            core = new_core(os.geteuid(), os.getegid())
         else:
             core = RemoteQu(await trio.open_unix_socket(path))
             connection.start_soon(core.receive)

@@ -19,7 +19,9 @@ from qunfs.host.threads import Capability, held_by
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
-from tests.fuse.conftest import refused
+from tests.fuse.conftest import needs_root, refused
+
+pytestmark = needs_root
 
 USER, FIRST, COUNT = 61001, 200_001, 1000
 """A user, who is root in a container of its own, and the users whom that has besides."""

@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.fuse.conftest import as_user
+from tests.fuse.conftest import as_user, needs_root
+
+pytestmark = needs_root
 
 SOMEBODY = 61001
 

@@ -8,7 +8,7 @@ import pytest
 
 from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.nfs.types import fattr3, ftype3
-from tests.fuse.conftest import refused
+from tests.fuse.conftest import needs_root, refused
 
 SECOND = 1_000_000_000
 FIRST, LAST = -(1 << 63), (1 << 63) - 1
@@ -36,6 +36,7 @@ def test_times_before_1970_and_after_2262(m, asked, kept):
     assert (seen.st_atime_ns, seen.st_mtime_ns) == (kept, kept)
 
 
+@needs_root
 def test_highest_user_and_group(m):
     (m / "f").touch()
     highest = (1 << 32) - 2

@@ -18,8 +18,10 @@ from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from qunfs.fuse_client.callers import Callers, Capability, CredentialCache, Need, to_open, to_set
 from qunfs.nfs.types import fattr3, ftype3
 from qunfs.protocol.model.operation import Credentials
-from tests.fuse.conftest import REPOSITORY, as_user, refused
+from tests.fuse.conftest import REPOSITORY, as_user, needs_root, refused
 from tests.support.programs import PATIENCE_S, skip_without_fuse
+
+pytestmark = needs_root
 
 USER, GROUP, OTHER_GROUP = 61001, 62000, 62001
 WHO = Credentials(USER, USER)

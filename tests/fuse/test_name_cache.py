@@ -5,7 +5,7 @@ import os
 import socket
 import stat
 
-from tests.fuse.conftest import refused
+from tests.fuse.conftest import needs_root, refused
 
 RENAME_NOREPLACE, RENAME_EXCHANGE = 1, 2
 
@@ -178,6 +178,7 @@ def test_rename_flags(m):
         renameat2(m / "b", m / "c", RENAME_EXCHANGE | RENAME_NOREPLACE)
 
 
+@needs_root
 def test_special_files(m):
     os.mkfifo(m / "fifo", 0o640)
     os.mknod(m / "disk", stat.S_IFBLK | 0o600, os.makedev(259, 70000))
@@ -208,6 +209,7 @@ def test_names(m):
     assert b"\xff \n\x01*" in os.listdir(os.fsencode(m))
 
 
+@needs_root
 def test_modes_and_owners(m):
     (m / "f").touch()
     os.chmod(m / "f", 0o1640)
@@ -241,7 +243,7 @@ def test_extended_attributes(m):
         os.removexattr(path, "user.one")
         with refused(errno.ENODATA):
             os.getxattr(path, "user.one")
-    with refused(errno.EOPNOTSUPP):
+    with refused(errno.EPERM if os.geteuid() else errno.EOPNOTSUPP):
         os.setxattr(m / "f", "security.other", b"x")
 
 

@@ -173,7 +173,7 @@ def test_a_file_that_is_saved_elsewhere_after_the_open_request_is_left_alone(fro
 
     async def save():
         await (editor.rename(root, ROOT, b"f", ROOT, b"f~") if keeps_backup else editor.remove(root, ROOT, b"f"))
-        await editor.create(root, ROOT, b"f", createmode3.GUARDED, sattr3(mode=0o644))
+        await editor.create(root, ROOT, b"f", createmode3.GUARDED, sattr3(mode=0o666))
 
     (mount.path / "f").write_bytes(b"old")
     namespace.clients[0].before_update.append(save)

@@ -11,7 +11,9 @@ import time
 import pytest
 
 from qunfs.fuse_client.callers import CredentialCache
-from tests.fuse.conftest import as_user, in_child, refused
+from tests.fuse.conftest import as_user, in_child, needs_root, refused
+
+pytestmark = needs_root
 
 ALICE, BOB = 61001, 61002
 
