@@ -156,7 +156,7 @@ def test_bad_arguments(tmp_path: Path, arguments: dict[str, object], complaint: 
         (r"^mode = ", "local_sockets = false\nmode = ", "genesis.local_sockets must be at the top of the file"),
         (r"\Z", "local_sockets = false", "client[1].local_sockets must be at the top of the file"),
         (r"^mode = .*$", "mode = 0o10000", "genesis.mode must be a whole number"),
-        (r"^uid = 0$", "uid = -1", "genesis.uid must be a whole number"),
+        (r"^uid = \d+$", "uid = -1", "genesis.uid must be a whole number"),
         (r"^index = 5$", "index = 4", r"server[5].index must be a whole number from 5 to 5"),
         (r'^host = "127.0.0.1"$', 'host = "a b"', "server[0].host must be a host name or an address"),
         (r"^port = \d+$", 'port = "80"', "server[0].port must be a whole number"),
