@@ -39,6 +39,7 @@ def test_everything_that_names_the_directory_is_ended_and_nothing_else(
             child.wait()
 
 
+@needs_fuse
 def test_a_system_that_cannot_be_set_up_leaves_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(processes, "SERVE", "no_such_module")
 
@@ -57,6 +58,7 @@ def test_a_system_that_cannot_be_set_up_leaves_nothing(tmp_path: Path, monkeypat
     ]
 
 
+@needs_fuse
 def test_a_place_that_cannot_be_written_to_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with (
