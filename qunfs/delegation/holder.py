@@ -80,8 +80,8 @@ class Holder(StandIn):
         self._sent: dict[int, _Request] = {}
         self._own: dict[int, Callable[[Completion], None]] = {}
         """By ticket, what follows an operation that no caller has asked for."""
-        self._holding = self._stepping = self._returning = 0
-        """The tickets of keeping a lease, of its next step, and of giving it back."""
+        self._holding = self._stepping = self._beating = self._returning = 0
+        """The tickets of keeping a lease, of its next step, of a heartbeat, and of giving it back."""
         self._updates_of: dict[int, int] = {}
         self._made: deque[int] = deque(maxlen=_MADE_MAX)
         """The last directories that were made without a lease."""
@@ -105,7 +105,7 @@ class Holder(StandIn):
         return self._write_through(call.under(self.tenure.lease)) if answer is None else self._answer(answer)
 
     def chain_due(self) -> float | None:
-        """From when :meth:`take_output` has the next chain.  Gathering changes nothing else of :meth:`next_tick`."""
+        """Return when :meth:`take_output` has the next chain."""
         return self.sender.due(bool(self._held_back) or not self.tenure.lease or self.tenure.is_asked())
 
     def submit_flush(self, now: float, until: int | None = None) -> int:
@@ -164,8 +164,7 @@ class Holder(StandIn):
         return super().take_output()
 
     def next_tick(self) -> float | None:
-        soonest, due = super().next_tick(), self.chain_due()
-        return soonest if due is None or (soonest is not None and soonest < due) else due
+        return _earlier(_earlier(super().next_tick(), self.chain_due()), self._heartbeat_due())
 
     def overdue(self, since: float) -> list[float]:
         began = super().overdue(since)
@@ -334,12 +333,26 @@ class Holder(StandIn):
         due = self.chain_due()
         if due is not None and due <= self._now:
             self._send_chain()
+        due = self._heartbeat_due()
+        if due is not None and due <= self._now:
+            first = self.backlog.entries[0].member
+            self._beating = self._submit(self.tenure.heartbeat(first.lease, first.credentials), self._now, at_once=True)
+            self._own[self._beating] = self._heartbeat_ended
         if not self._stepping and self.tenure.wants_step(not self.backlog.entries):
             self._stepping = self._submit(self.tenure.step(), self._now, at_once=True)
             self._own[self._stepping] = self._stepped
         if self.tenure.owed and not self._returning and self._may_give_back():
             self._returning = self._submit(self.tenure.give_back(), self._now, at_once=True)
             self._own[self._returning] = self._given_back
+
+    def _heartbeat_due(self) -> float | None:
+        """Return when to send a heartbeat.  Nobody should wait for a queue that only an operator can unblock."""
+        if self._beating or not self.backlog.entries or self.sender.obstacle is not None:
+            return None
+        return self.tenure.heartbeat_due()
+
+    def _heartbeat_ended(self, _completion: Completion) -> None:
+        self._beating = 0
 
     def _stepped(self, _completion: Completion) -> None:
         self._stepping = 0
@@ -414,6 +427,10 @@ class Holder(StandIn):
         if call.method == TAKE or self._names_a_loss(call):
             return None
         return self.gather_here(call, self._now)
+
+
+def _earlier(one: float | None, other: float | None) -> float | None:
+    return one if other is None or (one is not None and one < other) else other
 
 
 def _without_followed(completion: Completion) -> Completion:

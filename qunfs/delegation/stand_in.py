@@ -26,6 +26,7 @@ from qunfs.protocol.client.group import BYTES_MAX, as_member
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import BUFFERS, Client
+from qunfs.protocol.model.lease import new_lease, object_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.operation import Answer, Call, Code, Credentials, Operation, Registry
 from qunfs.protocol.model.packing import new_tuple
@@ -73,6 +74,7 @@ class StandIn(Client):
         """Begin, once.  ``tag`` is the same at each start of a mount, and ``session``, for chains, is never."""
         self._mode, self.tenure, self.backlog = mode, Tenure(self._context, tag), backlog
         self.sender = Sender(backlog, session, self._quorums.n, tell)
+        self._context.passes.own_object = object_of(new_lease(self._context.identity.client, tag, 0))
 
     def answer_here(self, calls: Sequence[Call], now: float) -> list[Answer] | None:
         """What the copies answer, without ``followed``; None unless they know all.  It leaves nothing to send."""
@@ -162,7 +164,7 @@ class StandIn(Client):
         return run if run.code is Code.OK or run.code is Code.FAILED else None
 
     def _may_gather(self, call: Call) -> bool:
-        if self._now < self.tenure.queues_from or (self._mode is not Mode.ASYNC and call.home not in self.deferred):
+        if not self.tenure.may_queue(self._now) or (self._mode is not Mode.ASYNC and call.home not in self.deferred):
             return False
         has_room = not self.is_full() and not self._context.shortage.prevents_growth(self.rpc.here)
         return has_room and not call.everyone and self._knows(call)

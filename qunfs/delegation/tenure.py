@@ -1,16 +1,20 @@
 """A mount's leases, one after the other: opening one, checking it, answering readers, and giving it back."""
 
+from collections.abc import Callable
+from dataclasses import replace
 from math import inf
 from typing import Final
 
 from qunfs.delegation.copies import Copies, split_report
 from qunfs.protocol.client.context import ClientContext, Leave, Pause, Running
+from qunfs.protocol.client.passes import EXTENSION_MAX_S, PATIENCE_SHARE
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.recall import Recalls
 from qunfs.protocol.client.update import update
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.lease import (
     CHECK,
+    HEARTBEAT,
     LEASE_S,
     LEASE_TYPE,
     OPEN,
@@ -30,9 +34,12 @@ from qunfs.protocol.model.lease import (
 )
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocols import HEARTBEATS
 
 CHECK_S: Final = 0.2
 """How often the holder looks for a recall; another client waits about that long."""
+HEARTBEAT_S: Final = 0.5
+"""The interval of heartbeats while others may be waiting for the queue."""
 IDLE_S: Final = 60.0
 """A lease that has served nothing for so long is given back."""
 UPDATES_BEFORE: Final = 16
@@ -54,6 +61,12 @@ class Tenure:
     def __init__(self, context: ClientContext, tag: bytes) -> None:
         self._context, self._tag = context, tag
         self.copies: Final = Copies()
+        self.on_overtaken: Callable[[], None] | None = None
+        """Called when another client has gone ahead without the queue."""
+        self._overtaken_serial = 0
+        self._heartbeat_sent = -inf
+        self._backoff_until = -inf
+        """Nothing is queued before this time, so that others' budgets for waiting refill after a slow flush."""
         self.lease = b""
         self.owed = b""
         """The lease from its opening until it is given back."""
@@ -75,6 +88,10 @@ class Tenure:
     def is_valid(self, now: float, wall_ns: int) -> bool:
         """Whether no correct client can have changed a delegated object.  Only the wall clock runs during a suspend."""
         return bool(self.lease) and now < self._checked + LEASE_S and abs(wall_ns - self._checked_ns) < _LEASE_NS
+
+    def may_queue(self, now: float) -> bool:
+        """Return whether updates may be acknowledged before they are sent."""
+        return now >= self.queues_from and now >= self._backoff_until
 
     def wants_lease(self, now: float, writes_back: bool = False) -> bool:
         """Count an update without a lease; whether it is time for one."""
@@ -114,6 +131,35 @@ class Tenure:
                 return
             self._follow(row)
 
+    def heartbeat_due(self) -> float | None:
+        """Return when a holder with queued updates sends its next heartbeat, or None if the protocol has none.
+
+        A check renews the lease only if nobody waits, so an undisturbed holder sends none.
+        """
+        if self._context.limits.protocol < HEARTBEATS:
+            return None
+        return max(self._checked, self._heartbeat_sent) + HEARTBEAT_S
+
+    def heartbeat(self, lease: bytes, credentials: Credentials) -> Running:
+        """Show that the updates queued under a lease are still coming.  It may be the previous mount's lease."""
+        now = self._heartbeat_sent = self._context.now()
+        self._context.counters["heartbeats"] += 1
+        if self.owed:  # Nobody has waited for longer than since the last renewal.
+            extended_s = min(now - self._checked - LEASE_S / 2, EXTENSION_MAX_S)
+            self._backoff_until = max(self._backoff_until, now + extended_s / PATIENCE_SHARE)
+        yield from self._update(replace(self._call(HEARTBEAT, lease), credentials=credentials, version=HEARTBEATS))
+
+    def _update(self, call: Call) -> Running:
+        """Update the lease object and return its row.  Report once for each lease if it has been overtaken."""
+        answer = yield from update(self._context, call)
+        row = unpack_lease_row(split_report(answer)[0])
+        if row.is_overtaken and row.serial != self._overtaken_serial:
+            self._overtaken_serial = row.serial
+            self._context.counters["leases overtaken"] += 1
+            if self.on_overtaken is not None:
+                self.on_overtaken()
+        return row
+
     def is_asked(self) -> bool:
         """Return whether a reader waits for the queue."""
         return self._row.stage is Stage.ASKED
@@ -127,15 +173,14 @@ class Tenure:
             return False
         stage, is_short = self._row.stage, self._context.shortage.prevents_growth(self._context.rpc.here)
         if stage is Stage.THROUGH:
-            return self.written_through >= self._through and not is_short
+            return self.written_through >= self._through and not is_short and self._context.now() >= self._backoff_until
         return is_flushed if stage is Stage.ASKED else is_short
 
     def step(self) -> Running:
         """Move the lease to its next stage.  If that fails, the lease ends."""
         lease, row = self.lease, self._row
         try:
-            answer = yield from update(self._context, self._call(STEP, lease, pack((row.serial, row.steps))))
-            row = unpack_lease_row(split_report(answer)[0])
+            row = yield from self._update(self._call(STEP, lease, pack((row.serial, row.steps))))
         except QunfsError:
             row = LeaseRow(row.serial, int(LeaseState.RECALLED), row.steps)
         if lease == self.lease and _is_open(lease, row.serial, row.state):
@@ -178,7 +223,7 @@ class Tenure:
 
     def give_back(self) -> Running:
         """Let others go ahead at once.  All that was gathered must be at the replicas."""
-        return update(self._context, self._call(RETURN, self.owed))
+        return self._update(self._call(RETURN, self.owed))
 
     def _check(self, lease: bytes) -> Running:
         answers = yield from fetch(self._context, [self._call(CHECK, lease)])

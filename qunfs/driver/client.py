@@ -11,7 +11,7 @@ from typing import Any, Final, cast
 import trio
 
 from qunfs.cluster import FILE_NAME, Cluster
-from qunfs.driver.base import Driver
+from qunfs.driver.base import Driver, log
 from qunfs.driver.observing import Observed, Observer, tell
 from qunfs.driver.wall_clock import WALL
 from qunfs.net.connection import Connection
@@ -54,6 +54,13 @@ class QuClient(Driver[Client]):
         self._greeted = [OLDEST] * cluster.n
         """Each server has last greeted with this protocol.  The client's own file may be ahead of the servers'."""
         self._use_limits()
+        client.report_overtaking_to(self._log_overtaking)
+
+    def _log_overtaking(self, holder: int, why: str) -> None:
+        name = next((client.name for client in self._cluster.clients if client.index == holder), f"number {holder}")
+        log.warning(
+            "a write-back mount of client %s %s; going ahead without its queued changes: see its log", name, why
+        )
 
     @property
     def index(self) -> int:
@@ -195,7 +202,7 @@ class QuClient(Driver[Client]):
         why = no_quorum(self._cluster.quorums, missing)
         if why and not self._connections and self._cluster.resize is None:
             why += f"; if the cluster was resized, bring its newest {FILE_NAME} to {self._cluster.directory}"
-        return why or "enough servers answer; others contend, or repairs are under way"
+        return why or "enough servers answer; a write-back mount is slow, others contend, or repairs are under way"
 
     def _moved(self, now: float) -> None:
         self._greeted = [self._cluster.protocol] * self._cluster.n

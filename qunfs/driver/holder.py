@@ -35,6 +35,10 @@ class HoldingClient(QuClient):
     def delegate(self, mode: Mode, tag: bytes, backlog: Backlog) -> None:
         """Begin to use delegations, and to send what an earlier mount has left in the backlog."""
         self.holder.delegate(mode, tag, backlog, os.urandom(SESSION_BYTES), lambda line: log.error("%s", line))
+        self.holder.tenure.on_overtaken = lambda: log.warning(
+            "another client has stopped waiting for this mount and may have missed its queued changes; "
+            "if the mount was running, check this machine's load, its network and the block servers"
+        )
         self._wake_pump()
 
     def wake(self) -> None:

@@ -20,6 +20,8 @@ _FIGURES: Final[page.Table] = {
     "retries_total": ("retries", "Updates tried again."),
     "repairs_total": ("repairs", "Repairs of objects."),
     "refused_updates_total": ("updates refused", "Updates acknowledged with -o writeback, then refused by replicas."),
+    "overtakes_total": ("holders overtaken", "Times that it stopped waiting for another mount's write-back queue."),
+    "overtaken_total": ("leases overtaken", "Times that another client stopped waiting for its write-back queue."),
     "network_bytes_total": ("wire_bytes", "Bytes to and from replicas."),
     "block_network_bytes_total": ("block_wire_bytes", "Bytes to and from block servers."),
     "blocks_written_total": ("blocks_put", "Blocks stored."),

@@ -15,9 +15,11 @@ from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import ATTRIBUTES_ROW, xattr_key
 from qunfs.protocol.model.lease import (
     CHECK,
+    HEARTBEAT,
     LEASE_BYTES,
     MARK_KEY,
     OPEN,
+    OVERTAKE,
     RECALL,
     RETURN,
     STEP,
@@ -34,6 +36,7 @@ from qunfs.protocol.model.lease import (
 )
 from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocols import HEARTBEATS
 
 TAKEN_BYTES_MAX: Final = 32 * 1024
 """Rows of an object that can be taken, some 500 names: they all travel in the answer, which replicas store."""
@@ -59,7 +62,7 @@ def open_(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFa
     row = _row(view)
     if serial != next_serial(row.serial, writes_back(context.lease)):
         return MethodFailed(row.pack())
-    return _set(view, serial, LeaseState.OPEN, 0)
+    return _set(view, LeaseRow(serial, int(LeaseState.OPEN), 0))
 
 
 @REGISTRY.update(RECALL)
@@ -69,7 +72,7 @@ def recall(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodF
     row = _row(view)
     if row.serial != context.argument or row.state != LeaseState.OPEN:
         return MethodFailed(row.pack())
-    return _set(view, row.serial, LeaseState.RECALLED, row.steps)
+    return _set(view, row._replace(state=int(LeaseState.RECALLED)))
 
 
 @REGISTRY.update(STEP)
@@ -80,7 +83,27 @@ def step(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFai
     is_allowed = row.stage is Stage.QUEUING or object_of(context.lease) == context.objects[0]
     if row.serial != serial or row.steps != steps or row.state != LeaseState.OPEN or row.serial % 2 or not is_allowed:
         return MethodFailed(row.pack())
-    return _set(view, row.serial, LeaseState.OPEN, row.steps + 1)
+    return _set(view, row._replace(steps=row.steps + 1))
+
+
+@REGISTRY.update(HEARTBEAT, version=HEARTBEATS)
+def heartbeat(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
+    """Show that the caller is still sending the updates that it has queued under its lease."""
+    view = _own(views, context)
+    row = _row(view)
+    if row.is_over(context.lease):
+        return MethodFailed(row.pack())
+    return _set(view, row._replace(heartbeats=row.heartbeats + 1))
+
+
+@REGISTRY.update(OVERTAKE, version=HEARTBEATS)
+def overtake(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
+    """Record that the caller has stopped waiting for the recalled lease with this serial number.  Anybody may."""
+    view = _only(views, context, _SERIAL)
+    row = _row(view)
+    if row.serial != context.argument or row.state != LeaseState.RECALLED or row.is_overtaken:
+        return MethodFailed(row.pack())
+    return _set(view, row._replace(is_overtaken=True))
 
 
 @REGISTRY.update(RETURN)
@@ -90,7 +113,7 @@ def return_(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
     row = _row(view)
     if serial_of(context.lease) != row.serial:
         return MethodFailed(row.pack())
-    return _set(view, row.serial, LeaseState.RETURNED, 0)
+    return _set(view, LeaseRow(row.serial, int(LeaseState.RETURNED), 0, 0, row.is_overtaken))
 
 
 @update(TAKE, one_of(Nothing, bytes), grows=True)
@@ -131,7 +154,7 @@ def _row(view: ObjectView) -> LeaseRow:
     return unpack_lease_row(view.get(_STATE_KEY) or _NEVER_OPENED)
 
 
-def _set(view: ObjectView, serial: int, state: LeaseState, steps: int) -> bytes:
-    row = LeaseRow(serial, int(state), steps).pack()
-    view.put(_STATE_KEY, row)
-    return row
+def _set(view: ObjectView, row: LeaseRow) -> bytes:
+    packed = row.pack()
+    view.put(_STATE_KEY, packed)
+    return packed

@@ -112,6 +112,8 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "dir.rename": ((ROOT, DIR, obj), (DIR, b"link", ROOT, b"moved", obj, 0, 0, None, False)),
         "topo.fetch": ((TOPOLOGY,), None),
         "lease.recall": (one, 1),
+        "lease.overtake": (one, 1),
+        "lease.heartbeat": (one, None),
         "lease.step": (one, (2, 0)),
         "lock.look": (one, None),
         "lock.hear": (one, 0),

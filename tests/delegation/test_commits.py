@@ -130,8 +130,9 @@ async def test_a_commit_that_has_arrived_is_not_repeated(stage, holder, blocks, 
     await store(holder)
     holder.receive = lambda *_: None
     stage.wait(0.05)
-    successor = holder.restart()
+    holder.is_stopped = True
     assert stage.other.do(writing(stage.other, NEW, b"", b"one")).ok
+    successor = holder.restart()
     await store(successor)
     successor.flush()
     assert (root_at(stage, NEW), successor.log) == (b"", [])

@@ -194,7 +194,9 @@ def test_a_dead_holder_is_waited_for_once(stage: Stage, holder: Actor, reader: A
 def test_a_holder_that_cannot_flush_stops_relying_on_its_lease(stage: Stage, holder: Actor, reader: Actor) -> None:
     assert holder.knows(chmod(DIR, 0o770))
     holder.client.backlog.entries[0].is_held = True
-    assert reader.do(stat(FILE)).ok
+    ticket = reader.begin(stat(FILE))
+    stage.wait(60)
+    assert reader.reply(ticket).ok
     assert reader.seconds_for(chmod(FILE, 0o600)) < 0.02
     assert not holder.knows(stat(FILE))
 

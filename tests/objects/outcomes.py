@@ -23,7 +23,7 @@ from qunfs.objects.state import ACCESS, unpack_attributes, unpack_header
 from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object, new_lease, next_serial, object_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import FINAL_KEY, Credentials, MethodClass, Operation
-from qunfs.protocol.model.protocols import version_in
+from qunfs.protocol.model.protocols import PROTOCOL, version_in
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
 from tests.support.local_qu import START_NS, State
 
@@ -98,7 +98,7 @@ class Tree:
         kinds = tuple(
             "counter" if obj == COUNTER else LEASE_TYPE if is_lease_object(obj) else type_of(obj) for obj in order
         )
-        found = REGISTRY.find(method, 1)
+        found = REGISTRY.find(method, PROTOCOL)
         assert found is not None
         views = self.state.views(order)
         packed, version = msgpack.packb(argument), version_in(DEFAULT_LIMITS.protocol)
@@ -383,7 +383,9 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "fsck.outdated": lambda _: START_NS,
     "fsck.unbind": _unbind,
     "lease.check": _nothing,
+    "lease.heartbeat": _nothing,
     "lease.open": _nothing,
+    "lease.overtake": lambda tree: tree.serial,
     "lease.recall": lambda tree: tree.serial,
     "lease.return": _nothing,
     "lease.step": lambda tree: (tree.serial, rng.choice([0, 0, 0, 1])),
@@ -505,7 +507,7 @@ def outcomes(seed: int, cases: int) -> Iterator[str]:
         execution, changes = tree.run(method, argument, objects, rng.choice([*PEOPLE, *PEOPLE[:2]]))
         yield f"{method} {kind} {execution.code.name} {_digest((execution.answer, execution.effective, changes))}"
         if method == "dir.lookup":
-            follow = REGISTRY.find(method, 1).follow  # type: ignore[union-attr]
+            follow = REGISTRY.find(method, PROTOCOL).follow  # type: ignore[union-attr]
             answer = msgpack.packb(_twisted((0, (rng.choice(tree.ids), 1), ())))
             yield f"{method} follow {follow(answer)!r}"  # type: ignore[misc]
         if before is not None:

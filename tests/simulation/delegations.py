@@ -222,6 +222,8 @@ class DelegationsWorld(FilesWorld):
             for server in self.servers:
                 ends = (server.address, holder.address) if is_deaf else (holder.address, server.address)
                 self.network.block(*ends, chance.choice((1.0, 3.0)))
+        elif dice < 0.95:
+            holder.delay_queue(chance.choice((2.5, 4.0)))
         writers = self.clients[: self._writers]
         visitor = chance.choice([*writers[:place], *writers[place + 1 :], writers[-1]])
         if isinstance(visitor, Abuser):

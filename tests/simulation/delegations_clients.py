@@ -138,6 +138,20 @@ class Mount(Stalling):
         for asked in self.world.oracles.owed(self.address.index):
             asked.is_forgotten |= self.folder.journal.is_given_up
 
+    def delay_queue(self, seconds: float) -> None:
+        """Hold back the last queued update, as slow block servers do.  The mount stays alive."""
+        entry = self.client.backlog.last_unsent()
+        if entry is None:
+            return
+        entry.is_held = True
+
+        def release() -> None:
+            entry.is_held = False
+            if self.up and self._put_off is None:
+                self._settle()
+
+        self.world.clock.after(seconds, release)
+
     def _wake_users(self) -> None:
         self.read(2)
 
@@ -196,7 +210,7 @@ class Mount(Stalling):
 
     def forget_recalls(self) -> None:
         """Spare the run the pause before the next lease."""
-        self.client.tenure._not_before = 0.0
+        self.client.tenure._not_before = self.client.tenure._backoff_until = 0.0
 
     def _seem_busy(self, home: int) -> None:
         """Spare the run most of the updates that come before a lease, a take, and queuing again."""

@@ -30,6 +30,8 @@ NUMBERS: Final = range(100_002, 101_000)
 """These versions stand for no protocol."""
 GRACE_S: Final = 2.0
 """What a holder is promised, from a recall or from a reader's step on, to send what it has gathered."""
+HEARTBEAT_WITHIN_S: Final = 1.5
+"""A heartbeat renews that promise if it comes so soon after its start or its last renewal."""
 _LEASE_ROW: Final = b"\x00s"
 
 
@@ -100,6 +102,8 @@ class DelegationOracles(TreeOracles):
         self._recalled: dict[bytes, float] = {}
         self._asked_since: dict[bytes, float] = {}
         """These leases are at the stage at which a reader waits."""
+        self._heartbeats: dict[bytes, int] = {}
+        self._renewed: dict[bytes, float] = {}
         self._last_in: dict[int, Asked] = {}
         """By the number of a CREATE, the last update that was folded into it."""
 
@@ -162,7 +166,10 @@ class DelegationOracles(TreeOracles):
 
     def is_past_grace(self, lease: bytes) -> bool:
         """Return whether others may go ahead of what is queued under a lease."""
-        return self._clock.now >= self._wanted_since(lease) + GRACE_S
+        return self._clock.now >= self._grace_from(lease) + GRACE_S
+
+    def _grace_from(self, lease: bytes) -> float:
+        return max(self._wanted_since(lease), self._renewed.get(lease, -inf))
 
     def _wanted_since(self, lease: bytes) -> float:
         return min(self._recalled.get(lease, inf), self._asked_since.get(lease, inf))
@@ -203,6 +210,10 @@ class DelegationOracles(TreeOracles):
             return
         row = unpack_lease_row(packed)
         lease = obj.to_bytes(8, "big") + row.serial.to_bytes(8, "big")
+        if row.heartbeats > self._heartbeats.get(lease, 0):
+            self._heartbeats[lease] = row.heartbeats
+            if self._clock.now <= self._grace_from(lease) + HEARTBEAT_WITHIN_S:
+                self._renewed[lease] = self._clock.now
         if row.state == LeaseState.RECALLED:
             self._recalled.setdefault(lease, self._clock.now)
         if row.stage is Stage.ASKED:
@@ -223,6 +234,8 @@ class DelegationOracles(TreeOracles):
                 if (number > asked.acknowledged or was_queued_behind) and not asked.is_forgotten:
                     raise Violation(f"order: {later} has taken effect before {asked}")
         asked.version, asked.was_late = version, self.is_past_grace(asked.lease)
+        is_slow = self._clock.now > self._wanted_since(asked.lease) + 1.5 * GRACE_S
+        self.seen["slow holders waited for"] += is_slow and not asked.was_late
         for owed in self.owed():
             if owed.client != asked.client and owed.meets(asked.call) and not (owed.is_overtaken or owed.is_forgotten):
                 self._overtaken(owed, asked)

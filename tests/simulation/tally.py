@@ -52,6 +52,7 @@ _OF_DELEGATIONS: Final = (
     "returns to queuing",
     "reads of what was queued",
     "reads past a holder",
+    "slow holders waited for",
     "histories with write-back searched",
     "journal failures",
     "cancellations",

@@ -42,6 +42,7 @@ def _first_violation(name: str) -> tuple[str, str] | None:
         "chains_replayed_as_new",
         "sent_updates_folded",
         "readers_never_wait",
+        "heartbeats_ignored",
         "followed_leases_ignored",
         "late_read_passes_count",
         "step_before_the_flush",

@@ -74,6 +74,10 @@ Step = Phase | Pause | Queue | Leave
 Running = Generator[Step, Any, Any]
 
 
+def _ignore_overtaking(_holder: int, _why: str) -> None:
+    pass
+
+
 @dataclass(slots=True)
 class ClientContext:
     """What the operations of one client work with."""
@@ -103,6 +107,8 @@ class ClientContext:
     """The monotonic clock."""
     moved_at: float = -math.inf
     """This is when the client last went to other servers.  Holders could not answer before, so waits begin anew."""
+    on_overtaking: Callable[[int, str], None] = _ignore_overtaking
+    """Called with the holder's client number and the reason when an operation goes ahead without a holder's queue."""
 
     def backoff(self, attempt: int, stretch: int = 1) -> Pause:
         """Randomised exponential back-off (paper section 3.5, "retry and backoff policies"), times ``stretch``."""

@@ -4,8 +4,9 @@ from collections.abc import Callable
 from typing import Final
 
 from qunfs.protocol.client.context import ClientContext, Leave, Pause, Running
+from qunfs.protocol.client.holder_timeout import WAIT_S, HolderTimeout
 from qunfs.protocol.client.passes import Moment, View
-from qunfs.protocol.client.recall import ASK_EVERY_S, WAIT_S, Recalls
+from qunfs.protocol.client.recall import ASK_EVERY_S, Recalls
 from qunfs.protocol.client.update import update
 from qunfs.protocol.model.errors import WrongType
 from qunfs.protocol.model.lease import (
@@ -56,8 +57,8 @@ class Flush:
         context.counters["flushes awaited"] += 1
         if first.stage is Stage.QUEUING:
             row = yield from self._call(STEP, pack((serial, first.steps)))
-        asked, late_s = context.now(), 0.0
-        while self._is_pending(first, row) and context.now() < max(asked, context.moved_at) + WAIT_S:
+        asked, late_s, timeout = context.now(), 0.0, HolderTimeout(context, self._lease, row)
+        while self._is_pending(first, row) and not timeout.has_expired(row):
             late_s = context.now() - asked  # A far reader's own round trips are not the holder's fault.
             yield Pause(ASK_EVERY_S)
             row = yield from self._call(CHECK, NO_ARGUMENT)
@@ -66,6 +67,7 @@ class Flush:
             context.counters["recalls"] += 1
             row = yield from self._call(RECALL, pack(serial))
             if self._is_pending(first, row):
+                yield from Recalls(context, update, self._credentials).overtake(self._lease, row, timeout.is_silent())
                 context.passes.add(self._lease)
 
     def _is_pending(self, first: LeaseRow, row: LeaseRow) -> bool:

@@ -14,6 +14,8 @@ PATIENCE_SHARE: Final = 0.1
 """The part of the time that they may cost in the long run."""
 FLUSHES_SHARE: Final = 0.5
 """Waiting for flushes may cost more, because a correct holder has to be asked again and again."""
+EXTENSION_MAX_S: Final = 60.0
+"""How long one client's heartbeats may extend the waits for its leases in a row."""
 _FOR_GOOD: Final = -1
 
 
@@ -84,8 +86,9 @@ class ReadPasses:
 class Patience:
     """This class keeps how long each client's leases may still be waited for.  That grows by a share of the time."""
 
-    def __init__(self, share: float) -> None:
+    def __init__(self, share: float, full_s: float = PATIENCE_S) -> None:
         self._share: Final = share
+        self._full_s: Final = full_s
         self._left_at: dict[int, tuple[float, float]] = {}
 
     def is_left(self, holder: int, now: float) -> bool:
@@ -94,12 +97,12 @@ class Patience:
 
     def spend(self, holder: int, began: float, now: float) -> None:
         """Count a wait; those of several operations at once count as one."""
-        _, counted_until = self._left_at.get(holder, (PATIENCE_S, began))
+        _, counted_until = self._left_at.get(holder, (self._full_s, began))
         self._left_at[holder] = (self._left(holder, now) - (now - max(began, counted_until)), now)
 
     def _left(self, holder: int, now: float) -> float:
-        left, since = self._left_at.get(holder, (PATIENCE_S, now))
-        return min(PATIENCE_S, left + (now - since) * self._share)
+        left, since = self._left_at.get(holder, (self._full_s, now))
+        return min(self._full_s, left + (now - since) * self._share)
 
 
 class Passes:
@@ -115,6 +118,10 @@ class Passes:
         self.reading: Final = ReadPasses()
         self.for_flushes: Final = Patience(FLUSHES_SHARE)
         self._for_recalls: Final = Patience(PATIENCE_SHARE)
+        self.for_heartbeats: Final = Patience(PATIENCE_SHARE, EXTENSION_MAX_S * (1 - PATIENCE_SHARE))
+        """The budget for extended waits.  It refills while it is spent, so it lasts for ``EXTENSION_MAX_S``."""
+        self.own_object = 0
+        """The id of this mount's lease object, or 0."""
 
     def has(self, lease: bytes) -> bool:
         """Whether there is a pass for a lease."""

@@ -4,12 +4,16 @@ from collections.abc import Callable
 from typing import Final
 
 from qunfs.protocol.client.context import ClientContext, Leave, Pause, Running
+from qunfs.protocol.client.holder_timeout import WAIT_S as WAIT_S
+from qunfs.protocol.client.holder_timeout import HolderTimeout, may_hide_updates, report_overtaking
 from qunfs.protocol.model.errors import WrongType
 from qunfs.protocol.model.lease import (
-    LEASE_S,
     LEASE_TYPE,
+    OVERTAKE,
     RECALL,
+    LeaseRow,
     LeaseState,
+    Stage,
     holder_of,
     leases_in,
     object_of,
@@ -19,9 +23,8 @@ from qunfs.protocol.model.lease import (
 )
 from qunfs.protocol.model.operation import Call, Credentials
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocols import HEARTBEATS
 
-WAIT_S: Final = 1.1 * LEASE_S
-"""After a recall.  Clocks may show any time, and their rates may differ by a tenth."""
 ASK_EVERY_S: Final = 0.04
 _ROUNDS_MAX: Final = 4
 """How often one client's leases may hold up one update.  A correct mount takes no new lease for a while."""
@@ -46,6 +49,8 @@ class Recalls:
         for lease in leases:
             if self._has_had_enough(holder_of(lease)):
                 self.passes.insert(0, pass_for_all(lease))
+                if may_hide_updates(self._context, lease):
+                    report_overtaking(self._context, lease, False)
             else:
                 yield from self._recall(lease)
                 self.passes.insert(0, lease)
@@ -54,39 +59,52 @@ class Recalls:
         return self._rounds[holder] > _ROUNDS_MAX
 
     def _recall(self, lease: bytes) -> Running:
-        """Recall a lease, and wait until it is returned or its holder can no longer rely on it."""
+        """Recall a lease, and wait until it is returned or its holder times out."""
         context, passes = self._context, self._context.passes
         began, holder = context.now(), holder_of(lease)
         is_worth_waiting = passes.has_patience(holder, began)
-        until = 0.0
+        timeout: HolderTimeout | None = None
         while not passes.has(lease):
-            is_over = yield from self._ask(lease)
-            if is_over:
-                passes.add_returned(lease)
-            if not until:
+            row: LeaseRow = yield from self._ask(lease)
+            if timeout is None:
                 context.counters["recalls"] += 1
-                until = _end_of(context.now())
-            if is_over or context.now() >= max(until, context.moved_at + WAIT_S):
+                timeout = HolderTimeout(context, lease, row)
+            if passes.has(lease):
                 break
             if not is_worth_waiting:
                 context.counters["leases not waited for"] += 1
+                yield from self.overtake(lease, row, False)
                 return
+            if timeout.has_expired(row):
+                yield from self.overtake(lease, row, timeout.is_silent())
+                break
             yield Pause(ASK_EVERY_S)
         passes.add(lease)
         passes.waited(holder, max(began, context.now() - WAIT_S), context.now())
 
+    def overtake(self, lease: bytes, row: LeaseRow, is_silent: bool) -> Running:
+        """Tell the holder of a recalled lease, and the log, that this client goes ahead without its queue."""
+        context = self._context
+        if row.stage is Stage.THROUGH or not may_hide_updates(context, lease):
+            return
+        if context.limits.protocol >= HEARTBEATS:
+            yield from self._call(lease, OVERTAKE, HEARTBEATS)
+        if not context.passes.has(lease):
+            report_overtaking(context, lease, is_silent)
+
     def _ask(self, lease: bytes) -> Running:
-        """Whether the lease is over.  If not, it is recalled now."""
-        obj, wanted = object_of(lease), serial_of(lease)
-        call = Call(RECALL, ((obj, LEASE_TYPE),), pack(wanted), self._credentials, home=obj)
+        """Recall a lease if it is open, and return its object's row."""
+        return self._call(lease, RECALL, 1)
+
+    def _call(self, lease: bytes, method: str, version: int) -> Running:
+        obj, argument = object_of(lease), pack(serial_of(lease))
+        call = Call(method, ((obj, LEASE_TYPE),), argument, self._credentials, home=obj, version=version)
         try:
             answer = yield from self._update(self._context, call)
         except WrongType:  # no lease was ever opened there
             answer = pack((0, LeaseState.RETURNED))
         yield Leave(obj)
-        return unpack_lease_row(answer).is_over(lease)
-
-
-def _end_of(recalled_at: float) -> float:
-    """Every query that found the lease open was sent before the recall was complete."""
-    return recalled_at + WAIT_S
+        row = unpack_lease_row(answer)
+        if row.is_over(lease):
+            self._context.passes.add_returned(lease)
+        return row

@@ -238,6 +238,10 @@ class Client:
         """Choose what queries see of other clients' queues."""
         self._context.passes.view = view
 
+    def report_overtaking_to(self, callback: Callable[[int, str], None]) -> None:
+        """Set the callback that gets the holder and the reason when an operation goes ahead without its queue."""
+        self._context.on_overtaking = callback
+
     def use_limits(self, limits: Limits) -> None:
         """Go by these from now on: the cluster's times or its protocol have changed."""
         self._context.limits = limits

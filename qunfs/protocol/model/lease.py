@@ -39,6 +39,8 @@ CHECK: Final = "lease.check"
 RECALL: Final = "lease.recall"
 RETURN: Final = "lease.return"
 STEP: Final = "lease.step"
+HEARTBEAT: Final = "lease.heartbeat"
+OVERTAKE: Final = "lease.overtake"
 TAKE: Final = "lease.take"
 
 _LEASE: Final = struct.Struct(">BI3sQ")
@@ -82,6 +84,9 @@ class LeaseRow(NamedTuple):
     serial: int
     state: int
     steps: int
+    heartbeats: int = 0
+    is_overtaken: bool = False
+    """True once a client has gone ahead without the holder's queue.  It only informs the holder."""
 
     @property
     def stage(self) -> Stage:
@@ -97,12 +102,16 @@ class LeaseRow(NamedTuple):
         return self.serial != serial_of(lease) or self.state == LeaseState.RETURNED
 
     def pack(self) -> bytes:
+        if self.heartbeats or self.is_overtaken:
+            return pack((self.serial, self.state, self.steps, self.heartbeats, self.is_overtaken))
         return pack((self.serial, self.state, self.steps) if self.steps else (self.serial, self.state))
 
 
 def unpack_lease_row(row: bytes) -> LeaseRow:
-    """The count of steps is left out while it is 0."""
+    """Parse a lease object's row.  Fields that later protocols added are omitted while they are 0."""
     fields = msgpack.unpackb(row)
+    if len(fields) > 3:
+        return LeaseRow(fields[0], fields[1], fields[2], fields[3], fields[4])
     return LeaseRow(fields[0], fields[1], fields[2] if len(fields) > 2 else 0)
 
 

@@ -10,10 +10,12 @@ FIRST: Final = 12
 """This is the protocol of a cluster.toml that names none.  In an operation it is written as version 1."""
 RESIZING: Final = 13
 """This protocol has brought the messages and methods of a resize."""
-PROTOCOL: Final = 13
+HEARTBEATS: Final = 14
+"""The protocol that added heartbeats to leases."""
+PROTOCOL: Final = 14
 """This is the newest protocol that this release speaks."""
-OLDEST: Final = max(FIRST, PROTOCOL - 1)
-"""A release also speaks the protocol of the one before."""
+OLDEST: Final = FIRST if PROTOCOL <= HEARTBEATS else PROTOCOL - 1
+"""The oldest protocol that this release speaks.  The previous release leaves upgraded clusters at 12 or 13."""
 PROTOCOL_END: Final = 1 << 16
 """Versions from here on, and those from 2 to FIRST, are left to methods that number themselves."""
 

@@ -80,10 +80,10 @@ def returned_leases_repeat() -> None:
     """After many recalls of one lease, a mount can take no object of the others that were returned."""
 
     def listing(real, self, asked):
-        is_over, passes = (yield from real(self, asked)), self._context.passes
-        if is_over:
+        row, passes = (yield from real(self, asked)), self._context.passes
+        if row.is_over(asked):
             passes.returned = (asked + passes.returned)[: lease.PASSES_MAX * lease.LEASE_BYTES]
-        return is_over
+        return row
 
     wrap(Recalls._ask, listing)
 

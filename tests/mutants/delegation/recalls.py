@@ -1,11 +1,12 @@
 """Broken rules of recalls, by their numbers."""
 
-from qunfs.protocol.client import recall
+from qunfs.protocol.client import holder_timeout
+from qunfs.protocol.client.holder_timeout import HolderTimeout
 from qunfs.protocol.client.passes import Passes
 from qunfs.protocol.client.recall import Recalls
 from qunfs.protocol.model import lease
 from tests.mutants.mutant import mutant
-from tests.mutants.patching import replace, returns
+from tests.mutants.patching import returns
 
 WHERE = "docs/internals/delegations.md, recalls"
 TESTS = "tests/delegation/test_recalls.py"
@@ -14,13 +15,13 @@ TESTS = "tests/delegation/test_recalls.py"
 @mutant("1: wait for 2.2 s", WHERE, f"{TESTS}::test_a_dead_holder_is_waited_for_once")
 def no_margin_for_clock_rates() -> None:
     """The wait is only as long as the lease."""
-    recall.WAIT_S = lease.LEASE_S
+    holder_timeout.WAIT_S = lease.LEASE_S
 
 
 @mutant("1: wait from the recall on", WHERE, f"{TESTS}::test_the_wait_begins_when_the_recall_is_complete")
 def recalls_not_waited_for() -> None:
     """A recall earns a pass at once."""
-    replace(recall._end_of, lambda recalled_at: recalled_at)
+    returns(HolderTimeout.has_expired, True, inside=Recalls._recall)
 
 
 @mutant("1: waiting earns a pass", WHERE, f"{TESTS}::test_a_dead_holder_is_waited_for_once")

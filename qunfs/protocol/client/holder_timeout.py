@@ -1,0 +1,53 @@
+"""When a reader or writer stops waiting for the holder of a lease (docs/internals/delegations.md, "Heartbeats")."""
+
+from typing import Final
+
+from qunfs.protocol.client.context import ClientContext
+from qunfs.protocol.model.lease import LEASE_S, LeaseRow, holder_of, object_of, writes_back
+
+WAIT_S: Final = 1.1 * LEASE_S
+"""How long a holder may be silent.  Clocks may show any time, and their rates may differ by a tenth."""
+_POLL_MAX_S: Final = 0.5
+"""The most that one poll adds to the holder's silence.  Replicas that answer late also delay its heartbeats."""
+
+
+class HolderTimeout:
+    """The timeout of one wait.  It starts with the first row that shows the lease recalled or asked."""
+
+    def __init__(self, context: ClientContext, lease: bytes, row: LeaseRow) -> None:
+        self._context: Final = context
+        self._holder: Final = holder_of(lease)
+        self._is_own: Final = object_of(lease) == context.passes.own_object
+        """True for the lease of this mount's predecessor, whose heartbeats this mount sends itself."""
+        self._heartbeats, self._polled = row.heartbeats, context.now()
+        self._waited_s = self._silent_s = 0.0
+
+    def has_expired(self, row: LeaseRow) -> bool:
+        """Record the row that a poll has returned, and return whether to stop waiting."""
+        context, now = self._context, self._context.now()
+        budget = context.passes.for_heartbeats
+        if context.moved_at > self._polled:  # The holder could not reach any replica during the resize's pause.
+            self._polled, self._waited_s, self._silent_s = context.moved_at, 0.0, 0.0
+        if self._waited_s >= WAIT_S:  # Charged at each poll, so that a cancelled wait counts too.
+            budget.spend(self._holder, self._polled, now)
+        poll_s = min(now - self._polled, _POLL_MAX_S)
+        self._waited_s += poll_s
+        self._silent_s = self._silent_s + poll_s if self._is_own or row.heartbeats == self._heartbeats else 0.0
+        self._heartbeats, self._polled = row.heartbeats, now
+        return (self._silent_s if budget.is_left(self._holder, now) else self._waited_s) >= WAIT_S
+
+    def is_silent(self) -> bool:
+        """Return whether the holder has stopped sending heartbeats, or never began."""
+        return self._silent_s >= WAIT_S
+
+
+def may_hide_updates(context: ClientContext, lease: bytes) -> bool:
+    """Return whether another mount may queue updates under a lease.  A mount sends its predecessor's queue itself."""
+    return writes_back(lease) and object_of(lease) != context.passes.own_object
+
+
+def report_overtaking(context: ClientContext, lease: bytes, is_silent: bool) -> None:
+    """Log and count that this client goes ahead without the updates that may be queued under a lease."""
+    context.counters["holders overtaken"] += 1
+    why = "does not respond" if is_silent else "has kept this client waiting for too long"
+    context.on_overtaking(holder_of(lease), why)

@@ -1,0 +1,58 @@
+"""Broken rules of heartbeats, by their numbers."""
+
+from math import inf
+
+from qunfs.delegation import tenure
+from qunfs.delegation.tenure import Tenure
+from qunfs.objects import lease as lease_object
+from qunfs.protocol.client import holder_timeout
+from qunfs.protocol.client.holder_timeout import HolderTimeout
+from qunfs.protocol.client.passes import Patience
+from qunfs.protocol.client.recall import Recalls
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+
+WHERE = "docs/internals/delegations.md, heartbeats"
+TEST = "tests/delegation/test_heartbeats.py::test_"
+
+
+@mutant("1: a slow holder sends heartbeats", WHERE, f"{TEST}a_slow_holder_is_waited_for")
+def no_heartbeats() -> None:
+    """A slow holder looks dead."""
+    returns(Tenure.heartbeat_due, None)
+
+
+@mutant("1: nobody else does", WHERE, f"{TEST}only_the_holder_sends_heartbeats")
+def anybody_sends_heartbeats() -> None:
+    """A malevolent client uses up the budget for another client's leases."""
+    replace(lease_object._own, lambda views, context: views[context.objects[0]], inside=lease_object.heartbeat)
+
+
+@mutant("2: a heartbeat restarts the timeout", WHERE, f"{TEST}a_slow_holder_is_waited_for")
+def heartbeats_ignored() -> None:
+    """Others go ahead of a holder that shows that it is alive."""
+    wrap(HolderTimeout.has_expired, lambda real, self, row: real(self, row._replace(heartbeats=self._heartbeats)))
+
+
+@mutant("2: a slow poll counts little", WHERE, f"{TEST}a_pause_of_all_replicas_is_not_the_holders_silence")
+def slow_polls_count_as_silence() -> None:
+    """A pause of the replicas makes a holder look dead."""
+    holder_timeout._POLL_MAX_S = inf
+
+
+@mutant("3: the extension is bounded", WHERE, f"{TEST}new_leases_do_not_renew_the_budget")
+def endless_heartbeats() -> None:
+    """A malevolent holder blocks others forever."""
+    returns(Patience.spend, None, inside=HolderTimeout.has_expired)
+
+
+@mutant("4: a slow holder backs off", WHERE, f"{TEST}a_holder_that_is_always_slow_never_uses_up_the_budget")
+def no_backoff_after_a_slow_flush() -> None:
+    """A correct holder uses up the budget, and is overtaken."""
+    tenure.EXTENSION_MAX_S = 0.0
+
+
+@mutant("5: overtaking is reported", WHERE, f"{TEST}a_holder_that_dies_is_overtaken_and_both_say_so")
+def silent_overtaking() -> None:
+    """Nobody hears that a queue was missed."""
+    returns(Recalls.overtake, ())
