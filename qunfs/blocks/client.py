@@ -40,10 +40,13 @@ class BlockClient(Driver[Dispatcher]):
         self._reactor.network = messages.CLIENT_NETWORK
         self._reactor.frame_bytes_max = messages.LIMITS.frame_bytes_max
 
-    async def put(self, blocks: Mapping[bytes, bytes], /, draw: Draw = Draw.NOTHING) -> None:
+    async def put(self, blocks: Mapping[bytes, bytes], /, draw: Draw = Draw.NOTHING, *, priority: bool = False) -> None:
         """Return when t+b+1 servers have each block on disk.  Raises OSError when they refuse."""
         await self._run_anywhere(
-            lambda n: [Job(PUT, name, block, preference(name, n), draw=draw) for name, block in blocks.items()]
+            lambda n: [
+                Job(PUT, name, block, preference(name, n), draw=draw, has_priority=priority)
+                for name, block in blocks.items()
+            ]
         )
 
     async def get(self, names: Sequence[bytes], /) -> list[memoryview]:

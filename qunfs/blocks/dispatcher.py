@@ -75,7 +75,7 @@ class Dispatcher:
     # ---- for the driver
 
     def submit(self, jobs: list[Job], now: float) -> int:
-        """Begin an operation of at least one job; its ticket."""
+        """Begin an operation of at least one job, and return its ticket."""
         self._pass_time(now)
         self._ticket += 1
         self._operations[self._ticket] = _Operation(jobs, len(jobs), now)
@@ -248,7 +248,7 @@ class Dispatcher:
 
     def _enqueue(self, job: Job, lane: Lane, urgent: bool) -> None:
         lane.unsent[job] = None
-        if urgent and next(iter(lane.unsent)).began > self._now - _OVERTAKEN_S:
+        if job.has_priority or (urgent and next(iter(lane.unsent)).began > self._now - _OVERTAKEN_S):
             lane.unsent.move_to_end(job, last=False)
         job.pending.add(lane.server)
         if lane.stalled:

@@ -42,6 +42,8 @@ class Job:
     """For a direct one: how long it waits for a new connection, however often that is lost."""
     draw: int = 0
     """For a put: what becomes its ``verb`` once the servers have refused it."""
+    has_priority: bool = False
+    """True if it goes ahead of all unsent jobs, because other clients may be waiting for it."""
 
 
 class Lane:

@@ -17,9 +17,10 @@ class _Drawing(NamedTuple):
 
     client: BlockClient
     draw: Draw
+    priority: bool = False
 
     async def put(self, blocks: Mapping[bytes, bytes], /) -> None:
-        await self.client.put(blocks, self.draw)
+        await self.client.put(blocks, self.draw, priority=self.priority)
 
     async def get(self, names: Sequence[bytes], /) -> list[memoryview]:
         return await self.client.get(names)
@@ -43,5 +44,7 @@ async def block_access(
         return blocks.cluster.times.full_grace_s
 
     servers, for_shortening = _Drawing(blocks, Draw.ACCEPTED), _Drawing(blocks, Draw.SHORTENING)
+    for_queue = _Drawing(blocks, Draw.ACCEPTED, priority=True)
+    access = BlockAccess(servers, seal, blocks.room, cache_bytes, may_write, grace_s, blocks, for_shortening, for_queue)
     async with blocks.running(outlasts_cancellation=True):
-        yield blocks, BlockAccess(servers, seal, blocks.room, cache_bytes, may_write, grace_s, blocks, for_shortening)
+        yield blocks, access

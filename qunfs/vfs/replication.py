@@ -34,6 +34,8 @@ class BlockAccess:
     """For how long blocks that no file names are sure to be kept."""
     gauge: Gauge | None = None
     for_shortening: Servers | None = None
+    for_queue: Servers | None = None
+    """The same servers, for the blocks of queued commits.  These are sent ahead of all others."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -230,3 +230,12 @@ def test_parsers_raise_nothing_but_malformed(seed):
             answer = messages.parse_reply_untrusted(payload)[2]
             taken[type(messages.parse_answer_untrusted(rng.randrange(7), bytes(40), answer))] += 1
     assert len(taken) == 3
+
+
+def test_the_blocks_of_queued_commits_go_ahead_of_a_large_file():
+    world = World(b=0, t=0)
+    world.client.submit([Job(PUT, b"large %d" % number, b"", [0]) for number in range(100)], world.now)
+    queued = [Job(PUT, b"queued %d" % number, b"", [0], has_priority=True) for number in range(10)]
+    world.client.submit(queued, world.now + 5)
+    heads = [head for head, _ in iter(lambda: world.client.next_request(0), None) if head[0] == PUT]
+    assert {head[2:] for head in heads[:10]} == {job.name for job in queued}
