@@ -207,7 +207,7 @@ def changes_of(attr: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields, oth
     def time(wanted: bool, value: int, is_now: bool) -> int | time_how | None:
         if not wanted:
             return None
-        if others is not None and is_now:
+        if is_now:  # The kernel's "now" may be older than the mount's time of the last write.
             return SET_TO_CLIENT_TIME
         return min(max(value, TIME_MIN), TIME_MAX)
 

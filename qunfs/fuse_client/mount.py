@@ -145,7 +145,8 @@ async def serve(
                         revalidate=options.revalidate,
                         gathering=write_back,
                         replication=replication,
-                        noatime="noatime" in options.flags,
+                        noatime=not options.flags.isdisjoint(("noatime", "ro")),
+                        read_only="ro" in options.flags,
                         top=top,
                         seat=seat,
                     )
@@ -229,6 +230,7 @@ class _Session:
                     nursery.start_soon(interrupts.watch, self._give_up, options.patience)
                     nursery.start_soon(self._operations.ahead.run)
                     nursery.start_soon(self._operations.commit_regularly)
+                    nursery.start_soon(self._operations.revalidator.run)
                     nursery.start_soon(self._announce, on_ready)
                     await session.answer_requests()
                 self._ended.set()

@@ -15,24 +15,42 @@ import errno
 import mmap
 import os
 from collections import OrderedDict
-from collections.abc import Callable
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from dataclasses import dataclass
+from typing import Final
 
 import pyfuse3
 import trio
 
 from qunfs.base.recent import remember
+from qunfs.fuse_client.binding import KERNEL_RELEASE
 from qunfs.fuse_client.binding.handlers import Answer, Write
 from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
 from qunfs.fuse_client.purposes import FULL_BYTES, Part, may_be_halved
 from qunfs.nfs.types import nfsstat3
+from qunfs.vfs.change_check import may_have_changed
 from qunfs.vfs.cheap_lock import may_give_up
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files, Kernel
-from qunfs.vfs.inodes import Inodes, Size
+from qunfs.vfs.inodes import Inode, Inodes, Size
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.roots import is_replicated, root_ctime
+
+_DROPS_BEFORE_DIRECT_WRITES: Final = KERNEL_RELEASE >= (6, 6)
+
+
+@dataclass(slots=True)
+class Watch:
+    """The state of an open file whose cached pages the mount has to revalidate."""
+
+    confirmed: float
+    """When the last request was sent that found the contents unchanged."""
+    used: float
+    """When the kernel last sent a request for the file."""
+    lease: bytes = b""
+    """The lease under which the file was delegated to this mount when it was last confirmed."""
 
 
 class KernelCaches(Kernel):
@@ -40,9 +58,16 @@ class KernelCaches(Kernel):
 
     orders_writes = True
 
-    def __init__(self, void: Callable[[int], object], inodes: Inodes, *, shared: bool = False) -> None:
-        """``void`` invalidates the kernel's attributes.  ``shared`` says whether other mounts can change open files."""
-        self._void, self._inodes, self._shared = void, inodes, shared
+    def __init__(
+        self, void: Callable[[int], object], inodes: Inodes, *, shared: bool = False, watches: bool = False
+    ) -> None:
+        """``void`` invalidates the kernel's attributes.  ``shared`` says whether other mounts can change open files.
+
+        With ``watches``, the kernel serves cached pages without checking attributes (see ``revalidation``).
+        """
+        self._void, self._inodes, self._shared, self.watches = void, inodes, shared, watches
+        self.watched: dict[OpenFile, Watch] = {}
+        self._idle = trio.lowlevel.ParkingLot()
         self.bypassing: list[tuple[int, int, bytes]] = []
         """These writes, each with file and offset, have bypassed pages that the kernel is still to drop."""
         self.generation = 0
@@ -76,9 +101,13 @@ class KernelCaches(Kernel):
         inode.is_longer = False
         if self.bypassing and self.is_bypassed(obj):
             self.invalidate(obj)  # The kernel must not take the new size while it has the old pages.
-        if not self._shared:
+        if not (self._shared or self.watched):
             return True
         file = find(obj)
+        may_keep = not self._shared or self._note_size(obj, inode, size, file)
+        return may_keep and not (file is not None and self.is_outdated(file))  # A GETATTR then drops the pages.
+
+    def _note_size(self, obj: int, inode: Inode, size: int, file: OpenFile | None) -> bool:
         if inode.size is None and (file is None or not file.handles or not size):
             inode.size = Size(size, size, size)
             return True
@@ -123,7 +152,41 @@ class KernelCaches(Kernel):
         self._inodes.use(file.object).paged = None
         self.invalidate(file.object)
 
-    # --- versions: replicated contents can change while size and mtime, by which the kernel goes, stay the same -------
+    # --- which version the pages have ---------------------------------------------------------------------------------
+
+    def watch(self, file: OpenFile) -> None:
+        """Note that the kernel may have pages of an open file, from which it can serve reads."""
+        now = self._inodes.now()
+        if watch := self.watched.get(file):
+            watch.used = now
+        elif self.watches:
+            fresh = self._inodes.fresh(file.object)
+            self.watched[file] = Watch(now if fresh is None else fresh[1], now)
+            if self._idle:
+                self._idle.unpark()
+
+    def unwatch(self, file: OpenFile) -> None:
+        self.watched.pop(file, None)
+
+    async def wait_for_watched(self) -> None:
+        """Wait until some file is watched."""
+        if not self.watched:
+            await self._idle.park()
+
+    def may_serve_reads(self, file: OpenFile, /) -> bool:
+        return file in self.watched
+
+    def is_outdated(self, file: OpenFile) -> bool:
+        """Return whether the kernel may serve reads from pages that are older than the file's known attributes."""
+        if file.may_have_old_pages:
+            return self.watches and file.handles > 0
+        return file in self.watched and not file.removed and may_have_changed(file, file.known)
+
+    def note_current(self, file: OpenFile, rebases: int) -> None:
+        """Note that the kernel has dropped the pages that were outdated at this count of changes."""
+        file.note_fresh_pages(rebases)
+        if file.draft is not None and rebases == file.rebases:
+            self._inodes.use(file.object).paged = file.draft.base
 
     def opened(self, handle: Handle, /) -> None:
         if handle.appends and self.is_longer(handle.file.object):
@@ -132,15 +195,17 @@ class KernelCaches(Kernel):
     def keeps_pages(self, handle: Handle) -> bool:
         """Return whether the kernel may keep the file's pages over this open."""
         file, draft = handle.file, handle.file.draft
-        return handle not in file.refusals and (draft is None or self._inodes.use(file.object).paged == draft.base)
+        is_current = not file.may_have_old_pages if draft is None else self._inodes.use(file.object).paged == draft.base
+        return is_current and handle not in file.refusals
 
     def released(self, handle: Handle, /) -> None:
         file = handle.file
+        if file.handles == 1:
+            self.unwatch(file)
         if file.draft is None:
             return
         if not file.dirty:
-            if handle.rebases == file.rebases:  # Only now is it certain that the open has dropped any old pages.
-                self._inodes.use(file.object).paged = file.draft.base
+            self.note_current(file, handle.rebases)
         elif file.handles == 1:  # The commit has failed, so the kernel has bytes that the file has not.
             self.misplaced(file)
 
@@ -176,7 +241,7 @@ class KernelPages:
             with suppress(OSError):  # A reader is going to hear why, and the kernel takes the next answer instead.
                 last = await file.draft.read(size - 1, 1) if size else b""
             then = (store(file.object, size - 1, last), drop_pages(file.object)) if last else ()
-            await self._drop(file, *then)  # The second drop is for a byte that is written over meanwhile.
+            await self.drop_all(file, *then)  # The second drop is for a byte that is written over meanwhile.
             had = self._kernel.size_of(file.object)
             had.least, had.most = min(max(had.least, size), file.size), max(had.most, size)
 
@@ -228,35 +293,84 @@ class KernelPages:
 
     async def refresh(self, file: OpenFile) -> None:
         """Have the kernel forget all that it has of a file."""
-        await self._drop(file)
+        await self.drop_all(file)
         await self.raise_size(file)
+
+    async def drop_outdated(self, file: OpenFile) -> None:
+        """Drop the pages if the contents have changed, so that a read is no older than the attributes before it."""
+        if not self._kernel.is_outdated(file):
+            return
+        with self._files.using(file.object):
+            if not file.may_have_old_pages:
+                with suppress(StatusError):
+                    await self.layer.contents.fetch(file, file.opener)
+            # A drop would make the kernel ignore a smaller size, for which it drops the pages itself.
+            may_shrink = file.replicated is not None and self._kernel.size_of(file.object).most > file.size
+            if file.may_have_old_pages and not (may_shrink or self._kernel.lags(file)):
+                await self.drop_all(file)
+
+    async def drop_written(self, file: OpenFile, start: int, end: int) -> None:
+        """Drop the pages of a WRITE that is still to be answered.
+
+        The kernel keeps the last page locked until the reply if it is incomplete, but then it serves no reads from it.
+        """
+        with self._dropping(file):
+            await to_kernel.send_until_blocked(drop_pages(file.object, start, end - start))
 
     async def send_mapped(self, file: OpenFile) -> None:
         """Have the kernel send what programs have written to mappings."""
         if file.can_be_mapped:
-            await self._drop(file)
+            await self.drop_all(file)
 
-    async def _drop(self, file: OpenFile, *then: bytes) -> None:
-        """Drops take turns, so that the second of two finds nothing to drop, and does not outlast the first."""
+    async def drop_all(self, file: OpenFile, *then: bytes) -> None:
+        """Drop a file's pages and attributes, and then send some more notifications.
+
+        Drops take turns, so that the second of two finds nothing to drop, and does not outlast the first.
+        """
         async with nullcontext() if file.replicated is None else file.replicated.dropping:
             had = Size(0, 0) if file.replicated is None else self._kernel.size_of(file.object)
-            if had.is_uncached and not then:
-                return
-            given = had.given
-            self._kernel.invalidate(file.object)
-            had.drops += 1
-            try:
-                with may_give_up():
+            given, rebases = had.given, file.rebases
+            if then or not had.is_uncached:
+                self._kernel.invalidate(file.object)
+                with self._dropping(file):
                     await to_kernel.send(drop_pages(file.object), *then)
-            finally:
-                had.drops -= 1
-                self._kernel.disturbed(had)
-            self._kernel.invalidate(file.object)
-            had.dropped = max(had.dropped, given)
+                self._kernel.invalidate(file.object)
+                had.dropped = max(had.dropped, given)
+            self._kernel.note_current(file, rebases)
+
+    @contextmanager
+    def _dropping(self, file: OpenFile) -> Iterator[None]:
+        had = Size(0, 0) if file.replicated is None else self._kernel.size_of(file.object)
+        had.drops += 1
+        try:
+            with may_give_up():
+                yield
+        finally:
+            had.drops -= 1
+            self._kernel.disturbed(had)
 
     # --- reading and writing ------------------------------------------------------------------------------------------
 
     def read(self, handle: Handle, offset: int, size: int, thread: int = 0) -> Answer[bytes]:
+        if self._kernel.watches and not (self._files.inodes.fresh(handle.file.object) or handle.file.removed):
+            return self._fetch_and_read(handle, offset, size, thread)
+        return self._read(handle, offset, size, thread)
+
+    async def _fetch_and_read(self, handle: Handle, offset: int, size: int, thread: int) -> bytes:
+        await self.fetch(handle)
+        return await self._read(handle, offset, size, thread)
+
+    async def fetch(self, handle: Handle) -> None:
+        """Ask the replicas for the current state of an open file."""
+        try:
+            await self.layer.contents.fetch(handle.file, handle.credentials)
+        except StatusError as error:
+            if not self._files.outlives(handle.file, error.status):
+                raise
+
+    def _read(self, handle: Handle, offset: int, size: int, thread: int) -> Answer[bytes]:
+        self._kernel.note_current(handle.file, handle.rebases)  # By now the open has dropped any old pages.
+        self._kernel.watch(handle.file)
         if handle.file.replicated is not None:
             return self._read_shared(handle, offset, size, thread)
         self.unpaged.discard(handle.file)
@@ -264,6 +378,8 @@ class KernelPages:
 
     def write(self, handle: Handle, request: Write, direct: bool) -> Answer[int]:
         """``direct`` says whether the descriptor bypasses the kernel's pages."""
+        if not direct and (handle.can_map or handle.file.handles > 1):
+            self._kernel.watch(handle.file)
         if handle.file.replicated is not None:
             return self._write_shared(handle, request, direct)
         file, offset, data = handle.file, request.offset, request.data
@@ -274,7 +390,14 @@ class KernelPages:
         if direct and not request.mapped:
             return self._bypass(file, offset, b"" if appends else data, writing)
         self.unpaged.discard(file)
-        return writing
+        return self._append(file, request, writing) if appends else writing
+
+    async def _append(self, file: OpenFile, request: Write, writing: Answer[int]) -> int:
+        rebases = file.rebases
+        written = await writing
+        if file.rebases != rebases:  # The kernel has put the bytes at another end than the true one.
+            await self.drop_written(file, 0, request.offset + written)
+        return written
 
     def _may_be_at_end(self, file: OpenFile, offset: int) -> bool:
         """The flags do not show RWF_NOAPPEND, but an offset below the kernel's size does."""
@@ -288,7 +411,7 @@ class KernelPages:
             self.unpaged.add(file)
             under_way.append(write := (file.object, offset, data[:written]))
             try:
-                await self._drop(file)
+                await self.drop_all(file)
             finally:
                 under_way.remove(write)
         return written
@@ -348,13 +471,24 @@ class KernelPages:
             await self.layer.contents.catch_up(file)
         if part is not None and (halved or (ends_call and tries_pages)):
             self._parts[file], part.answered, part.is_cut_off = part, trio.current_time(), ends_call
-        if direct and file.handles > 1 and had.is_read and not (len(data) >= FULL_BYTES and had.followers):
-            had.is_read = False  # The kernel has dropped the page before it asked, but a reader may have been quick.
-            if len(data) < FULL_BYTES:  # Otherwise the next read would commit, with its page locked.
+        if direct:
+            await self._after_direct_append(file, had, offset, len(data))
+        elif appends and (had.is_read or len(data) >= mmap.PAGESIZE):  # Otherwise no complete page has these bytes.
+            had.is_read = False
+            await self.drop_written(file, offset, offset + len(data))  # An append has no place until its commit.
+        return written
+
+    async def _after_direct_append(self, file: OpenFile, had: Size, offset: int, size: int) -> None:
+        """Drop the page at the old end.  The kernel has done so before it asked, but a reader may have been quick."""
+        has_others = file.handles > 1
+        may_be_cached = had.is_read and (has_others or not _DROPS_BEFORE_DIRECT_WRITES)
+        if may_be_cached and not (size >= FULL_BYTES and had.followers):
+            had.is_read = False
+            if has_others and size < FULL_BYTES:  # Otherwise the next read would commit, with its page locked.
                 file.note_append(False)
                 await self.layer.contents.catch_up(file)
-            await self._drop(file)
-        return written
+            with self._dropping(file):
+                await to_kernel.send(drop_pages(file.object, offset - offset % mmap.PAGESIZE))
 
     async def _before_part(self, part: Part, tries_pages: bool) -> Callable[[], None] | None:
         """End the last call if this part is of another.  Otherwise return a check that no commit has come between."""

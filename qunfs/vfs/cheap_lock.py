@@ -51,6 +51,9 @@ class CheapLock:
         with may_give_up():
             await self._waiting.park()
 
+    def locked(self) -> bool:
+        return self._holders > 0
+
     def share(self) -> None:
         """Keep the lock held until another task has called :meth:`release` too.  Only its holder may call this."""
         self._holders += 1

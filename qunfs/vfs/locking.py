@@ -18,17 +18,14 @@ from qunfs.locks.fence import Fence
 from qunfs.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
 from qunfs.locks.ranges import Lock
 from qunfs.locks.surroundings import Moment
-from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import fattr3
-from qunfs.protocol.client.recheck import KeptAnswer
 from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
+from qunfs.vfs.change_check import ChangeCheck, may_have_changed
 from qunfs.vfs.errors import FAILURES, GONE, StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.folder import ContentStore
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import OpenFile
-from qunfs.vfs.roots import root_ctime
 
 log = logging.getLogger(__name__)
 
@@ -78,9 +75,7 @@ class FileLocks:
     ) -> None:
         """``make_pages`` builds the file layer on the locker.  ``expire_names`` ends names that are under no lease."""
         self._files, self._expire_names = files, expire_names
-        self._recheck = getattr(service.core, "recheck", None)
-        self._kept: dict[int, KeptAnswer] = {}
-        """These are the attributes of the files that were open at the last refresh."""
+        self._check = ChangeCheck(service)
         run, runtime = os.urandom(RUN_BYTES), TrioRuntime(seat.nursery)
         self.locker: Final = Locker(
             service.core, runtime, self, seat.client, seat.place, run, seat.label, self._has_removed
@@ -128,14 +123,11 @@ class FileLocks:
             self._files.kernel.invalidate(known)
         files = [file for file in self._files.all() if file.object != obj]
         others = {file.object: file for file in files if self._may_be_outdated(file)}
-        self._kept = kept = {
-            one: self._kept.get(one) or KeptAnswer(query_call(file.opener, "attr.getattr", one))
-            for one, file in others.items()
-        }
+        self._check.keep_only(others)
         try:
             async with trio.open_nursery() as nursery:
                 for batch in self.service.batches(others):
-                    nursery.start_soon(self._refresh_changed, [others[one] for one in batch], [kept[o] for o in batch])
+                    nursery.start_soon(self._refresh_changed, [others[one] for one in batch])
                 for file in files:
                     if file.object not in others and file.may_have_old_pages:
                         nursery.start_soon(self._refresh_other, file, False)
@@ -149,31 +141,27 @@ class FileLocks:
             return
         with self._files.using(obj):
             await self._know(file)
-            if file.replicated is not None:
+            if file.replicated is not None or file.may_have_old_pages:
                 await self.pages.refresh(file)
 
     def _may_be_outdated(self, file: OpenFile) -> bool:
         """Return whether a program has a file open whose contents another mount can change."""
         is_open = file.handles > 0 and not file.removed
-        return is_open and file.replicated is not None and not self._files.write_back.lease_on(file.object)
+        is_cached = file.replicated is not None or self._files.kernel.may_serve_reads(file)
+        return is_open and is_cached and not self._files.write_back.lease_on(file.object)
 
-    async def _refresh_changed(self, files: list[OpenFile], kept: list[KeptAnswer]) -> None:
+    async def _refresh_changed(self, files: list[OpenFile]) -> None:
         """Ask in one batch which files have changed, and read only those anew.
 
         This cannot wait until a file is used: a mapping goes by the kernel's pages and size, and asks for nothing.
         """
-        present: dict[int, fattr3 | None] = {}
-        with contextlib.suppress(QunfsError):  # Then each file counts as changed.
-            doubtful = {one.obj for one in kept}
-            if self._recheck is not None:
-                kept, doubtful = await self._recheck(kept)
-                self._kept |= {one.obj: one for one in kept}
-            present = {k.obj: parse_answer(k.value).attributes(k.obj) for k in kept if k.obj not in doubtful}
-            present |= await self.service.attributes_of(files[0].opener, doubtful)
+        present = await self._check.attributes(files)
+        with contextlib.suppress(QunfsError):  # Then the rest count as changed.
+            present |= await self.service.attributes_of(files[0].opener, {f.object for f in files} - present.keys())
         async with trio.open_nursery() as nursery:
             for file in files:
                 attributes = present.get(file.object)
-                has_changed = attributes is None or attributes.ctime != root_ctime(file)
+                has_changed = attributes is None or may_have_changed(file, attributes)
                 if has_changed or file.may_have_old_pages:
                     nursery.start_soon(self._refresh_other, file, has_changed)
 

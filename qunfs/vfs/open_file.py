@@ -100,8 +100,6 @@ class ReplicatedState:
     basis: Basis | None = None
     rebases: int = 0
     """This counts the changes that the kernel has had no part in."""
-    paged: int = field(default=0, kw_only=True)
-    """The kernel's pages lack none of so many of those changes."""
     sending: trio.Event | None = None
     """This is there while a commit with appends is under way, and is set when its outcome is known."""
     next_part: trio.Event | None = None
@@ -153,6 +151,12 @@ class OpenFile:
     """This says whether it has had a handle by which a mapping can write."""
     streams: int = 0
     """This is how many of its handles write for others to read."""
+    local_rebases: int = 0
+    """How often the kernel's pages of local contents have become wrong."""
+    paged: int = 0
+    """The value of :attr:`rebases` at which the kernel's pages were last known to be right."""
+    is_removed_elsewhere: bool = False
+    """True if another client has removed it while it was open here."""
     synced: int = 0
     """This is the number of the last change that a sync has saved, or has found lost."""
     refusals: "dict[Handle, nfsstat3]" = field(default_factory=dict)
@@ -236,6 +240,8 @@ class OpenFile:
             self.attributes, self.removed, self.doubted = None, False, False
         is_new = not self.removed and (self.attributes is None or attributes.ctime >= self.attributes.ctime)
         if is_new:
+            if self.attributes is not None and self.attributes.store not in (b"", attributes.store):
+                self.local_rebases += 1  # Another store has taken the contents over.
             self.attributes = attributes
         return is_new
 
@@ -259,6 +265,9 @@ class OpenFile:
             size = self.known.size
         self.attributes = self.known._replace(nlink=0, size=size, used=self.used(self.known, size))
         self.local.loaded = self.removed = True
+
+    def note_remover(self, *, is_other_client: bool) -> None:
+        self.is_removed_elsewhere = is_other_client
 
     def confirm_removal(self) -> None:
         """The replicas have run this client's removal of it."""
@@ -297,22 +306,24 @@ class OpenFile:
 
     def note_misplaced(self) -> None:
         """The kernel has bytes of it at a place where they do not stay."""
-        if self.replicated is not None:
+        if self.replicated is None:
+            self.local_rebases += 1
+        else:
             self.replicated.rebases += 1
 
     @property
     def rebases(self) -> int:
-        return 0 if self.replicated is None else self.replicated.rebases
+        """The number of changes that the kernel has had no part in."""
+        return self.local_rebases + (0 if self.replicated is None else self.replicated.rebases)
 
     @property
     def may_have_old_pages(self) -> bool:
-        """Return whether a mapping may lack a change that is known here.  Following a root drops no pages."""
-        return self.replicated is not None and self.replicated.paged < self.replicated.rebases
+        """True if the kernel's pages may lack a change that is known here.  Following a root drops no pages."""
+        return self.paged < self.rebases
 
     def note_fresh_pages(self, rebases: int) -> None:
         """Note that the kernel has dropped the pages that it had at this count of changes."""
-        if self.replicated is not None:
-            self.replicated.paged = max(self.replicated.paged, rebases)
+        self.paged = max(self.paged, rebases)
 
     def awaited_part(self) -> trio.Event | None:
         """Return what the next part of an append is going to set, if one may still come."""

@@ -37,10 +37,21 @@ def test_what_was_written_elsewhere_since_an_open_has_looked_is_not_truncated(tw
         statuses.append((await service.setattr(Credentials(0, 0), obj, new)).status)
 
     namespace.clients[0].before_update.append(write_in_b)
-    with refused(errno.EREMOTE):
-        os.open(a.path / "f", os.O_WRONLY | os.O_APPEND)
+    with open(a.path / "f", "ab", buffering=0) as file, refused(errno.EREMOTE):
+        file.write(b"y")
     assert statuses == [nfsstat3.NFS3_OK]
     assert (b.path / "f").stat().st_size == 100
+
+
+def test_opening_an_emptied_file_elsewhere_changes_nothing(two):
+    here, there = (mount.path / "f" for mount in two)
+    there.write_bytes(b"x")
+    os.truncate(there, 0)
+    before = there.stat()
+    with open(here, "r+b") as file:
+        assert (there.stat().st_mtime_ns, there.stat().st_ctime_ns) == (before.st_mtime_ns, before.st_ctime_ns)
+        file.truncate(3)
+    assert here.read_bytes() == bytes(3)
 
 
 def test_an_empty_file_that_changes_while_it_is_opened_is_taken_over_all_the_same(two, namespace):

@@ -240,6 +240,7 @@ class Current(ctypes.Structure):
     source_offset: int
 
     locks: int
+    revalidates_pages: int
     hides_callers: int
     armed: int
     """This says whether the next session is to be hooked."""
@@ -252,6 +253,9 @@ current: Final = Current()
 
 class Handlers(pyfuse3.Operations, ABC):
     """This class adds the ``on_`` methods to pyfuse3's, for the requests that it passes on in part or not at all."""
+
+    revalidates_pages = False
+    """True if the mount drops outdated pages itself, so that the kernel need not go by the mtime."""
 
     def __init__(self, top: int = ROOT) -> None:
         """``top`` is the directory that is mounted."""

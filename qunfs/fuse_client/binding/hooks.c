@@ -15,7 +15,7 @@ enum kind { GETLK = 1, SETLK, FLOCK, FALLOCATE, LSEEK, COPY_FILE_RANGE };
 static struct current {
     uint64_t serial, waiter, thread, uid, gid, flags, mapped, owner;
     uint64_t kind, fh, offset, length, pid, waits, source_fh, source_offset;
-    uint64_t locks, hides_callers, armed, top;
+    uint64_t locks, revalidates_pages, hides_callers, armed, top;
 } *current;
 
 static void (*interrupted)(int64_t serial, int64_t waiter);
@@ -91,10 +91,13 @@ KNOWN(DEFINE)
 
 /* The kernel may refuse an open with O_TRUNC after its OPEN, so it is to truncate by a SETATTR of its own.
  * It is to send the parts of a call with O_DIRECT one after the other.  Otherwise it would not interrupt them, and
- * would send more of an append behind a part that was refused. */
+ * would send more of an append behind a part that was refused.
+ * revalidation.py explains FUSE_CAP_AUTO_INVAL_DATA. */
 static void on_init(void *data, struct fuse_conn_info *connection)
 {
     connection->want &= ~(FUSE_CAP_ATOMIC_O_TRUNC | FUSE_CAP_ASYNC_DIO);
+    if (current->revalidates_pages)
+        connection->want &= ~FUSE_CAP_AUTO_INVAL_DATA;
     pyfuse3.init(data, connection);
 }
 

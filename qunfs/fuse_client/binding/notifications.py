@@ -6,6 +6,7 @@ nor would those requests.  Therefore another process does the waiting (notifier.
 
 import fcntl
 import logging
+import math
 import os
 import socket
 import struct
@@ -31,9 +32,12 @@ _END_S: Final = 1.0
 """This is how long a mount that ends waits for the notifier."""
 
 
-def drop_pages(inode: int) -> bytes:
-    """Return the notification that drops a file's pages and attributes.  The kernel writes dirty pages first."""
-    return _notification(_INVAL_INODE, struct.pack("=Qqq", inode, 0, 0))
+def drop_pages(inode: int, offset: int = 0, length: int = 0) -> bytes:
+    """Return the notification that drops a file's attributes, and its pages in a range or from an offset on.
+
+    The kernel writes dirty pages first.
+    """
+    return _notification(_INVAL_INODE, struct.pack("=Qqq", inode, offset, length))
 
 
 def drop_name(directory: int, name: bytes) -> bytes:
@@ -74,16 +78,24 @@ class Notifications:
 
     async def send(self, *notifications: bytes) -> None:
         """Return when the kernel has done them, in this order.  It does them even if this is cancelled."""
-        message = b"".join(notifications)
+        await self._send(b"".join(notifications), until_blocked=False)
+
+    async def send_until_blocked(self, notification: bytes) -> None:
+        """Return when the kernel has done a notification, or has to wait for a page before it can finish."""
+        await self._send(notification, until_blocked=True)
+
+    async def _send(self, message: bytes, *, until_blocked: bool) -> None:
         try:
             if self._device is not None:
-                await self._by_notifier(self._device, message)
+                await self._by_notifier(self._device, message, until_blocked)
         except OSError as error:
             if not self._has_warned:
                 log.warning("no notifier process (%s): if this mount is killed, it may need umount -f", error)
             self._has_warned = True
             if self._device is not None:
-                await trio.to_thread.run_sync(_write_and_close, os.dup(self._device), message, abandon_on_cancel=True)
+                device = os.dup(self._device)
+                with trio.move_on_after(notifier.BLOCKED_AFTER_S if until_blocked else math.inf):
+                    await trio.to_thread.run_sync(_write_and_close, device, message, abandon_on_cancel=True)
 
     def send_soon(self, *notifications: bytes) -> None:
         """Send notifications without waiting for them."""
@@ -94,14 +106,14 @@ class Notifications:
 
         trio.lowlevel.spawn_system_task(send)
 
-    async def _by_notifier(self, device: int, message: bytes) -> None:
+    async def _by_notifier(self, device: int, message: bytes, until_blocked: bool) -> None:
         if self._notifier is not None and self._notifier[0].poll() is not None:
             self._end_notifier()
         _, channel = self._notifier = self._notifier or _start_notifier(device)
         done, theirs = socket.socketpair()
         with done:
             with theirs:
-                socket.send_fds(channel, [message], [theirs.fileno()])
+                socket.send_fds(channel, [message], [theirs.fileno()] * (2 if until_blocked else 1))
             await trio.lowlevel.wait_readable(done)
             if not done.recv(1):
                 raise OSError("it has ended, or is out of threads")

@@ -1,7 +1,7 @@
 """The program that writes a mount's notifications to the kernel: notifications.py says why.  It stands alone.
 
 Its arguments are a socket and a clone of the mount's device.  Each message has notifications, and a socket by which to
-say that they are done.
+say that they are done.  If the socket comes twice, it is also told as soon as the kernel blocks them.
 """
 
 import errno
@@ -20,6 +20,9 @@ OUT_HEADER: Final = struct.Struct("=IiQ")
 _IN_HEADER: Final = struct.Struct("=8xQ")
 _MESSAGE_BYTES_MAX: Final = 8192
 _REQUEST_BYTES_MAX: Final = 4096 * mmap.PAGESIZE
+_POLL_S: Final = 0.001
+BLOCKED_AFTER_S: Final = 0.2
+"""Without /proc, a notification counts as blocked after this time."""
 
 
 def write_all(device: int, notifications: bytes) -> None:
@@ -31,8 +34,32 @@ def write_all(device: int, notifications: bytes) -> None:
         notifications = notifications[length:]
 
 
-def _serve(device: int, notifications: bytes, caller: int) -> None:
+def _serve(device: int, notifications: bytes, caller: int, impatient: int | None = None) -> None:
+    done = threading.Event()
+    if impatient is not None:
+        thread = os.path.realpath("/proc/thread-self")
+        try:
+            threading.Thread(target=_reply_when_blocked, args=(thread, done, impatient)).start()
+        except RuntimeError:  # out of threads
+            _reply(impatient)
     write_all(device, notifications)
+    done.set()
+    _reply(caller)
+
+
+def _reply_when_blocked(thread: str, done: threading.Event, caller: int) -> None:
+    """Reply once a thread is in uninterruptible sleep, as it is while it waits for a page's lock."""
+    try:
+        while not done.wait(_POLL_S):
+            with open(f"{thread}/stat", "rb") as stat:
+                if stat.read().rpartition(b") ")[2].startswith(b"D"):
+                    break
+    except OSError:
+        done.wait(BLOCKED_AFTER_S)
+    _reply(caller)
+
+
+def _reply(caller: int) -> None:
     with suppress(OSError):  # it does not wait
         os.write(caller, b".")
     os.close(caller)
@@ -54,14 +81,17 @@ def _main(mount: socket.socket, device: int) -> None:
     orphaned = threading.Event()
     threading.Thread(target=_refuse_requests, args=(device, orphaned), daemon=True).start()
     while True:
-        notifications, callers, _, _ = socket.recv_fds(mount, _MESSAGE_BYTES_MAX, 1)
+        notifications, callers, flags, _ = socket.recv_fds(mount, _MESSAGE_BYTES_MAX, 2)
         if not notifications:
             break
-        for caller in callers:  # none if descriptors have run out
-            try:
-                threading.Thread(target=_serve, args=(device, notifications, caller)).start()
-            except RuntimeError:  # or threads
-                os.close(caller)
+        try:
+            if callers and not flags & socket.MSG_CTRUNC:  # Otherwise descriptors have run out.
+                threading.Thread(target=_serve, args=(device, notifications, *callers)).start()
+                continue
+        except RuntimeError:  # Or threads have.
+            pass
+        for caller in callers:
+            os.close(caller)
     orphaned.set()
 
 

@@ -32,6 +32,7 @@ def start(handlers: Handlers, mountpoint: Path, options: set[str], *, locks: boo
     Without ``locks`` the kernel keeps locks to itself.
     """
     install_hooks(handlers.top, locks=locks)
+    current.revalidates_pages = handlers.revalidates_pages
     before = device_descriptors()
     with tempfile.TemporaryFile() as said, _stderr_to(said):
         try:

@@ -11,7 +11,7 @@ from qunfs.objects import attributes, checking, locks, nameless
 from qunfs.objects.ids import is_file
 from qunfs.protocol.model.removal import make_final
 from qunfs.upkeep.schedule import Record
-from qunfs.vfs import roots
+from qunfs.vfs import change_check
 from qunfs.vfs.locking import FileLocks
 from qunfs.vfs.write_back import WriteBack
 from tests.mutants.mutant import mutant
@@ -113,7 +113,7 @@ def other_open_files_stay_as_they_are() -> None:
 )
 def every_open_file_is_read_anew() -> None:
     """Each open file costs a lock a query."""
-    returns(roots.root_ctime, None, inside=FileLocks._refresh_changed)
+    returns(change_check.may_have_changed, True, inside=FileLocks._refresh_changed)
 
 
 @mutant("5: the file is committed first", WHERE, SEES)

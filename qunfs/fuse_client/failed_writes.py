@@ -1,0 +1,85 @@
+"""Undo the kernel's side effects of writes that fail or are short.
+
+The kernel copies a buffered write into its pages before it sends it, and may keep those bytes whatever the reply is.
+After a failed direct write, it truncates the file to the size that it knows, which would cut off what other mounts have
+added.  That SETATTR looks like one from ftruncate(2), so the mount goes by the caller's system call or the last write.
+"""
+
+import errno
+import os
+
+import pyfuse3
+
+from qunfs.fuse_client.binding.handlers import Answer, T, Write
+from qunfs.fuse_client.page_cache import KernelCaches, KernelPages
+from qunfs.fuse_client.purposes import Purpose, wait_for_purpose
+from qunfs.vfs.files import Files
+from qunfs.vfs.open_file import Handle, OpenFile
+
+
+class FailedWrites:
+    """The guard around every request that changes contents."""
+
+    def __init__(self, files: Files, kernel: KernelCaches, pages: KernelPages) -> None:
+        self._files, self._kernel, self._pages = files, kernel, pages
+        self._failed: set[Handle] = set()
+        """The handles whose last write was direct and has failed."""
+
+    async def write(self, handle: Handle, request: Write, is_direct: bool, writing: Answer[int]) -> int:
+        """Await a write, and drop the pages with bytes that it has not stored."""
+        file, end = handle.file, request.offset + len(request.data)
+        try:
+            written = await writing
+        except Exception:
+            if request.mapped:  # These pages can be dropped only after the reply, so the next open must not keep them.
+                self._kernel.misplaced(file)
+            elif is_direct or request.flags & os.O_DIRECT:
+                self._failed.add(handle)
+            await self._pages.drop_written(file, request.offset, end)
+            raise
+        if self._failed and not request.mapped:
+            self._failed.discard(handle)
+        if written < len(request.data):
+            await self._pages.drop_written(file, request.offset + written, end)
+        return written
+
+    async def change_range(self, file: OpenFile, changing: Answer[T], *, keeps_size: bool = False) -> T:
+        """Await an fallocate or a copy.  If it fails, the kernel keeps its pages and size, although a part is done."""
+        had = self._kernel.size_of(file.object)
+        least, own = had.least, had.own
+        try:
+            return await changing
+        except Exception:
+            keeps_size = True
+            await self._pages.drop_all(file)
+            raise
+        finally:
+            if keeps_size:  # The writes that have served the request were not the kernel's.
+                had.least, had.own = min(had.least, least), min(had.own, own)
+
+    async def refuse_rollback(self, handle: Handle, size: int, thread: int) -> bool:
+        """Raise EIO for a truncation that may be the kernel's rollback of a write.  The kernel ignores that error.
+
+        Return True instead if the file has this size already, so that there is nothing to do in either case.
+        """
+        file, has_failed = handle.file, handle in self._failed
+        self._failed.discard(handle)
+        if not self._may_be_kernels_size(file, size):
+            return False
+        purpose = await wait_for_purpose(thread)
+        if purpose is Purpose.UNKNOWN and has_failed:
+            await self._pages.fetch(handle)
+            if file.size == size:
+                return True
+        elif purpose is not Purpose.WRITES:
+            return False
+        raise pyfuse3.FUSEError(errno.EIO)
+
+    def _may_be_kernels_size(self, file: OpenFile, size: int) -> bool:
+        if file.replicated is None:
+            return size == file.size or not self._files.is_here(file.known) or self._kernel.is_longer(file.object)
+        had = self._kernel.size_of(file.object)
+        return had.own <= size <= max(had.most, file.size)
+
+    def released(self, handle: Handle) -> None:
+        self._failed.discard(handle)

@@ -1,0 +1,116 @@
+"""Keep the cached pages of open files no older than the attribute timeout (docs/internals/file-layer.md).
+
+The kernel can do this itself, but then it drops all pages whenever the mtime moves, even for the mount's own writes.
+Without that option it serves cached pages without asking.  So the mount polls the files that have such pages, and
+drops the pages if another client has changed a file or the replicas have not replied in time.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from qunfs.fuse_client.page_cache import KernelCaches, KernelPages, Watch
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3
+from qunfs.vfs.change_check import ChangeCheck, may_have_changed
+from qunfs.vfs.errors import FAILURES
+from qunfs.vfs.files import Files
+from qunfs.vfs.open_file import OpenFile
+
+TIMEOUT_MIN_S: Final = 1.0
+"""With a shorter attribute timeout, polls would be too frequent, so the kernel checks the pages instead."""
+TICK_S: Final = 0.1
+_POLL_AFTER: Final = 0.35
+"""The share of the attribute timeout after which a file is polled.  The rest is left for the reply."""
+IDLE_S: Final = 60.0
+_IDLE_BYTES_PER_S: Final = 16 * 1024
+"""A file without requests is polled for ``IDLE_S`` plus a second for so many bytes.  Then rereading is cheaper."""
+
+
+class Revalidator:
+    """The background task that polls the files in ``KernelCaches.watched``."""
+
+    def __init__(
+        self, service: MetadataService, files: Files, kernel: KernelCaches, pages: KernelPages, timeout_s: float
+    ) -> None:
+        self._service, self._files, self._kernel, self._pages = service, files, kernel, pages
+        self._timeout_s, self._now = timeout_s, files.inodes.now
+        self._check = ChangeCheck(service)
+        self._polling: set[OpenFile] = set()
+
+    async def run(self) -> None:
+        """Poll until cancelled."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                self._check.keep_only({file.object for file in self._kernel.watched})
+                await self._kernel.wait_for_watched()
+                await trio.sleep(TICK_S)
+                self._tick(nursery)
+
+    def _tick(self, nursery: trio.Nursery) -> None:
+        now, due = self._now(), dict[int, OpenFile]()
+        for file, watch in list(self._kernel.watched.items()):
+            if file.removed or self._is_unchanged_delegation(file):
+                watch.confirmed = now
+            if file.may_have_old_pages or self._has_expired(file, watch, now):
+                self._kernel.unwatch(file)  # The next READ checks the attributes itself.
+                nursery.start_soon(self._while_open, self._pages.drop_all, file)
+            elif now >= watch.confirmed + _POLL_AFTER * self._timeout_s and file not in self._polling:
+                due[file.object] = file
+        self._polling.update(due.values())
+        for batch in self._service.batches(due):
+            nursery.start_soon(self._poll, [due[obj] for obj in batch], nursery)
+
+    def _is_unchanged_delegation(self, file: OpenFile) -> bool:
+        """Return whether the file is delegated to this mount, and has been since its pages were last confirmed."""
+        lease = self._files.write_back.lease_on(file.object)
+        return bool(lease) and lease == self._kernel.watched[file].lease
+
+    def _has_expired(self, file: OpenFile, watch: Watch, now: float) -> bool:
+        is_idle = now > watch.used + IDLE_S + file.known.size / _IDLE_BYTES_PER_S
+        return is_idle or now + TICK_S >= watch.confirmed + self._timeout_s
+
+    async def _poll(self, files: list[OpenFile], nursery: trio.Nursery) -> None:
+        asked, leases = self._now(), {file: self._files.write_back.lease_on(file.object) for file in files}
+        shared = [file for file in files if not leases[file]]
+
+        def take(found: dict[int, fattr3 | None]) -> None:
+            for file in files:
+                if file.object in found:
+                    self._polling.discard(file)
+                    if self._confirm(file, found[file.object], asked, leases[file]):
+                        self._polling.add(file)
+                        nursery.start_soon(self._follow, file)
+
+        found = await self._check.attributes(shared) if shared else {}
+        take(found)
+        if files := [file for file in files if file.object not in found]:
+            try:
+                take(await self._service.attributes_of(files[0].opener, [file.object for file in files]))
+            except FAILURES:  # The pages expire, and the next read gets the error.
+                self._polling.difference_update(files)
+
+    def _confirm(self, file: OpenFile, attributes: fattr3 | None, asked: float, lease: bytes) -> bool:
+        """Record the result of a poll, and return whether the file has to be fetched anew."""
+        if attributes is None:  # Nobody can change a removed file.
+            self._kernel.unwatch(file)
+        elif may_have_changed(file, attributes):
+            return not file.lock.locked()  # Otherwise it may be this mount's commit, whose reply is still to come.
+        elif watch := self._kernel.watched.get(file):
+            self._files.learn(attributes, asked)
+            watch.confirmed, watch.lease = max(watch.confirmed, asked), lease
+        return False
+
+    async def _follow(self, file: OpenFile) -> None:
+        asked = self._now()
+        await self._while_open(lambda file: self._pages.layer.contents.fetch(file, file.opener), file)
+        self._polling.discard(file)
+        if (fresh := self._files.inodes.fresh(file.object)) and fresh[1] >= asked:
+            self._confirm(file, *fresh, b"")
+
+    async def _while_open(self, action: Callable[[OpenFile], Awaitable[None]], file: OpenFile) -> None:
+        if file.handles:
+            with suppress(*FAILURES), self._files.using(file.object):
+                await action(file)
