@@ -11,19 +11,29 @@ from pathlib import Path
 
 from qunfs.bench.system import Interrupted, interruptible
 from tests.checker.running import FAULTS, MOUNTS, Plan, run
+from tests.checker.scripted import SCRIPTED
 from tests.simulation.oracles import Violation
 
 
 def _plan(argv: Sequence[str]) -> Plan:
     parser = argparse.ArgumentParser(prog="python -m tests.checker", description=__doc__)
     parser.add_argument("--seed", type=int, required=True, help="of faults and calls; if odd, one mount writes back")
-    parser.add_argument("--rounds", type=int, default=len(FAULTS), help="each has one fault (default %(default)s)")
-    parser.add_argument("--faults", nargs="+", choices=FAULTS, default=tuple(FAULTS), help="only these")
+    parser.add_argument("--rounds", type=int, help="each has one fault (default: one round of each kind)")
+    parser.add_argument("--faults", nargs="+", choices=[*FAULTS, *SCRIPTED], default=tuple(FAULTS), help="only these")
+    parser.add_argument(
+        "--scripted",
+        dest="faults",
+        action="store_const",
+        const=tuple(SCRIPTED),
+        help=f"short for --faults {' '.join(SCRIPTED)}",
+    )
     parser.add_argument("-o", dest="options", default="", help="for all mounts; with locallocks the run must fail")
     parser.add_argument(
         "--writers", type=int, choices=range(1, MOUNTS + 1), default=MOUNTS, help="the others only read"
     )
-    return Plan(**vars(parser.parse_args(argv)))
+    arguments = parser.parse_args(argv)
+    arguments.rounds = arguments.rounds or len(arguments.faults)
+    return Plan(**vars(arguments))
 
 
 def main(argv: Sequence[str]) -> int:
@@ -31,7 +41,9 @@ def main(argv: Sequence[str]) -> int:
     plan, began = _plan(argv), time.monotonic()
     directory = Path(tempfile.mkdtemp(prefix="qunfs-checker-"))
     try:
-        seen = run(plan, directory, lambda text: print(f"{time.monotonic() - began:7.1f}  {text}", flush=True))
+        seen = run(
+            plan, directory, lambda text: print(f"{time.monotonic() - began:7.1f}  {text}", flush=True), SCRIPTED
+        )
     except Exception as error:  # whatever escapes is a failure
         print(error if isinstance(error, Violation) else "".join(traceback.format_exception(error)))
         print(f"VIOLATION. Histories and logs: {directory}\nThe same calls and faults again: {plan}")

@@ -30,6 +30,14 @@ class Call:
     tried: list[str] = field(default_factory=list)
     """A claim has tried for these jobs and won its ``records``.  A tally has found these left and those taken."""
 
+    start: int = 0
+    end: int = 0
+    """The range of a table that it has written or asked for.  A short write has only the part that was accepted."""
+    value: int | None = None
+    """The byte that it has written throughout that range."""
+    runs: list[list[int]] = field(default_factory=list)
+    """What it has read from a table: the value and the end of each run of equal bytes."""
+
     @property
     def done(self) -> float:
         """By when it has surely taken effect."""

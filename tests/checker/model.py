@@ -10,10 +10,13 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import combinations, pairwise
 
 from tests.checker.history import Call
+from tests.checker.scripted_worker import FOLDER, LOCK_FILE, TABLE, WON
 from tests.checker.worker import COUNTERS, FILE, LOGS, ORIGIN, head, state
 from tests.simulation.oracles import Violation
 
 FIRST_STATE = state(head(0, ORIGIN))
+VISIBLE_S = 1.0 + 3.0
+"""How long an open descriptor may miss another mount's write: the attribute timeout and a margin for a busy host."""
 
 
 def require(holds: object, otherwise: str) -> None:
@@ -37,7 +40,11 @@ def judge(calls: Iterable[Call]) -> None:
                 _judge_claims(some)
             elif target == "shape":
                 _judge_swaps(some)
-            else:
+            elif target.startswith(LOCK_FILE):
+                _judge_lock_file(some)
+            elif target.startswith(TABLE):
+                _judge_table(some)
+            elif target != FOLDER:
                 _judge_saves(some)
         except Violation as violation:
             raise Violation(f"{target}: {violation}") from None
@@ -149,6 +156,45 @@ def _judge_swaps(calls: Sequence[Call]) -> None:
         present = [swap for swap in swaps if swap.began < probe.ended and swap.done >= newest]
         seen = [swap for swap in present if swap.found == probe.found and probe.records in ([], [swap.name])]
         require(seen, f"{probe} has found a {probe.found} with {probe.records}, which had not the name then")
+
+
+# --- lock files and tables --------------------------------------------------------------------------------------------
+
+
+def _judge_lock_file(calls: Sequence[Call]) -> None:
+    """Check that exactly one exclusive creation wins, and that the file keeps the winner's record."""
+    winners = [call for call in _of(calls, "create") if call.found == WON]
+    require(len(winners) == 1, f"O_EXCL has {len(winners)} winners: {', '.join(map(str, winners))}")
+    (winner,) = winners
+    for call in _acknowledged(calls, "create"):
+        require(winner.began < call.ended, f"{call} has lost before {winner} began")
+    for read in _acknowledged(calls, "read"):
+        if winner.done < read.began:
+            require(read.records == [winner.name] and not read.rest, f"{read} lacks the record of {winner}")
+
+
+def _judge_table(calls: Sequence[Call]) -> None:
+    """Check every byte that was read, by checking each offset at which a write or a run begins or ends."""
+    writes = [call for call in calls if call.value is not None]
+    edges = {0, *(write.start for write in writes), *(write.end for write in writes)}
+    for read in (*_of(calls, "rescan"), *_of(calls, "scan")):
+        require(read.error is None, f"no fault explains {read}")
+        for at in sorted(edges | {end for _, end in read.runs}):
+            if at < read.end:
+                _judge_byte(read, at, [one for one in writes if one.start <= at < one.end and one.began < read.ended])
+
+
+def _judge_byte(read: Call, at: int, writes: Sequence[Call]) -> None:
+    """Check one byte against the writes that cover it.  Tables have no holes, so without any it must be absent."""
+    value = next((value for value, end in read.runs if at < end), None)
+    source = next((write for write in writes if write.value == value), None)
+    require(source or value is None, f"{read} has {value} at {at}, which nobody had written")
+    require(not (source and source.refused), f"{read} has the bytes of {source} at {at}, whose write was refused")
+    for write in writes:
+        grace_s = VISIBLE_S if read.kind == "rescan" and read.mount != write.mount else 0
+        if write.done + grace_s < read.began:
+            require(source, f"{read} ends before {at}, and lacks the bytes of {write}")
+            require(write.began < source.done, f"{read} has the bytes of {source} at {at}, which {write} had replaced")
 
 
 # --- counters ---------------------------------------------------------------------------------------------------------

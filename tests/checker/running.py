@@ -8,7 +8,7 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
@@ -91,6 +91,8 @@ class Round:
         self._all: list[Program] = []
         self._working: list[Program] = []
         self._names = count()
+        self.counters = Counter[str]()
+        """Figures that show whether the round has reached the state that it is meant to test."""
 
     def __str__(self) -> str:
         options = self._plan.options_of(self._victim)
@@ -127,7 +129,10 @@ class Round:
         (history := self._histories / f"{task[0]}{next(self._names)}").touch()
         words = (task, self._top(mount) / str(self._number), mount, f"{self._plan.seed}.{self._number}", history)
         may_lose = mount == self._victim and self.fault in LOSING and "writeback" in self._plan.options_of(mount)
-        command = [sys.executable, "-m", "tests.checker.worker", *map(str, words), "syncs" if may_lose else ""]
+        return self._spawn("tests.checker.worker", (*words, "syncs" if may_lose else ""), mount, history)
+
+    def _spawn(self, module: str, words: Sequence[object], mount: int, history: Path) -> Program:
+        command = [sys.executable, "-m", module, *map(str, words)]
         process = subprocess.Popen(command, stdin=subprocess.PIPE, cwd=SOURCES)
         self._stack.callback(process.communicate)  # once the mounts are gone
         self._all.append(Program(mount, history, process))
@@ -231,13 +236,22 @@ class Round:
         start(self._machines, [server])
 
 
-def run(plan: Plan, directory: Path, say: Callable[[str], object]) -> Counter[str]:
-    """How calls have ended, and how often mounts have flushed.  Raises Violation.  ``directory`` gets the logs."""
+def run(
+    plan: Plan, directory: Path, say: Callable[[str], object], scripted: Mapping[str, type[Round]] | None = None
+) -> Counter[str]:
+    """Play the plan, and return how calls have ended and the rounds' counters.  Raises Violation.
+
+    ``directory`` gets the logs.  ``scripted`` has the class of each kind of round that is not in FAULTS.
+    """
+    classes = {**dict.fromkeys(FAULTS, Round), **(scripted or {})}
     with contextlib.ExitStack() as stack, running(1) as machines:
         try:
             for mount in range(MOUNTS):
                 machines.mount(mount, plan.options_of(mount))
-            rounds = [Round(machines, plan, number, directory, stack) for number in range(plan.rounds)]
+            rounds = [
+                classes[fault](machines, plan, number, directory, stack)
+                for number, (fault, _) in enumerate(plan.schedule())
+            ]
             for each in rounds:
                 say(str(each))
                 each.play()
@@ -249,4 +263,7 @@ def run(plan: Plan, directory: Path, say: Callable[[str], object]) -> Counter[st
         finally:
             shutil.copytree(processes.log_directory(machines.cluster), directory / "logs")
     endings = Counter(f"{call.kind} {call.error or 'OK'}" for each in rounds for call in each.calls())
-    return endings + Counter({FLUSHES: int(flushes)})
+    endings[FLUSHES] = int(flushes)
+    for each in rounds:
+        endings.update(each.counters)
+    return endings

@@ -5,20 +5,27 @@ from dataclasses import replace
 import pytest
 
 from tests.checker.history import Call
-from tests.checker.model import FIRST_STATE, judge, judge_progress
+from tests.checker.model import FIRST_STATE, VISIBLE_S, judge, judge_progress
 from tests.checker.records import parse, record
 from tests.checker.running import FAULTS, Plan
+from tests.checker.scripted_worker import LOST, WON, runs_of
 from tests.simulation.oracles import Violation
 
 
 def calls(target, *rows):
-    return [
-        Call(name, 0, kind, target, began, ended, **{"error": None, **more}) for name, kind, began, ended, more in rows
-    ]
+    return [replace(Call(name, 0, kind, target, began, ended, None), **more) for name, kind, began, ended, more in rows]
 
 
 def has(names):
     return {"records": list(names)}
+
+
+def writes(letter, start, end):
+    return {"value": ord(letter), "start": start, "end": end}
+
+
+def shows(text):
+    return {"runs": runs_of(text.encode()), "end": 10}
 
 
 LOG = calls(
@@ -68,10 +75,33 @@ COUNTS = calls(
     ("r", "look", 9, 10, {"found": "b1"}),
     ("s", "look", 11, 12, {"found": "b1"}),
 )
+LOCKS = calls(
+    "lockfile.1",
+    ("a", "create", 1, 4, {"found": LOST}),
+    ("b", "create", 3, 5, {"found": WON}),
+    ("r", "read", 6, 7, has("b")),
+)
+REFUSALS = calls(
+    "table.refused",
+    ("a", "patch", 1, 2, writes("a", 0, 4)),
+    ("b", "patch", 3, 4, {**writes("b", 4, 6), "mount": 1}),
+    ("q", "patch", 5, 6, {**writes("q", 2, 8), "error": "EDQUOT", "refused": True}),
+    ("m", "map", 7, 8, {**writes("m", 0, 1), "error": "EIO", "refused": True}),
+    ("x", "patch", 9, 10, {**writes("x", 1, 2), "error": "EIO"}),
+    ("r", "rescan", 11, 12, shows("aaaabb")),
+    ("s", "scan", 13, 14, shows("aaaabb")),
+)
+OVERWRITES = calls(
+    "table.open",
+    ("a", "patch", 1, 2, writes("a", 0, 4)),
+    ("b", "patch", 3, 4, {**writes("b", 1, 3), "mount": 1}),
+    ("r", "rescan", 3.9 + VISIBLE_S, 5 + VISIBLE_S, shows("aaaa")),
+    ("s", "rescan", 4.1 + VISIBLE_S, 5 + VISIBLE_S, shows("abba")),
+)
 
 
 def test_right_histories_pass():
-    judge([*LOG, *SAVES, *CLAIMS, *SWAPS, *COUNTS])
+    judge([*LOG, *SAVES, *CLAIMS, *SWAPS, *COUNTS, *LOCKS, *REFUSALS, *OVERWRITES])
 
 
 @pytest.mark.parametrize(
@@ -113,6 +143,24 @@ def test_right_histories_pass():
         (COUNTS, "r", {"found": "x2"}, "from before count b"),
         (COUNTS, "r", {"found": FIRST_STATE}, "from before count b"),
         (COUNTS, "r", {"found": "y1", "mount": 1}, "which was undone"),
+        (LOCKS, "a", {"found": WON}, "2 winners"),
+        (LOCKS, "b", {"found": LOST}, "0 winners"),
+        (LOCKS, "a", {"ended": 2}, "has lost before create b"),
+        (LOCKS, "r", has(""), "lacks the record of create b"),
+        (REFUSALS, "r", shows("aaaqbb"), "patch q .* at 3, whose write was refused"),
+        (REFUSALS, "r", shows("maaabb"), "map m .* whose write was refused"),
+        (REFUSALS, "s", shows("aaaabbqq"), "whose write was refused"),
+        (REFUSALS, "s", {**shows("aaqqbb"), "mount": 1}, "whose write was refused"),
+        (REFUSALS, "s", shows("aaaa"), "lacks the bytes of patch b"),
+        (REFUSALS, "s", shows("aaaabb\0\0"), "0 at 6, which nobody had written"),
+        (REFUSALS, "s", shows("axaabb"), None),
+        (REFUSALS, "b", {"end": 5}, "at 5, which nobody had written"),
+        (REFUSALS, "r", {"error": "EIO"}, "no fault explains rescan r"),
+        (OVERWRITES, "r", shows("abba"), None),
+        (OVERWRITES, "r", {"kind": "scan"}, "which patch b .* had replaced"),
+        (OVERWRITES, "r", {"mount": 1}, "which patch b .* had replaced"),
+        (OVERWRITES, "s", shows("abaa"), "at 2, which patch b .* had replaced"),
+        (OVERWRITES, "s", {**shows("ab"), "end": 2}, None),
     ],
 )
 def test_verdicts(history, name, change, verdict):

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.checker.running import Plan, run
+from tests.checker.scripted import SCRIPTED
 from tests.checker.worker import CHOICES
 from tests.simulation.oracles import Violation
 from tests.support.programs import needs_fuse
@@ -22,6 +23,14 @@ def test_readers_see_what_the_only_writer_has_queued(tmp_path):
     print(plan, f"\nhistories and logs: {tmp_path}")
     seen = run(plan, tmp_path, print)
     assert seen["flushes for readers"] > 0, seen
+
+
+def test_slowness_and_refused_writes_harm_nothing(tmp_path):
+    kinds = ["slow-link", "refused-buffered", "refused-direct", "refused-mapped", "open-reader"]
+    plan = Plan(seed=2, rounds=len(kinds), faults=kinds)
+    print(plan, f"\nhistories and logs: {tmp_path}")
+    seen = run(plan, tmp_path, print, SCRIPTED)
+    assert all(seen[f"slow-link: {name}"] for name in ("commits queued", "heartbeats")), seen
 
 
 def test_locks_that_hold_only_within_a_mount_are_found_out(tmp_path):

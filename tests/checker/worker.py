@@ -104,13 +104,13 @@ class Worker:
         self._out = os.open(history, os.O_WRONLY | os.O_APPEND)
         self._numbers, self._kept, self._jobs = count(), {}, []
 
-    def call(self, kind, target):
+    def call(self, kind, target, *arguments):
         """Its error, if any.  Each call has dice of its own, so an error changes no later call."""
         self._name = f"{self._history.name}.{next(self._numbers)}"
         self._dice, error = Random(f"{self._seed} {self._name}"), None
         self._tell(mount=self._mount, kind=kind, target=target, began=time.monotonic())
         try:
-            getattr(self, kind)(target)
+            getattr(self, kind)(target, *arguments)
         except OSError as failure:
             error = errno.errorcode[failure.errno]
             while self._kept:  # which ends their locks
