@@ -41,7 +41,7 @@ def run_as(
     patience_s = max(wait, 2 * PATIENCE_S)
 
     async def give_up_later(core: QuClient) -> None:
-        while core.waiting(patience_s) is None:  # noqa: ASYNC110 - no event tells of it
+        while core.waiting(patience_s) is None or core.is_waiting_for_holder():  # noqa: ASYNC110 - there is no event
             await trio.sleep(0.5)
         raise no_quorum(core, patience_s)
 

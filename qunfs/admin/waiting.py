@@ -24,6 +24,8 @@ async def read_root(
             while True:
                 await trio.sleep(2.0)
                 show(core.waiting() or "waiting for the replicas' answers")
+        while core.is_waiting_for_holder():  # noqa: ASYNC110 - there is no event
+            await trio.sleep(0.5)
         raise no_quorum(core, seconds)
 
     async with trio.open_nursery() as nursery:

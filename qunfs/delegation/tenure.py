@@ -134,7 +134,7 @@ class Tenure:
     def heartbeat_due(self) -> float | None:
         """Return when a holder with queued updates sends its next heartbeat, or None if the protocol has none.
 
-        A check renews the lease only if nobody waits, so an undisturbed holder sends none.
+        A check renews the lease only if nobody waits, so a nearby holder that is alone sends none.
         """
         if self._context.limits.protocol < HEARTBEATS:
             return None
@@ -142,12 +142,14 @@ class Tenure:
 
     def heartbeat(self, lease: bytes, credentials: Credentials) -> Running:
         """Show that the updates queued under a lease are still coming.  It may be the previous mount's lease."""
-        now = self._heartbeat_sent = self._context.now()
+        self._heartbeat_sent = self._context.now()
         self._context.counters["heartbeats"] += 1
-        if self.owed:  # Nobody has waited for longer than since the last renewal.
+        call = replace(self._call(HEARTBEAT, lease), credentials=credentials, version=HEARTBEATS)
+        row: LeaseRow = yield from self._update(call)
+        if self.owed and (row.stage is Stage.ASKED or row.state == LeaseState.RECALLED):
+            now = self._context.now()  # Nobody has waited for longer than since the last renewal.
             extended_s = min(now - self._checked - LEASE_S / 2, EXTENSION_MAX_S)
             self._backoff_until = max(self._backoff_until, now + extended_s / PATIENCE_SHARE)
-        yield from self._update(replace(self._call(HEARTBEAT, lease), credentials=credentials, version=HEARTBEATS))
 
     def _update(self, call: Call) -> Running:
         """Update the lease object and return its row.  Report once for each lease if it has been overtaken."""

@@ -58,9 +58,7 @@ class QuClient(Driver[Client]):
 
     def _log_overtaking(self, holder: int, why: str) -> None:
         name = next((client.name for client in self._cluster.clients if client.index == holder), f"number {holder}")
-        log.warning(
-            "a write-back mount of client %s %s; going ahead without its queued changes: see its log", name, why
-        )
+        log.warning("a mount of client %s %s; going ahead without any changes that it has queued", name, why)
 
     @property
     def index(self) -> int:
@@ -114,6 +112,10 @@ class QuClient(Driver[Client]):
     def use_view(self, view: View) -> None:
         """Choose what queries see of other clients' queues."""
         self._client.use_view(view)
+
+    def is_waiting_for_holder(self) -> bool:
+        """Return whether an operation is waiting for another mount's queue, and not for the replicas."""
+        return self._client.is_waiting_for_holder(time.monotonic())
 
     def removed(self, obj: int) -> None:
         """An object is no more, so that its histories need not be kept."""
@@ -202,7 +204,9 @@ class QuClient(Driver[Client]):
         why = no_quorum(self._cluster.quorums, missing)
         if why and not self._connections and self._cluster.resize is None:
             why += f"; if the cluster was resized, bring its newest {FILE_NAME} to {self._cluster.directory}"
-        return why or "enough servers answer; a write-back mount is slow, others contend, or repairs are under way"
+        if not why and self.is_waiting_for_holder():
+            return "another mount is slow to send its queued changes; this takes a minute at most"
+        return why or "enough servers answer; others contend, or repairs are under way"
 
     def _moved(self, now: float) -> None:
         self._greeted = [self._cluster.protocol] * self._cluster.n

@@ -133,6 +133,11 @@ class HoldingClient(QuClient):
         self._client.wall_ns = WALL.now()
         return await self._finish(self.holder.submit_ahead(call, time.monotonic()))
 
+    async def update_ahead(self, call: Call) -> bytes:
+        """Send an update that may overtake the queue."""
+        answer: bytes = await (self.ahead(call) if self.holder.backlog.entries else self.update(call))
+        return answer
+
     async def resign(self) -> None:
         """Flush, and give the lease back."""
         self.holder.resign(time.monotonic())

@@ -82,12 +82,20 @@ class Claims:
         return (await self.look_at([obj], who))[0]
 
     async def publish(
-        self, obj: int, claim: Claim, who: Credentials, is_new: bool = False, is_greedy: bool = False
+        self,
+        obj: int,
+        claim: Claim,
+        who: Credentials,
+        is_new: bool = False,
+        is_greedy: bool = False,
+        *,
+        keeps_all: bool = False,
     ) -> View:
+        """Set a claim.  If it ``keeps_all`` its spans, it need not wait for the write-back queue, which may be slow."""
         label = claim.label.encode(errors="replace")[:LABEL_BYTES_MAX].decode(errors="ignore").encode()
         head = (claim.name, is_new, is_greedy, claim.lingers, claim.answered, claim.is_exact, label)
         argument = (*head, claim.held, claim.wanted, claim.queued)
-        return await self._update(PUBLISH, obj, argument, who)
+        return await self._update(PUBLISH, obj, argument, who, is_urgent=keeps_all)
 
     async def ask(self, obj: int, claim: Claim, who: Credentials) -> View:
         return await self._update(ASK, obj, claim.name, who, (bell_of(claim.client),))
@@ -103,14 +111,22 @@ class Claims:
         return Rings(*msgpack.unpackb(answer.value))
 
     async def _update(
-        self, method: str, obj: int, argument: object, who: Credentials, beside: Sequence[int] = ()
+        self,
+        method: str,
+        obj: int,
+        argument: object,
+        who: Credentials,
+        beside: Sequence[int] = (),
+        *,
+        is_urgent: bool = False,
     ) -> View:
         """Act for the owner or for root if need be, since descriptors and claims outlast a chmod and a chown."""
         objects = ((obj, type_of(obj)), *[(other, LEASE_TYPE) for other in beside])
+        update = getattr(self._core, "update_ahead", self._core.update) if is_urgent else self._core.update
 
         async def send(user: Credentials) -> View:
             call = Call(method, objects, pack(argument), user, obj, lease=badge_of(self._client))
-            return _view(split_report(await self._core.update(call))[0])
+            return _view(split_report(await update(call))[0])
 
         view = await send(who)
         with contextlib.suppress(OperationRefused):  # This client may not act for the owner or for root.

@@ -338,7 +338,8 @@ class Keeper:
         name, answered = (shared.new_name(), 0) if old is None else (old.name, old.asked)
         claim = Claim(name, 0, answered, True, shared.label, held, wanted, queued, lingers=self._lingers())
         self._is_greedy, self._spent = bool(wanted) and not self._has_company() and shared.has_room(), held
-        publishing = self._claims.publish(self.obj, claim, self._who, is_new=old is None, is_greedy=self._is_greedy)
+        keeps_all = old is not None and all(covers(held, span) for span in old.held)
+        publishing = self._claims.publish(self.obj, claim, self._who, old is None, self._is_greedy, keeps_all=keeps_all)
         view = await self._do(publishing, claim)
         self._rivals.leave_no_room = view.status is nfsstat3.NFS3ERR_NOSPC
         if view.status is nfsstat3.NFS3ERR_INVAL:
@@ -420,7 +421,7 @@ class Keeper:
         await self._see(self._claims.look(self.obj, self._who))
         if self.claim is not None and self.claim.answered < self.claim.asked:
             claim = self.claim._replace(answered=self.claim.asked, is_exact=False)
-            await self._see(self._claims.publish(self.obj, claim, self._who), claim)
+            await self._see(self._claims.publish(self.obj, claim, self._who, keeps_all=True), claim)
 
     # --- what the replicas show ---------------------------------------------------------------------------------------
 

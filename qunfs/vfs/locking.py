@@ -195,6 +195,8 @@ class FileLocks:
             except FAILURES as error:
                 if file.object == obj or isinstance(error, OperationGivenUp):  # Other writers hear by themselves.
                     raise
+        with contextlib.suppress(QunfsError):  # The release waits for the queue anyway, but answers nobody meanwhile.
+            await self._files.write_back.flush()
 
     async def _commit(self, file: OpenFile) -> None:
         if file.replicated is not None:

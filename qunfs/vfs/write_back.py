@@ -43,7 +43,9 @@ T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 FINAL_FLUSH_S: Final = 5.0
-"""This is how long an ending mount tries to send its queue; the next mount sends the rest."""
+"""How long an ending mount waits for replicas that do not reply.  The next mount sends the rest of its queue."""
+SLOW_FLUSH_S: Final = 55.0
+"""How long it goes on while the replicas take its heartbeats.  ``qunfs umount`` waits a little longer."""
 RETURN_S: Final = 0.5
 """This is how long it tries if only its lease is left, which others can wait out."""
 
@@ -343,6 +345,18 @@ class WriteBack:
                     self.afterwards(obj, partial(contents.discard, obj))
 
 
+async def _resign(client: HoldingClient) -> None:
+    """Send the queue and return the lease.  Give up when the replicas stop taking heartbeats."""
+    holder = client.holder
+    while True:
+        heartbeats = holder.counters["heartbeats"]
+        with trio.move_on_after(FINAL_FLUSH_S if holder.backlog.entries else RETURN_S):
+            await client.resign()
+            return
+        if holder.counters["heartbeats"] < heartbeats + 2:  # A second one is sent only after the first one's reply.
+            return
+
+
 @contextlib.asynccontextmanager
 async def writing_back(
     client: HoldingClient | None, mode: Mode, folder: Path, tag: bytes, outbox: Outbox | None = None
@@ -370,9 +384,8 @@ async def writing_back(
     try:
         yield write_back
     finally:
-        seconds = FINAL_FLUSH_S if backlog.entries else RETURN_S
-        with trio.move_on_after(seconds, shield=True), contextlib.suppress(QunfsError):
-            await client.resign()
+        with trio.move_on_after(SLOW_FLUSH_S, shield=True), contextlib.suppress(QunfsError):
+            await _resign(client)
         storing.cancel()
         is_kept = journal.close(backlog.close())
         leave_refused(folder, write_back.refused - write_back.told + (0 if is_kept else len(backlog.entries)))

@@ -43,6 +43,11 @@ def delay_queue(holder, seconds):
     holder.harness.clock.after(seconds, release)
 
 
+def cut_off(actor, seconds):
+    stage, end = actor.harness, actor.harness.now + seconds
+    actor.send = lambda server, payload: stage.carry_in(max(end - stage.now, 0.0005), server, actor.origin, payload)
+
+
 def queue_lock_file(holder, seconds):
     assert holder.knows(create(DIR, b"lock"))
     delay_queue(holder, seconds)
@@ -98,6 +103,14 @@ def test_distance_does_not_make_a_holder_look_dead(stage, holder, waiter, call, 
     assert waiter.log == holder.log == []
 
 
+@either
+def test_polls_do_not_contend_with_a_heartbeat_that_is_half_delivered(stage, holder, waiter, call):
+    queue_lock_file(holder, 8)
+    holder.reply_s = 0.15
+    holder.send = lambda server, payload: stage.carry_in(0.15 + 0.02 * server, server, holder.origin, payload)
+    assert saw_lock_file(call, run(waiter, call)[0])
+
+
 def test_many_waiters_do_not_crowd_out_heartbeats(stage, holder):
     queue_lock_file(holder, 10)
     holder.request_s = holder.reply_s = 0.1
@@ -110,13 +123,14 @@ def test_many_waiters_do_not_crowd_out_heartbeats(stage, holder):
 
 
 @either
-def test_a_pause_of_all_replicas_is_not_the_holders_silence(stage, holder, waiter, call):
-    queue_lock_file(holder, 10)
-    ticket, usual_s = waiter.begin(call), waiter.request_s
-    stage.wait(1.1)
-    waiter.request_s, holder.request_s = 4.0, 4.2
-    stage.wait(1)
-    waiter.request_s = holder.request_s = usual_s
+@pytest.mark.parametrize(("before_s", "pause_s"), [(1.1, 4.0), (3.1, 100.0)])
+def test_a_pause_of_all_replicas_is_not_the_holders_silence(stage, holder, waiter, call, before_s, pause_s):
+    queue_lock_file(holder, pause_s + 6)
+    ticket = waiter.begin(call)
+    stage.wait(before_s)
+    cut_off(waiter, pause_s)
+    cut_off(holder, pause_s + 0.2)
+    stage.wait(pause_s)
     assert saw_lock_file(call, waiter.reply(ticket))
 
 
@@ -182,6 +196,13 @@ def test_an_undisturbed_holder_sends_no_heartbeats(stage, holder):
     queue_lock_file(holder, 5)
     stage.wait(6)
     assert row_of(stage, holder.lease).heartbeats == 0
+    assert holder.knows(chmod(FILE, 0o600))
+
+
+def test_an_outage_in_which_nobody_waits_does_not_end_write_back(stage, holder):
+    queue_lock_file(holder, 22)
+    cut_off(holder, 20)
+    stage.wait(23)
     assert holder.knows(chmod(FILE, 0o600))
 
 

@@ -5,7 +5,7 @@ from random import Random
 
 from qunfs.protocol.client.context import Queue
 from qunfs.protocol.client.history_cache import HistoryCache
-from qunfs.protocol.client.query import _fetch
+from qunfs.protocol.client.query_attempts import _fetch
 from qunfs.protocol.client.query_round import Item, QueryRound, answer_digest
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.server_choice import Trust

@@ -107,6 +107,7 @@ class ClientContext:
     """The monotonic clock."""
     moved_at: float = -math.inf
     """This is when the client last went to other servers.  Holders could not answer before, so waits begin anew."""
+    polled_lease_at: float = -math.inf
     on_overtaking: Callable[[int, str], None] = _ignore_overtaking
     """Called with the holder's client number and the reason when an operation goes ahead without a holder's queue."""
 

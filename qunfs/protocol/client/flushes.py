@@ -1,49 +1,38 @@
 """A reader has a holder that writes back flush its queue (docs/internals/delegations.md, "Readers")."""
 
-from collections.abc import Callable
 from typing import Final
 
-from qunfs.protocol.client.context import ClientContext, Leave, Pause, Running
+from qunfs.protocol.client.context import ClientContext, Pause, Running
 from qunfs.protocol.client.holder_timeout import WAIT_S, HolderTimeout
 from qunfs.protocol.client.passes import Moment, View
-from qunfs.protocol.client.recall import ASK_EVERY_S, Recalls
+from qunfs.protocol.client.recall import ASK_EVERY_S, Recalls, call_lease
 from qunfs.protocol.client.update import update
-from qunfs.protocol.model.errors import WrongType
 from qunfs.protocol.model.lease import (
     CHECK,
-    LEASE_TYPE,
     RECALL,
     STEP,
     LeaseRow,
     LeaseState,
     Stage,
     holder_of,
-    object_of,
     serial_of,
-    unpack_lease_row,
 )
-from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
+from qunfs.protocol.model.operation import NO_ARGUMENT, Credentials
 from qunfs.protocol.model.packing import pack
-
-Fetch = Callable[[ClientContext, list[Call]], Running]
 
 
 class Flush:
     """One query waits here until the replicas have all that was acknowledged under a lease before the query began."""
 
-    def __init__(self, context: ClientContext, fetch: Fetch, credentials: Credentials, lease: bytes) -> None:
-        self._context, self._fetch, self._credentials = context, fetch, credentials
+    def __init__(self, context: ClientContext, credentials: Credentials, lease: bytes) -> None:
+        self._context, self._credentials = context, credentials
         self._lease: Final = lease
 
     def wait(self) -> Running:
         """Look at the lease, and wait for its holder unless that writes through."""
         context, lease, passes = self._context, self._lease, self._context.passes
         began, holder = context.now(), holder_of(lease)
-        try:
-            first: LeaseRow = yield from self._call(CHECK, NO_ARGUMENT)
-        except WrongType:  # No lease was ever opened there.
-            passes.add_returned(lease)
-            return
+        first: LeaseRow = yield from self._call(CHECK, NO_ARGUMENT)
         if self._is_pending(first, first):
             if passes.for_flushes.is_left(holder, began):
                 yield from self._ask(first)
@@ -76,19 +65,12 @@ class Flush:
 
     def _call(self, method: str, argument: bytes) -> Running:
         """Return the lease object's row, and keep the pass that it earns."""
-        context, lease, obj = self._context, self._lease, object_of(self._lease)
+        context, lease = self._context, self._lease
         sent = Moment(context.now(), context.wall_ns())
-        call = Call(method, ((obj, LEASE_TYPE),), argument, self._credentials, 0 if method == CHECK else obj)
-        if method == CHECK:
-            answers = yield from self._fetch(context, [call])
-            answer = answers[0].value
-        else:
-            answer = yield from update(context, call)
-            yield Leave(obj)
-        row = unpack_lease_row(answer)
+        row: LeaseRow = yield from call_lease(context, update, self._credentials, lease, method, argument)
         if row.is_over(lease):
-            context.passes.add_returned(lease)
-        elif row.stage is Stage.THROUGH and row.state == LeaseState.RECALLED:  # It takes no further step.
+            return row
+        if row.stage is Stage.THROUGH and row.state == LeaseState.RECALLED:  # It takes no further step.
             context.passes.reading.grant_for_good(lease)
         elif row.stage is Stage.THROUGH:
             context.passes.reading.grant(lease, row.steps, sent)

@@ -25,11 +25,11 @@ class HolderTimeout:
     def has_expired(self, row: LeaseRow) -> bool:
         """Record the row that a poll has returned, and return whether to stop waiting."""
         context, now = self._context, self._context.now()
-        budget = context.passes.for_heartbeats
+        budget, context.polled_lease_at = context.passes.for_heartbeats, now
         if context.moved_at > self._polled:  # The holder could not reach any replica during the resize's pause.
             self._polled, self._waited_s, self._silent_s = context.moved_at, 0.0, 0.0
         if self._waited_s >= WAIT_S:  # Charged at each poll, so that a cancelled wait counts too.
-            budget.spend(self._holder, self._polled, now)
+            budget.spend(self._holder, max(self._polled, now - WAIT_S), now)  # An outage is not the holder's fault.
         poll_s = min(now - self._polled, _POLL_MAX_S)
         self._waited_s += poll_s
         self._silent_s = self._silent_s + poll_s if self._is_own or row.heartbeats == self._heartbeats else 0.0
@@ -41,13 +41,16 @@ class HolderTimeout:
         return self._silent_s >= WAIT_S
 
 
-def may_hide_updates(context: ClientContext, lease: bytes) -> bool:
+def may_hide_updates(context: ClientContext, lease: bytes, heartbeats: int = 0) -> bool:
     """Return whether another mount may queue updates under a lease.  A mount sends its predecessor's queue itself."""
-    return writes_back(lease) and object_of(lease) != context.passes.own_object
+    return (writes_back(lease) or heartbeats > 0) and object_of(lease) != context.passes.own_object
 
 
 def report_overtaking(context: ClientContext, lease: bytes, is_silent: bool) -> None:
     """Log and count that this client goes ahead without the updates that may be queued under a lease."""
+    if lease == context.passes.last_overtaken:
+        return
+    context.passes.last_overtaken = lease
     context.counters["holders overtaken"] += 1
     why = "does not respond" if is_silent else "has kept this client waiting for too long"
     context.on_overtaking(holder_of(lease), why)

@@ -120,6 +120,7 @@ class Passes:
         self._for_recalls: Final = Patience(PATIENCE_SHARE)
         self.for_heartbeats: Final = Patience(PATIENCE_SHARE, EXTENSION_MAX_S * (1 - PATIENCE_SHARE))
         """The budget for extended waits.  It refills while it is spent, so it lasts for ``EXTENSION_MAX_S``."""
+        self.last_overtaken = b""
         self.own_object = 0
         """The id of this mount's lease object, or 0."""
 

@@ -1,21 +1,12 @@
-"""Queries until their answers count, repairs in between (Figure 3, ``c_fetch``, lines 400-406)."""
+"""Queries that see all acknowledged updates: ask the replicas, and wait for the write-back holders that they name."""
 
-from typing import Final
-
-from qunfs.protocol.client.context import ClientContext, Leave, Queue, Running, ids_and_types
+from qunfs.protocol.client.context import ClientContext, Leave, Queue, Running
 from qunfs.protocol.client.flushes import Flush
-from qunfs.protocol.client.gone import find_gone, outcome_on_removed
 from qunfs.protocol.client.passes import Moment, View
-from qunfs.protocol.client.query_round import Item, QueryRound
-from qunfs.protocol.client.query_rule import Agreed
-from qunfs.protocol.client.repair import repair
-from qunfs.protocol.model.errors import LocalError, Moved, OperationRefused, WrongType
+from qunfs.protocol.client.query_attempts import fetch_all, item_of, require_answers
+from qunfs.protocol.client.query_round import Item
 from qunfs.protocol.model.lease import leases_in, object_of
-from qunfs.protocol.model.operation import Call, Code, Operation
-from qunfs.protocol.model.protocols import version_in
-
-_QUICK_RETRIES: Final = 2
-"""Rounds repeated without a back-off: a second read, or one by version, need not mean contention."""
+from qunfs.protocol.model.operation import Call
 
 
 def fetch(context: ClientContext, calls: list[Call]) -> Running:
@@ -25,24 +16,8 @@ def fetch(context: ClientContext, calls: list[Call]) -> Running:
     """
     context.counters["queries"] += len(calls)
     items: list[Item] = yield from _current(context, calls, Moment(context.now(), context.wall_ns()))
-    _require_answers(items)
+    require_answers(items)
     return [item.answer() for item in items]
-
-
-def ask_replicas(context: ClientContext, calls: list[Call]) -> Running:
-    """Return items with what the replicas have, without waiting for any holder."""
-    items = [_item(context, call) for call in calls]
-    yield from _fetch_all(context, items)
-    _require_answers(items)
-    return items
-
-
-def _require_answers(items: list[Item]) -> None:
-    for item in items:
-        code = Code.OK if item.result is None else item.result.code
-        if code is not Code.OK and code is not Code.FAILED:
-            text = f"replicas refused the query: {_why(code, item.operation)}"
-            raise WrongType(text) if code is Code.WRONG_TYPE else OperationRefused(text)
 
 
 def _current(context: ClientContext, calls: list[Call], began: Moment) -> Running:
@@ -50,20 +25,20 @@ def _current(context: ClientContext, calls: list[Call], began: Moment) -> Runnin
 
     One wait is enough.  An object gets another mark only when its last holder has nothing queued.
     """
-    reading, items = context.passes.reading, [_item(context, call) for call in calls]
+    reading, items = context.passes.reading, [item_of(context, call) for call in calls]
     count = reading.count
-    yield from _fetch_all(context, items)
+    yield from fetch_all(context, items)
     leases = not_covered(context, b"".join([item.leases for item in items]), began, count)
     for lease in leases:
         yield Queue((-object_of(lease),))  # No object has this id.  The first query here earns a pass for all.
         if not reading.covers(lease, began, reading.count):
-            yield from Flush(context, fetch, calls[0].credentials, lease).wait()
+            yield from Flush(context, calls[0].credentials, lease).wait()
         yield Leave()
     if leases:
         again = [place for place, item in enumerate(items) if not_covered(context, item.leases, began, count)]
         for place in again:
-            items[place] = _item(context, calls[place])
-        yield from _fetch_all(context, [items[place] for place in again])
+            items[place] = item_of(context, calls[place])
+        yield from fetch_all(context, [items[place] for place in again])
     for item in items:
         if item.child is not None and (
             item.followed is None or not_covered(context, item.followed_leases, began, count)
@@ -78,127 +53,3 @@ def not_covered(context: ClientContext, named: bytes, began: Moment, count: int)
     if not named or context.passes.view is View.REPLICAS:
         return []
     return [lease for lease in sorted(set(leases_in(named))) if not context.passes.reading.covers(lease, began, count)]
-
-
-def _fetch_all(context: ClientContext, items: list[Item]) -> Running:
-    has_moved = False
-    try:
-        for batch in [items] if len(items) == 1 else _batches(context, items):
-            yield from _fetch(context, batch)
-    except Moved:
-        has_moved = True
-    if has_moved:
-        yield Leave()
-        for item in items:
-            item.at, item.seen, item.proofs = None, None, ()
-        yield from _fetch_all(context, [item for item in items if item.result is None])
-
-
-def _why(code: Code, operation: Operation) -> str:
-    """A refusal in words.  Replicas give the same code for a bad argument and for credentials that are not allowed."""
-    if code is not Code.BAD_ARGUMENT:
-        return code.name.lower().replace("_", " ")
-    uid, gid, _ = operation.credentials
-    return (
-        f"bad argument, or a client that may not act for uid {uid} and gid {gid} (squash, uids, gids in cluster.toml)"
-    )
-
-
-def _batches(context: ClientContext, items: list[Item]) -> list[list[Item]]:
-    """Queries that go to one preferred quorum together."""
-    most = context.limits.queries_per_message_max
-    groups: dict[int, list[Item]] = {}
-    for item in items:
-        groups.setdefault(item.operation.objects[0] % context.quorums.n, []).append(item)
-    return [group[start : start + most] for group in groups.values() for start in range(0, len(group), most)]
-
-
-def _item(context: ClientContext, call: Call) -> Item:
-    method = context.registry.find(call.method, call.version)
-    if method is None:
-        raise LocalError(f"no method {call.method} version {call.version}")
-    ids, types = ids_and_types(call)
-    version = version_in(context.limits.protocol, call.version)
-    operation = Operation(ids, types, call.method, version, call.argument, call.credentials, lease=call.lease)
-    return Item(call, method, operation)
-
-
-def _fetch(context: ClientContext, items: list[Item]) -> Running:
-    order = context.trust.preference(items[0].operation.objects[0]).to_ask
-    want_auth = len(items) == 1 or items[0].call.for_update
-    attempt, rpc = 0, context.rpc
-    pending = items
-    while pending:
-        if context.rpc is not rpc:  # The client has moved during a pause.
-            raise Moved
-        whole_from = None
-        for item in pending:
-            if item.call.large:
-                whole_from = next((s for s in order if s in context.rpc.reachable), order[0])
-                break
-        asked_for_all = [item for item in pending if item.everyone_whole]
-        asked_by_name = [item for item in pending if item.at is not None]
-        views_max = context.limits.views_tried_max
-        phase = QueryRound(context.quorums, context.cache, pending, order, whole_from, want_auth, views_max)
-        yield phase
-        if phase.contradicted:
-            context.trust.contradicted(phase.contradicted)
-        asked, pending = pending, [item for item in pending if item.result is None]
-        if not pending:
-            if attempt:
-                _end_efforts(context, items)
-            break
-        doubted = [item for index, item in enumerate(asked) if item.result is None and phase.meets_tombstone(index)]
-        if doubted:
-            gone = yield from find_gone(context, [obj for item in doubted for obj in item.objects])
-            if gone:
-                pending = [item for item in pending if not _is_answered_without(context, item, gone)]
-                continue
-        unsettled = [item for item in pending if _needs_repair(item, item in asked_for_all)]
-        if unsettled:
-            yield from _make_answerable(context, unsettled)
-            pending = [item for item in pending if item.result is None]
-        elif any(item.put_off for item in pending):
-            continue  # there is room for some of them in each reply
-        attempt += 1
-        if attempt > _QUICK_RETRIES:
-            for item in asked_by_name:  # in vain; versions that this round has found are still to be asked for
-                item.at = None
-            yield context.backoff(attempt)
-
-
-def _is_answered_without(context: ClientContext, item: Item, gone: frozenset[int]) -> bool:
-    """Leave the objects that are gone out of a query; whether none is left to ask about."""
-    if gone.isdisjoint(item.objects):
-        return False
-    item.objects = tuple([obj for obj in item.objects if obj not in gone])
-    item.at = item.seen = item.version = None
-    if not item.objects:
-        code, answer = outcome_on_removed(context.registry, item.operation)
-        item.result = Agreed(code, answer, 0)
-    return not item.objects
-
-
-def _end_efforts(context: ClientContext, items: list[Item]) -> None:
-    """The repairs for some queries have served: the next ones begin as usual."""
-    for item in items:
-        for obj in item.objects if item.proofs else ():
-            context.efforts.pop(obj, None)
-
-
-def _needs_repair(item: Item, all_were_asked_whole: bool) -> bool:
-    """Whether merely asking again cannot help: by version, as a second read, with more room, or for whole answers."""
-    if item.at is not None or item.seen is not None or item.put_off:
-        return False
-    return all_were_asked_whole or not item.everyone_whole
-
-
-def _make_answerable(context: ClientContext, items: list[Item]) -> Running:
-    """Repair what queries read; behind this client's own updates of it, which may be all there is to wait for."""
-    yield Queue(tuple(sorted({obj for item in items for obj in item.objects})))
-    for item in items:
-        objects = item.objects
-        gone = yield from repair(context, objects, objects[0])
-        if not _is_answered_without(context, item, gone):
-            item.proofs = context.planner.proofs(objects)
-    yield Leave()

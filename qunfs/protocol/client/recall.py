@@ -6,8 +6,10 @@ from typing import Final
 from qunfs.protocol.client.context import ClientContext, Leave, Pause, Running
 from qunfs.protocol.client.holder_timeout import WAIT_S as WAIT_S
 from qunfs.protocol.client.holder_timeout import HolderTimeout, may_hide_updates, report_overtaking
+from qunfs.protocol.client.query_attempts import ask_replicas
 from qunfs.protocol.model.errors import WrongType
 from qunfs.protocol.model.lease import (
+    CHECK,
     LEASE_TYPE,
     OVERTAKE,
     RECALL,
@@ -21,7 +23,7 @@ from qunfs.protocol.model.lease import (
     serial_of,
     unpack_lease_row,
 )
-from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocols import HEARTBEATS
 
@@ -65,7 +67,7 @@ class Recalls:
         is_worth_waiting = passes.has_patience(holder, began)
         timeout: HolderTimeout | None = None
         while not passes.has(lease):
-            row: LeaseRow = yield from self._ask(lease)
+            row: LeaseRow = yield from self._ask(lease, timeout is not None)
             if timeout is None:
                 context.counters["recalls"] += 1
                 timeout = HolderTimeout(context, lease, row)
@@ -85,26 +87,42 @@ class Recalls:
     def overtake(self, lease: bytes, row: LeaseRow, is_silent: bool) -> Running:
         """Tell the holder of a recalled lease, and the log, that this client goes ahead without its queue."""
         context = self._context
-        if row.stage is Stage.THROUGH or not may_hide_updates(context, lease):
+        if row.stage is Stage.THROUGH or not may_hide_updates(context, lease, row.heartbeats):
             return
         if context.limits.protocol >= HEARTBEATS:
-            yield from self._call(lease, OVERTAKE, HEARTBEATS)
+            yield from self._call(lease, OVERTAKE)
         if not context.passes.has(lease):
             report_overtaking(context, lease, is_silent)
 
-    def _ask(self, lease: bytes) -> Running:
-        """Recall a lease if it is open, and return its object's row."""
-        return self._call(lease, RECALL, 1)
+    def _ask(self, lease: bytes, is_recalled: bool) -> Running:
+        """Return the row of a lease object, after recalling the lease unless that is done.
 
-    def _call(self, lease: bytes, method: str, version: int) -> Running:
-        obj, argument = object_of(lease), pack(serial_of(lease))
-        call = Call(method, ((obj, LEASE_TYPE),), argument, self._credentials, home=obj, version=version)
-        try:
-            answer = yield from self._update(self._context, call)
-        except WrongType:  # no lease was ever opened there
-            answer = pack((0, LeaseState.RETURNED))
-        yield Leave(obj)
-        row = unpack_lease_row(answer)
-        if row.is_over(lease):
-            self._context.passes.add_returned(lease)
-        return row
+        Polling with the update would contend with the holder's heartbeats.
+        """
+        return self._call(lease, CHECK if is_recalled else RECALL)
+
+    def _call(self, lease: bytes, method: str) -> Running:
+        return call_lease(self._context, self._update, self._credentials, lease, method, pack(serial_of(lease)))
+
+
+def call_lease(
+    context: ClientContext, update: Update, credentials: Credentials, lease: bytes, method: str, argument: bytes
+) -> Running:
+    """Call a method of another client's lease object, and return its row.  CHECK ignores the argument."""
+    obj = object_of(lease)
+    objects = ((obj, LEASE_TYPE),)
+    try:
+        if method == CHECK:
+            context.counters["queries"] += 1
+            items = yield from ask_replicas(context, [Call(CHECK, objects, NO_ARGUMENT, credentials)])
+            answer = items[0].answer().value
+        else:
+            version = HEARTBEATS if method == OVERTAKE else 1
+            answer = yield from update(context, Call(method, objects, argument, credentials, obj, version=version))
+    except WrongType:  # No lease was ever opened there.
+        answer = pack((0, LeaseState.RETURNED))
+    yield Leave(obj)
+    row = unpack_lease_row(answer)
+    if row.is_over(lease):
+        context.passes.add_returned(lease)
+    return row

@@ -6,7 +6,8 @@ from typing import Final
 from qunfs.protocol.client.context import ClientContext, Running
 from qunfs.protocol.client.history_read import Reading
 from qunfs.protocol.client.passes import Moment
-from qunfs.protocol.client.query import ask_replicas, not_covered
+from qunfs.protocol.client.query import not_covered
+from qunfs.protocol.client.query_attempts import ask_replicas
 from qunfs.protocol.model.errors import Moved
 from qunfs.protocol.model.history import LogicalTimestamp
 from qunfs.protocol.model.messages import QueryItem, QueryReply

@@ -13,6 +13,7 @@ from typing import Any, Final
 from qunfs.protocol.client.context import ClientContext, Leave, Pause, Question, Queue, Running, ask
 from qunfs.protocol.client.group import Group, as_member, update_together
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT, HistoryCache
+from qunfs.protocol.client.holder_timeout import WAIT_S
 from qunfs.protocol.client.passes import View
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.quorum_rpc import Phase, QuorumRpc
@@ -241,6 +242,10 @@ class Client:
     def report_overtaking_to(self, callback: Callable[[int, str], None]) -> None:
         """Set the callback that gets the holder and the reason when an operation goes ahead without its queue."""
         self._context.on_overtaking = callback
+
+    def is_waiting_for_holder(self, now: float) -> bool:
+        """Return whether an operation has just polled another client's lease.  Such a wait ends by itself."""
+        return now < self._context.polled_lease_at + WAIT_S
 
     def use_limits(self, limits: Limits) -> None:
         """Go by these from now on: the cluster's times or its protocol have changed."""
@@ -507,7 +512,7 @@ class Client:
         return True
 
     def _leave_queues(self, work: _Work, only: int = 0) -> None:
-        if not work.queued:
+        if not work.queued or (only and only not in work.queued):
             return
         left = [only] if only else list(work.queued)
         work.queued = tuple([obj for obj in work.queued if obj not in left])

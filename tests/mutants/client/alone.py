@@ -1,6 +1,6 @@
 """Broken ways of a client that is alone with liars: what it hears, what it learns, and whom it leaves out."""
 
-from qunfs.protocol.client import query, repair, update_round
+from qunfs.protocol.client import query_attempts, repair, update_round
 from qunfs.protocol.client.repair_plan import Planner
 from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.client.update_round import UpdateRound
@@ -160,7 +160,7 @@ def explanations_count_on_the_convicted() -> None:
 @mutant("an answered query ends the care", CAREFUL_ROUNDS, f"{EXCUSES}::test_a_query_that_is_answered_ends_the_care")
 def readers_stay_careful() -> None:
     """The efforts of a client that only reads add up for ever."""
-    returns(query._end_efforts, None)
+    returns(query_attempts._end_efforts, None)
 
 
 @mutant(

@@ -1,6 +1,6 @@
 """Broken queries: what makes an answer count."""
 
-from qunfs.protocol.client import query, query_rule
+from qunfs.protocol.client import query_attempts, query_rule
 from qunfs.protocol.client.query_round import QueryRound
 from qunfs.protocol.client.repair_plan import Planner
 from qunfs.protocol.model.classify import Proof
@@ -197,7 +197,7 @@ def long_answers_unchecked() -> None:
 )
 def no_repair_once_answers_are_wanted_whole() -> None:
     """Once everybody is asked for long answers nothing is repaired any more."""
-    with_arguments(query._needs_repair, all_were_asked_whole=False)
+    with_arguments(query_attempts._needs_repair, all_were_asked_whole=False)
 
 
 @mutant(
@@ -207,4 +207,4 @@ def no_repair_once_answers_are_wanted_whole() -> None:
 )
 def repairs_prove_nothing_to_queries() -> None:
     """A liar that shows a record to repairs and not to queries holds a query up for ever."""
-    returns(Planner.proofs, (), inside=query._make_answerable)
+    returns(Planner.proofs, (), inside=query_attempts._make_answerable)

@@ -79,8 +79,8 @@ def returned_leases_forgotten() -> None:
 def returned_leases_repeat() -> None:
     """After many recalls of one lease, a mount can take no object of the others that were returned."""
 
-    def listing(real, self, asked):
-        row, passes = (yield from real(self, asked)), self._context.passes
+    def listing(real, self, asked, is_recalled):
+        row, passes = (yield from real(self, asked, is_recalled)), self._context.passes
         if row.is_over(asked):
             passes.returned = (asked + passes.returned)[: lease.PASSES_MAX * lease.LEASE_BYTES]
         return row

@@ -40,6 +40,12 @@ def slow_polls_count_as_silence() -> None:
     holder_timeout._POLL_MAX_S = inf
 
 
+@mutant("2: polls are queries", WHERE, f"{TEST}polls_do_not_contend_with_a_heartbeat_that_is_half_delivered")
+def writers_poll_with_updates() -> None:
+    """A waiting writer keeps a distant holder's heartbeats from arriving."""
+    wrap(Recalls._ask, lambda real, self, lease, is_recalled: real(self, lease, False))
+
+
 @mutant("3: the extension is bounded", WHERE, f"{TEST}new_leases_do_not_renew_the_budget")
 def endless_heartbeats() -> None:
     """A malevolent holder blocks others forever."""

@@ -2,7 +2,7 @@
 
 import math
 
-from qunfs.protocol.client import query
+from qunfs.protocol.client import query_attempts
 from qunfs.protocol.client.context import Leave
 from qunfs.protocol.client.flushes import Flush
 from qunfs.protocol.client.recall import Recalls
@@ -52,13 +52,13 @@ def queries_keep_versions_at_a_move() -> None:
 
     def fetch_all(context, items):
         try:
-            for batch in query._batches(context, items):
-                yield from query._fetch(context, batch)
+            for batch in query_attempts._batches(context, items):
+                yield from query_attempts._fetch(context, batch)
         except Moved:
             yield Leave()
             yield from fetch_all(context, [item for item in items if item.result is None])
 
-    replace(query._fetch_all, fetch_all)
+    replace(query_attempts.fetch_all, fetch_all)
 
 
 def _forgetting_the_move(real, waiter, *arguments):
