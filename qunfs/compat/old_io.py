@@ -295,7 +295,6 @@ _OLD_MEMBERS: Final[dict[type, dict[str, object]]] = {
     OpenFile: {
         **{each.name: _field_of("local", each.name) for each in fields(LocalState)},
         "root_ctime": _field_of("replicated", "root_ctime"),
-        "rebases": _field_of("replicated", "rebases", 0),
         "has_lost_writes": property(lambda _: False, lambda *_: None),
         "writers": frozenset(),  # only a mount had any, and it hands out no files
         "told_by_size": lambda file, offset: local._shows_in_size(file, offset),

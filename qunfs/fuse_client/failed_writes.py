@@ -7,12 +7,14 @@ added.  That SETATTR looks like one from ftruncate(2), so the mount goes by the 
 
 import errno
 import os
+from contextlib import suppress
 
 import pyfuse3
 
 from qunfs.fuse_client.binding.handlers import Answer, T, Write
 from qunfs.fuse_client.page_cache import KernelCaches, KernelPages
 from qunfs.fuse_client.purposes import Purpose, wait_for_purpose
+from qunfs.vfs.errors import FAILURES
 from qunfs.vfs.files import Files
 from qunfs.vfs.open_file import Handle, OpenFile
 
@@ -24,24 +26,42 @@ class FailedWrites:
         self._files, self._kernel, self._pages = files, kernel, pages
         self._failed: set[Handle] = set()
         """The handles whose last write was direct and has failed."""
+        self._mapped_errors: dict[OpenFile, Exception] = {}
+        """The errors of mapped writes that no fsync or close has reported yet."""
 
     async def write(self, handle: Handle, request: Write, is_direct: bool, writing: Answer[int]) -> int:
         """Await a write, and drop the pages with bytes that it has not stored."""
         file, end = handle.file, request.offset + len(request.data)
         try:
             written = await writing
-        except Exception:
-            if request.mapped:  # These pages can be dropped only after the reply, so the next open must not keep them.
+        except Exception as error:
+            if request.mapped:
+                # These pages can be dropped only after the reply.  An error would end msync at once, whereas
+                # success is followed by an FSYNC, which drops them and fails.
+                self._mapped_errors[file] = error
                 self._kernel.misplaced(file)
             elif is_direct or request.flags & os.O_DIRECT:
                 self._failed.add(handle)
             await self._pages.drop_written(file, request.offset, end)
+            if request.mapped:
+                return len(request.data)
             raise
         if self._failed and not request.mapped:
             self._failed.discard(handle)
         if written < len(request.data):
             await self._pages.drop_written(file, request.offset + written, end)
         return written
+
+    def sync(self, handle: Handle, syncing: Answer[None]) -> Answer[None]:
+        """Return an fsync or close that also reports a failed mapped write, as the kernel would."""
+        error = self._mapped_errors.pop(handle.file, None) if handle.writes else None
+        return syncing if error is None else self._sync_and_fail(handle.file, syncing, error)
+
+    async def _sync_and_fail(self, file: OpenFile, syncing: Answer[None], error: Exception) -> None:
+        with suppress(*FAILURES):
+            await syncing
+        await self._pages.drop_all(file)
+        raise error
 
     async def change_range(self, file: OpenFile, changing: Answer[T], *, keeps_size: bool = False) -> T:
         """Await an fallocate or a copy.  If it fails, the kernel keeps its pages and size, although a part is done."""
@@ -83,3 +103,5 @@ class FailedWrites:
 
     def released(self, handle: Handle) -> None:
         self._failed.discard(handle)
+        if handle.file.handles == 1:
+            self._mapped_errors.pop(handle.file, None)

@@ -39,6 +39,9 @@ from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.roots import is_replicated, root_ctime
 
 _DROPS_BEFORE_DIRECT_WRITES: Final = KERNEL_RELEASE >= (6, 6)
+_FIRST_POLL_S: Final = 0.6
+_DROP_S: Final = 0.2
+"""How long a short read waits for a drop, which may itself be waiting for that read."""
 
 
 @dataclass(slots=True)
@@ -154,16 +157,23 @@ class KernelCaches(Kernel):
 
     # --- which version the pages have ---------------------------------------------------------------------------------
 
-    def watch(self, file: OpenFile) -> None:
+    def watch(self, file: OpenFile, *, is_write: bool = False) -> None:
         """Note that the kernel may have pages of an open file, from which it can serve reads."""
         now = self._inodes.now()
         if watch := self.watched.get(file):
             watch.used = now
         elif self.watches:
-            fresh = self._inodes.fresh(file.object)
+            fresh = None if is_write else self._inodes.fresh(file.object)
             self.watched[file] = Watch(now if fresh is None else fresh[1], now)
             if self._idle:
                 self._idle.unpark()
+
+    def must_confirm(self, file: OpenFile) -> bool:
+        """Return whether a READ needs new attributes.  A new watch must have time for its first poll."""
+        if not self.watches or file.removed:
+            return False
+        fresh = self._inodes.fresh(file.object)
+        return fresh is None or (file not in self.watched and self._inodes.left(fresh[1]) < _FIRST_POLL_S)
 
     def unwatch(self, file: OpenFile) -> None:
         self.watched.pop(file, None)
@@ -334,7 +344,8 @@ class KernelPages:
                 self._kernel.invalidate(file.object)
                 with self._dropping(file):
                     await to_kernel.send(drop_pages(file.object), *then)
-                self._kernel.invalidate(file.object)
+                if then or file.replicated is None:  # Otherwise it would void a short read that has begun meanwhile.
+                    self._kernel.invalidate(file.object)
                 had.dropped = max(had.dropped, given)
             self._kernel.note_current(file, rebases)
 
@@ -352,11 +363,12 @@ class KernelPages:
     # --- reading and writing ------------------------------------------------------------------------------------------
 
     def read(self, handle: Handle, offset: int, size: int, thread: int = 0) -> Answer[bytes]:
-        if self._kernel.watches and not (self._files.inodes.fresh(handle.file.object) or handle.file.removed):
+        if self._kernel.must_confirm(handle.file):
             return self._fetch_and_read(handle, offset, size, thread)
         return self._read(handle, offset, size, thread)
 
     async def _fetch_and_read(self, handle: Handle, offset: int, size: int, thread: int) -> bytes:
+        self._files.inodes.forget(handle.file.object)  # So no notification makes the kernel ignore a short reply.
         await self.fetch(handle)
         return await self._read(handle, offset, size, thread)
 
@@ -379,7 +391,7 @@ class KernelPages:
     def write(self, handle: Handle, request: Write, direct: bool) -> Answer[int]:
         """``direct`` says whether the descriptor bypasses the kernel's pages."""
         if not direct and (handle.can_map or handle.file.handles > 1):
-            self._kernel.watch(handle.file)
+            self._kernel.watch(handle.file, is_write=True)
         if handle.file.replicated is not None:
             return self._write_shared(handle, request, direct)
         file, offset, data = handle.file, request.offset, request.data
@@ -429,6 +441,8 @@ class KernelPages:
     async def _read_shared(self, handle: Handle, offset: int, size: int, thread: int) -> bytes:
         """A short answer makes the kernel lower its size.  If it may not, it gets an error and asks once more."""
         file, had = handle.file, self._kernel.size_of(handle.file.object)
+        if had.drops and file.size < min(had.most, offset + size):
+            await self._outlast_drop(file, thread)
         generation, had.is_read = had.generation, True
         self._has_woken(file, thread)
         had.given += 1
@@ -447,11 +461,20 @@ class KernelPages:
             had.lower(end)
             if self._is_undisturbed(file, thread, generation):
                 had.most = end
+                if self._kernel.watches:  # If the kernel ignores it after all, no GETATTR would remove the zeros.
+                    file.note_misplaced()
                 self.goes_on(file, thread)
             elif had.most > file.size:
                 self.goes_on(file, thread)
                 raise pyfuse3.FUSEError(errno.ESTALE)
         return data
+
+    async def _outlast_drop(self, file: OpenFile, thread: int) -> None:
+        """Wait for a drop.  It waits for all reads that it has disturbed, so if it ends, this one is not among them."""
+        assert file.replicated is not None
+        with trio.move_on_after(_DROP_S):
+            async with file.replicated.dropping:
+                self._threads.pop((file.object, thread), None)
 
     async def _write_shared(self, handle: Handle, request: Write, direct: bool) -> int:
         """Write contents in blocks, and keep commits from falling between the parts of one append."""

@@ -70,7 +70,8 @@ class Revalidator:
 
     def _has_expired(self, file: OpenFile, watch: Watch, now: float) -> bool:
         is_idle = now > watch.used + IDLE_S + file.known.size / _IDLE_BYTES_PER_S
-        return is_idle or now + TICK_S >= watch.confirmed + self._timeout_s
+        is_late = now + TICK_S >= watch.confirmed + self._timeout_s
+        return is_idle or (is_late and not self._files.write_back.lease_on(file.object))
 
     async def _poll(self, files: list[OpenFile], nursery: trio.Nursery) -> None:
         asked, leases = self._now(), {file: self._files.write_back.lease_on(file.object) for file in files}

@@ -258,7 +258,10 @@ class Contents(ABC):
 
         Uncommitted appends come along, because they belong at the end that the file has now.  Other writes are lost.
         """
-        if file.known.size or file.removed:
+        if file.known.size:
+            return
+        if file.removed:  # It exists only here, so nobody has to be told.
+            file.set_attributes(file.known._replace(store=self._store.identity))
             return
         is_unsaved, writer = file.dirty, Handle(file, file.writer)
         start, fd = file.local.take_appends(), file.local.fd

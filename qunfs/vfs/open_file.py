@@ -98,8 +98,6 @@ class ReplicatedState:
     root_ctime: int | None = None
     """The file had the draft's base at this ctime.  It is None until a root is known."""
     basis: Basis | None = None
-    rebases: int = 0
-    """This counts the changes that the kernel has had no part in."""
     sending: trio.Event | None = None
     """This is there while a commit with appends is under way, and is set when its outcome is known."""
     next_part: trio.Event | None = None
@@ -151,12 +149,12 @@ class OpenFile:
     """This says whether it has had a handle by which a mapping can write."""
     streams: int = 0
     """This is how many of its handles write for others to read."""
-    local_rebases: int = 0
-    """How often the kernel's pages of local contents have become wrong."""
+    rebases: int = 0
+    """The number of changes of the contents that the kernel has had no part in."""
     paged: int = 0
     """The value of :attr:`rebases` at which the kernel's pages were last known to be right."""
-    is_removed_elsewhere: bool = False
-    """True if another client has removed it while it was open here."""
+    has_unreported_removal: bool = False
+    """True if another client has removed it while it was open here, and no writer has been given an error."""
     synced: int = 0
     """This is the number of the last change that a sync has saved, or has found lost."""
     refusals: "dict[Handle, nfsstat3]" = field(default_factory=dict)
@@ -241,7 +239,7 @@ class OpenFile:
         is_new = not self.removed and (self.attributes is None or attributes.ctime >= self.attributes.ctime)
         if is_new:
             if self.attributes is not None and self.attributes.store not in (b"", attributes.store):
-                self.local_rebases += 1  # Another store has taken the contents over.
+                self.note_misplaced()  # Another store has taken the contents over.
             self.attributes = attributes
         return is_new
 
@@ -266,8 +264,8 @@ class OpenFile:
         self.attributes = self.known._replace(nlink=0, size=size, used=self.used(self.known, size))
         self.local.loaded = self.removed = True
 
-    def note_remover(self, *, is_other_client: bool) -> None:
-        self.is_removed_elsewhere = is_other_client
+    def note_removal(self, *, is_unreported: bool) -> None:
+        self.has_unreported_removal = is_unreported
 
     def confirm_removal(self) -> None:
         """The replicas have run this client's removal of it."""
@@ -305,16 +303,8 @@ class OpenFile:
             self.replicated.has_returned = has_returned
 
     def note_misplaced(self) -> None:
-        """The kernel has bytes of it at a place where they do not stay."""
-        if self.replicated is None:
-            self.local_rebases += 1
-        else:
-            self.replicated.rebases += 1
-
-    @property
-    def rebases(self) -> int:
-        """The number of changes that the kernel has had no part in."""
-        return self.local_rebases + (0 if self.replicated is None else self.replicated.rebases)
+        """Note that the kernel's pages may have bytes that the file does not have there."""
+        self.rebases += 1
 
     @property
     def may_have_old_pages(self) -> bool:

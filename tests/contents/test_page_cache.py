@@ -85,6 +85,18 @@ def test_a_reader_that_stays_open_sees_an_overwrite(paths):
             eventually(lambda new=new: read(fd) == new + OLD[3:])
 
 
+@pytest.mark.parametrize("flags", [0, os.O_DIRECT])
+def test_a_reader_that_stays_open_gets_no_zeros_after_a_truncation(paths, flags):
+    with opened(paths[0], os.O_RDONLY | flags) as fd:
+        read(fd)
+        write(paths[1], b"n")
+        time.sleep(1.5)  # The pages are dropped and the polls end, so the next READ itself finds the truncation.
+        os.fstat(fd)
+        os.truncate(paths[1], 100)
+        time.sleep(1.5)
+        assert read(fd) == b"n" + OLD[1:100]
+
+
 @pytest.mark.parametrize("by_name", [False, True])
 def test_a_read_is_no_older_than_the_stat_before_it(patient, paths, by_name):
     here = patient / paths[0].name
@@ -134,9 +146,10 @@ def test_writes_and_touches_get_times_in_their_order(machines):
         (stamp := top / "job/stamp").touch()
         with opened(top / "job/source", os.O_CREAT | os.O_WRONLY) as fd:
             times = []
-            for _ in range(200):
+            for turn in range(200):
                 os.write(fd, b"x")
-                os.utime(stamp)
+                if turn % 2:
+                    os.ftruncate(fd, 2 * turn + 9)
                 os.utime(stamp)
                 times += [os.fstat(fd).st_mtime_ns, stamp.stat().st_mtime_ns]
     assert times == sorted(times)
@@ -189,14 +202,13 @@ def test_the_bytes_of_a_refused_write_are_never_read(full, offset, size, is_cach
 
 
 def test_refused_pages_of_a_mapping_are_dropped(full):
-    with opened(full[0]) as fd:
-        with mmap.mmap(fd, 0) as mapped:
+    with opened(full[0]) as fd, mmap.mmap(fd, 0) as mapped:
+        for _ in range(10):
             mapped[:3] = b"new"
             with refused(errno.EDQUOT):
                 mapped.flush()
-        assert full[0].read_bytes() == OLD
-        with refused(errno.EIO):
-            os.fsync(fd)
+            assert read(fd) == OLD
+    assert full[0].read_bytes() == OLD
 
 
 @pytest.mark.parametrize("is_set_later", [False, True])

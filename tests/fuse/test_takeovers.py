@@ -54,6 +54,16 @@ def test_opening_an_emptied_file_elsewhere_changes_nothing(two):
     assert here.read_bytes() == bytes(3)
 
 
+def test_an_emptied_file_of_another_store_serves_as_a_scratch_file(two):
+    here, there = (mount.path / "f" for mount in two)
+    there.write_bytes(b"x")
+    os.truncate(there, 0)
+    with open(here, "r+b", buffering=0) as file:
+        here.unlink()
+        file.write(b"new")
+        assert os.pread(file.fileno(), 9, 0) == b"new"
+
+
 def test_an_empty_file_that_changes_while_it_is_opened_is_taken_over_all_the_same(two, namespace):
     a, b = two
     (b.path / "f").write_bytes(b"x")

@@ -260,7 +260,7 @@ async def test_the_note_stays_when_another_mount_has_taken_the_empty_file_over(m
         patches.setattr(one.service, "setattr", AsyncMock(return_value=SETATTR3res(nfsstat3.NFS3ERR_NOSPC)))
         with pytest.raises(StatusError):
             await one.io.release(handle)
-    await other.io.release(await other.open(obj, os.O_WRONLY | os.O_APPEND))
+    await other.io.contents.take_over_if_empty((await other.open(obj, os.O_WRONLY | os.O_APPEND)).file, ALICE)
     assert (await one.service.getattr(ALICE, obj)).obj_attributes.loss
     assert await one.get(obj) == b""
     assert (await one.service.getattr(ALICE, obj)).obj_attributes.loss
