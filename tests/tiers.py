@@ -214,7 +214,6 @@ TIERS: Final = {
     "rolling/test_promise.py::test_recorded_calls_and_messages_mean_the_same_to_both_releases": FULL,
     "rolling/test_promise.py::test_the_replay_notices_a_change_unless_it_has_a_new_protocol": LONG,
     "rolling/test_rolling.py": LONG,
-    "rolling/test_rolling.py::test_from_protocol_12_to_this_release": FULL,
     "rolling/test_rolling.py::test_from_the_previous_release_to_this_one": FULL,
     "simulation/test_burials.py::test_many_seeds_walk_every_path": LONG,
     "simulation/test_burials.py::test_the_oracles_notice": LONG,

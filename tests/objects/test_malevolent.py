@@ -12,6 +12,7 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, new_id, type_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import TYPE_KEY, Call, Code, Credentials, MethodClass, Operation
+from qunfs.protocol.model.protocols import PROTOCOL
 from qunfs.protocol.replica.execution import run_query, run_update
 from tests.nfs.tree import check_tree
 from tests.support.local_qu import START_NS, LocalQu, State
@@ -24,8 +25,8 @@ IDS = [ROOT, TOPOLOGY, DIR, SUB, NEW_DIR, FILE, NEW_FILE]
 NONE = (None, None, None, None, None, None, False, None, None)
 METHODS = sorted({name for (name, _), method in REGISTRY._methods.items() if not method.raw})
 """Replicas refuse raw methods to all clients (tests/resize/test_guards.py)."""
-QUERIES = [name for name in METHODS if REGISTRY.find(name, 1).kind is MethodClass.QUERY]
-UPDATES = [name for name in METHODS if REGISTRY.find(name, 1).kind is MethodClass.UPDATE]
+QUERIES = [name for name in METHODS if REGISTRY.find(name, PROTOCOL).kind is MethodClass.QUERY]
+UPDATES = [name for name in METHODS if REGISTRY.find(name, PROTOCOL).kind is MethodClass.UPDATE]
 
 
 @pytest.fixture(scope="module")
@@ -69,7 +70,7 @@ def operation_of(method, argument, objects, cred, types=None):
 def attempt(state, operation):
     """The outcome, and what would change, of an update by another client."""
     views = state.views(operation.objects)
-    execution = run_update(REGISTRY.find(operation.method, 1), operation, 9, 1 << 20, views, DEFAULT_LIMITS)
+    execution = run_update(REGISTRY.find(operation.method, PROTOCOL), operation, 9, 1 << 20, views, DEFAULT_LIMITS)
     changes = {obj: dict(view.changes()) for obj, view in views.items()} if execution.effective else {}
     return execution, changes
 
@@ -168,7 +169,7 @@ def test_a_new_object_has_the_type_that_its_id_says(state):
 def test_queries_take_anything_and_write_nothing(state, method, argument, objects):
     operation = operation_of(method, argument, objects, OTHER)
     views = state.views(operation.objects)
-    execution = run_query(REGISTRY.find(method, 1), operation, views)
+    execution = run_query(REGISTRY.find(method, PROTOCOL), operation, views)
     assert execution.code in Code
     assert not any(view.changes() for view in views.values())
     assert len(execution.answer) < 10_000
