@@ -9,7 +9,7 @@ from itertools import count
 import pytest
 
 from qunfs.host import mounts, processes
-from tests.contents.machines import opened, run, running
+from tests.contents.machines import PATIENCE_S, opened, run, running
 from tests.fuse.holders import fsync
 from tests.support.programs import QUNFS, eventually, stopped
 
@@ -28,21 +28,27 @@ def counted(machines, name):
 def folders(machines):
     """One directory on the write-back mount, to which it is delegated, and on another mount."""
     top, other, numbers = machines.mount(0, "writeback"), machines.mount(1), count()
-    eventually(lambda: (top / str(next(numbers))).mkdir() or counted(machines, "leases"))
+    (other / "lock").touch()
+    (top / "warm-up").mkdir()
+    eventually(lambda: (top / f"warm-up/{next(numbers)}").mkdir() or counted(machines, "leases"))
     (top / "job").mkdir()
     (top / "job/first").write_text("first")
     fsync(top)
     return top / "job", other / "job"
 
 
+def queue_file(pool, folder):
+    """Write a file in a thread, so that the test fails and does not hang if the commit is not queued."""
+    pool.submit((folder / "new").write_text, "new").result(PATIENCE_S)
+
+
 def test_it_keeps_its_lock_and_fsck_waits_for_it(machines, folders):
-    (folders[1].parent / "lock").touch()
     with opened(folders[0].parent / "lock") as mine, opened(folders[1].parent / "lock") as theirs:
         fcntl.flock(mine, fcntl.LOCK_EX)
         fcntl.flock(mine, fcntl.LOCK_UN)
         with ThreadPoolExecutor() as pool:
             with machines.without_block_servers():
-                (folders[0] / "new").write_text("new")
+                queue_file(pool, folders[0])
                 fcntl.flock(mine, fcntl.LOCK_EX)
                 locking = pool.submit(fcntl.flock, theirs, fcntl.LOCK_EX)
                 checking = pool.submit(run, *QUNFS, "fsck", machines.cluster.directory)
@@ -55,8 +61,8 @@ def test_it_keeps_its_lock_and_fsck_waits_for_it(machines, folders):
 
 
 def test_it_sends_its_queue_after_it_is_unmounted(machines, folders):
-    with machines.without_block_servers():
-        (folders[0] / "new").write_text("new")
+    with ThreadPoolExecutor() as pool, machines.without_block_servers():
+        queue_file(pool, folders[0])
         mounts.detach(folders[0].parent)
         time.sleep(12)
     assert (folders[1] / "new").read_text() == "new"
