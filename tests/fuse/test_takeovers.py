@@ -106,11 +106,10 @@ def test_an_empty_removed_file_of_another_store_can_be_opened_again_for_writing(
         os.unlink(a.path / "f")
         again = os.open(f"/proc/self/fd/{fd}", os.O_WRONLY)
         try:
-            with refused(errno.EREMOTE):
-                os.write(again, b"y")
+            os.write(again, b"y")
         finally:
             os.close(again)
-        assert os.read(fd, 1) == b""
+        assert os.read(fd, 2) == b"y"
     finally:
         os.close(fd)
 
