@@ -4,7 +4,7 @@ import ctypes
 import errno
 import os
 import signal
-import subprocess
+import sys
 import time
 from collections.abc import Iterator
 
@@ -216,23 +216,24 @@ def ticks() -> Iterator[Ticks]:
     signal.signal(signal.SIGALRM, before)
 
 
-def read_as_pyfuse3(pipe: tuple[int, int]) -> int:
-    """The errno of a read that holds the interpreter; somebody writes when it takes too long."""
-    libc = ctypes.PyDLL(None, use_errno=True)
-    with subprocess.Popen(["sh", "-c", f"sleep 10; printf x >&{pipe[1]}"], pass_fds=[pipe[1]]) as rescue:
-        read = libc.read(pipe[0], ctypes.create_string_buffer(10), 10)
-        rescue.kill()
-    return ctypes.get_errno() if read < 0 else 0
-
-
 async def test_a_read_that_finds_nothing_ends(pipe: tuple[int, int], ticks: Ticks) -> None:
-    """As when the program is killed whose request it was."""
-    kernel = RequestWait(None, ticks)
-    for _ in range(3):
-        os.write(pipe[1], b"x")
-        await kernel.readable(pipe[0])
-        os.read(pipe[0], 10)
-        assert read_as_pyfuse3(pipe) == errno.EINTR
+    """The kernel takes a request back when its program is killed.  Like pyfuse3's, this read holds the interpreter."""
+    kernel, buffer = RequestWait(None, ticks), ctypes.create_string_buffer(10)
+    read, errors = ctypes.PyDLL(None, use_errno=True).read, []
+    # This turns a hang into a failure.  It starts first, because the ticks stop if the read is long in coming.
+    rescue = await trio.lowlevel.open_process(
+        [sys.executable, "-c", "import time; time.sleep(60); print('x' * 99)"], stdout=pipe[1]
+    )
+    try:
+        for _ in range(3):
+            os.write(pipe[1], b"x")
+            await kernel.readable(pipe[0])
+            read(pipe[0], buffer, 10)
+            errors.append(read(pipe[0], buffer, 10) < 0 and ctypes.get_errno())
+    finally:
+        rescue.kill()
+        await rescue.wait()
+    assert errors == [errno.EINTR] * 3
 
 
 def test_nothing_ticks_where_nobody_reads(ticks: Ticks) -> None:
