@@ -167,6 +167,16 @@ def m(request: pytest.FixtureRequest) -> Iterator[Path]:
     assert "Traceback" not in shared.text()[logged:]
 
 
+@pytest.fixture
+def mappable(mounter: Mounter) -> Iterator[Path]:
+    """The root of a mount for tests with mappings, which has its namespace in its own process.
+
+    A page fault holds the GIL.  If it needs attributes, a namespace in a thread of the test could never reply.
+    """
+    for made in _checked(mounter(None)):
+        yield made.path
+
+
 def in_child(body: Callable[[], None]) -> None:
     """Run a function in a process of its own."""
     child = os.fork()

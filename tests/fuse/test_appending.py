@@ -64,11 +64,11 @@ def test_what_a_killed_mount_had_not_reported_is_not_overwritten(mounter, namesp
 
 
 @pytest.mark.parametrize("size", [4096, 10_000])
-def test_pages_of_a_mapping_stay_where_they_are(m, size):
+def test_pages_of_a_mapping_stay_where_they_are(mappable, size):
     """The kernel writes them back by any descriptor that may write, this one included."""
 
     def write() -> None:
-        fd = os.open(m / "f", os.O_RDWR | os.O_APPEND)
+        fd = os.open(mappable / "f", os.O_RDWR | os.O_APPEND)
         with mmap.mmap(fd, size) as mapped:
             mapped[:5] = b"start"
             mapped[size - 3 :] = b"end"
@@ -76,9 +76,9 @@ def test_pages_of_a_mapping_stay_where_they_are(m, size):
             mapped.flush()
         os.close(fd)
 
-    (m / "f").write_bytes(b"." * size)
+    (mappable / "f").write_bytes(b"." * size)
     in_child(write)  # the replicas are in this process, and a mapping holds the interpreter
-    assert (m / "f").read_bytes() == b"start" + b"." * (size - 8) + b"end" + b"appended"
+    assert (mappable / "f").read_bytes() == b"start" + b"." * (size - 8) + b"end" + b"appended"
 
 
 def test_a_log_that_stays_open_goes_on_when_another_mount_empties_it(mounter, namespace):

@@ -38,8 +38,8 @@ def beside(work, other):
     other()
 
 
-def test_a_mapping_shows_what_is_written_after_it_was_read(m):
-    with created(m / "f") as writer, (m / "f").open("rb") as reader:
+def test_a_mapping_shows_what_is_written_after_it_was_read(mappable):
+    with created(mappable / "f") as writer, (mappable / "f").open("rb") as reader:
         writer.write(b"old")
         with mmap.mmap(reader.fileno(), 3, prot=mmap.PROT_READ) as mapping:
             for text in (b"one", b"two"):
@@ -75,8 +75,8 @@ def test_followers_read_no_zeros_while_many_pages_are_dropped(m):
             follower.wait()
 
 
-def test_a_mapping_and_the_writer_share_a_page(m):
-    with created(m / "f") as writer, (m / "f").open("r+b") as other:
+def test_a_mapping_and_the_writer_share_a_page(mappable):
+    with created(mappable / "f") as writer, (mappable / "f").open("r+b") as other:
         writer.write(bytes(mmap.PAGESIZE))
         with mmap.mmap(other.fileno(), mmap.PAGESIZE) as mapping:
             beside(
@@ -84,7 +84,7 @@ def test_a_mapping_and_the_writer_share_a_page(m):
                 lambda: mapping.__setitem__(slice(-1, None), b"m"),
             )
             os.fsync(other.fileno())
-    assert (m / "f").read_bytes() == b"w" * ROUNDS + bytes(mmap.PAGESIZE - ROUNDS - 1) + b"m"
+    assert (mappable / "f").read_bytes() == b"w" * ROUNDS + bytes(mmap.PAGESIZE - ROUNDS - 1) + b"m"
 
 
 async def test_pages_that_come_back_while_they_are_dropped_get_the_write(monkeypatch):

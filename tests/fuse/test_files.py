@@ -153,75 +153,75 @@ def test_reading_moves_the_access_time(m):
     assert (m / "f").stat().st_atime_ns == 1
 
 
-def test_mapped_writes_reach_the_attributes(m):
+def test_mapped_writes_reach_the_attributes(mappable):
     def write_mapped():  # not here: a page fault keeps the interpreter, which must answer for the replicas
-        with (m / "f").open("r+b") as file, mmap.mmap(file.fileno(), 8192) as mapped:
+        with (mappable / "f").open("r+b") as file, mmap.mmap(file.fileno(), 8192) as mapped:
             mapped[5000:5004] = b"page"
             mapped.flush()
 
-    (m / "f").write_bytes(bytes(8192))
-    before = (m / "f").stat().st_mtime_ns
+    (mappable / "f").write_bytes(bytes(8192))
+    before = (mappable / "f").stat().st_mtime_ns
     in_child(write_mapped)
-    assert (m / "f").read_bytes()[5000:5004] == b"page"
-    assert (m / "f").stat().st_mtime_ns > before
+    assert (mappable / "f").read_bytes()[5000:5004] == b"page"
+    assert (mappable / "f").stat().st_mtime_ns > before
 
 
-def test_a_mapping_that_outlives_its_descriptor(m):
+def test_a_mapping_that_outlives_its_descriptor(mappable):
     def write_mapped():
-        fd = os.open(m / "f", os.O_RDWR)
+        fd = os.open(mappable / "f", os.O_RDWR)
         mapped = mmap.mmap(fd, 4096)
         os.close(fd)
         mapped[:3] = b"map"
         mapped.close()
 
-    (m / "f").write_bytes(bytes(4096))
-    before = (m / "f").stat().st_mtime_ns
+    (mappable / "f").write_bytes(bytes(4096))
+    before = (mappable / "f").stat().st_mtime_ns
     in_child(write_mapped)
-    assert (m / "f").read_bytes()[:3] == b"map"
-    assert (m / "f").stat().st_mtime_ns > before
+    assert (mappable / "f").read_bytes()[:3] == b"map"
+    assert (mappable / "f").stat().st_mtime_ns > before
 
 
 @pytest.mark.parametrize("size", [8192, 9000])
-def test_a_time_set_after_writing_through_a_mapping_stays(m, size):
+def test_a_time_set_after_writing_through_a_mapping_stays(mappable, size):
     """The kernel writes the pages back after it, when the mapping goes at the latest."""
 
     def write_mapped():
-        with (m / "f").open("r+b") as file, mmap.mmap(file.fileno(), size) as mapped:
+        with (mappable / "f").open("r+b") as file, mmap.mmap(file.fileno(), size) as mapped:
             mapped[5000:5004] = b"page"
             mapped[size - 3 :] = b"end"
-            os.utime(m / "f", ns=(1, 2_000_000_000))
+            os.utime(mappable / "f", ns=(1, 2_000_000_000))
 
-    (m / "f").write_bytes(bytes(size))
+    (mappable / "f").write_bytes(bytes(size))
     in_child(write_mapped)
-    assert (m / "f").read_bytes()[5000:5004] == b"page"
-    assert (m / "f").read_bytes()[-3:] == b"end"
-    assert (m / "f").stat().st_mtime_ns == 2_000_000_000
-    with (m / "f").open("r+b", buffering=0) as file:
+    assert (mappable / "f").read_bytes()[5000:5004] == b"page"
+    assert (mappable / "f").read_bytes()[-3:] == b"end"
+    assert (mappable / "f").stat().st_mtime_ns == 2_000_000_000
+    with (mappable / "f").open("r+b", buffering=0) as file:
         file.write(b"a write of now")
-    assert (m / "f").stat().st_mtime_ns > 2_000_000_000
+    assert (mappable / "f").stat().st_mtime_ns > 2_000_000_000
 
 
-def test_a_mapping_that_is_written_after_a_time_was_set_moves_it(m):
+def test_a_mapping_that_is_written_after_a_time_was_set_moves_it(mappable):
     def write():
-        with (m / "f").open("r+b") as file, mmap.mmap(file.fileno(), 8192) as mapped:
-            os.utime(m / "f", ns=(1, 2_000_000_000))
+        with (mappable / "f").open("r+b") as file, mmap.mmap(file.fileno(), 8192) as mapped:
+            os.utime(mappable / "f", ns=(1, 2_000_000_000))
             mapped[:4] = b"page"
 
-    (m / "f").write_bytes(bytes(8192))
+    (mappable / "f").write_bytes(bytes(8192))
     in_child(write)
-    assert (m / "f").stat().st_mtime_ns > 2_000_000_000
+    assert (mappable / "f").stat().st_mtime_ns > 2_000_000_000
 
 
-def test_a_write_after_a_time_was_set_moves_it_though_the_file_is_mapped(m):
+def test_a_write_after_a_time_was_set_moves_it_though_the_file_is_mapped(mappable):
     def write():
-        with (m / "f").open("r+b", buffering=0) as file, mmap.mmap(file.fileno(), 8192) as mapped:
+        with (mappable / "f").open("r+b", buffering=0) as file, mmap.mmap(file.fileno(), 8192) as mapped:
             mapped[:4] = b"page"
-            os.utime(m / "f", ns=(1, 2_000_000_000))
+            os.utime(mappable / "f", ns=(1, 2_000_000_000))
             file.write(b"no page")
 
-    (m / "f").write_bytes(bytes(8192))
+    (mappable / "f").write_bytes(bytes(8192))
     in_child(write)
-    assert (m / "f").stat().st_mtime_ns > 2_000_000_000
+    assert (mappable / "f").stat().st_mtime_ns > 2_000_000_000
 
 
 def test_removed_while_open(m, mount):

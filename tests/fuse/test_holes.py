@@ -13,8 +13,8 @@ from tests.posix.system import fallocate
 MIB = 1 << 20
 
 
-def test_what_a_mapping_has_put_into_a_hole_is_data(m):
-    with open(m / "f", "wb+", 0) as file:
+def test_what_a_mapping_has_put_into_a_hole_is_data(mappable):
+    with open(mappable / "f", "wb+", 0) as file:
         file.truncate(8 * MIB)
         with refused(errno.ENXIO):
             os.lseek(file.fileno(), 0, os.SEEK_DATA)

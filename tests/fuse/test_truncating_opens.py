@@ -70,12 +70,12 @@ def test_nor_does_an_append_go_to_the_beginning_then(m, opens_first):
 
 
 @needs_landlock
-def test_nor_are_the_pages_of_a_mapping_lost(m):
-    (m / "f").write_bytes(b"precious")
-    with open(m / "f", "r+b", 0) as file, mmap.mmap(file.fileno(), 0) as pages:
+def test_nor_are_the_pages_of_a_mapping_lost(mappable):
+    (mappable / "f").write_bytes(b"precious")
+    with open(mappable / "f", "r+b", 0) as file, mmap.mmap(file.fileno(), 0) as pages:
         pages[:3] = b"gra"
-        truncate_in_sandbox(m / "f", os.O_WRONLY)
-    assert (m / "f").read_bytes() == b"gracious"
+        truncate_in_sandbox(mappable / "f", os.O_WRONLY)
+    assert (mappable / "f").read_bytes() == b"gracious"
 
 
 def test_a_file_that_was_replaced_elsewhere_is_not_emptied_in_its_place(mounter, namespace):
