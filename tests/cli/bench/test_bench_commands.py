@@ -69,8 +69,10 @@ def test_counter_prints_one_document(place: Path) -> None:
     assert made["fsyncs_per_op"] == 0  # async
     (record,) = made["results"]
     assert [run["operations"] > 0 for run in record["runs"]] == [True, True]
-    projected = 6 / 5 / (made["server_cpu_us_per_request"]["max"] * 1e-6 * made["round_trips_per_op"])
-    assert made["projected_ops_per_s"] == pytest.approx(projected, rel=0.5)  # of medians, not a median of those
+    projected = [
+        6 / 5 / (run["server_cpu_us_per_request"]["max"] * 1e-6 * run["round_trips_per_op"]) for run in record["runs"]
+    ]
+    assert made["projected_ops_per_s"] == pytest.approx(sum(projected) / 2, rel=0.001)
 
 
 def test_counter_over_levels_clients_and_processes(place: Path) -> None:
