@@ -194,7 +194,8 @@ class KernelCaches(Kernel):
 
     def note_current(self, file: OpenFile, rebases: int) -> None:
         """Note that the kernel has dropped the pages that were outdated at this count of changes."""
-        file.note_fresh_pages(rebases)
+        if file.may_have_old_pages and not self.lags(file):  # Otherwise a lock still has to raise the size.
+            file.note_fresh_pages(rebases)
         if file.draft is not None and rebases == file.rebases:
             self._inodes.use(file.object).paged = file.draft.base
 
@@ -247,13 +248,14 @@ class KernelPages:
             return
         with self._files.using(file.object):
             await self.layer.contents.catch_up(file)
-            size, last = file.draft.size, b""
+            size, last, rebases = file.draft.size, b"", file.rebases
             with suppress(OSError):  # A reader is going to hear why, and the kernel takes the next answer instead.
                 last = await file.draft.read(size - 1, 1) if size else b""
             then = (store(file.object, size - 1, last), drop_pages(file.object)) if last else ()
             await self.drop_all(file, *then)  # The second drop is for a byte that is written over meanwhile.
             had = self._kernel.size_of(file.object)
             had.least, had.most = min(max(had.least, size), file.size), max(had.most, size)
+            self._kernel.note_current(file, rebases)
 
     async def before_answer(self, entry: pyfuse3.EntryAttributes, thread: int = 0) -> pyfuse3.EntryAttributes:
         """Prepare the kernel for an answer from which reads get their size, or which it never ignores."""

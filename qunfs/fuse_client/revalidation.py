@@ -56,7 +56,7 @@ class Revalidator:
                 watch.confirmed = now
             if file.may_have_old_pages or self._has_expired(file, watch, now):
                 self._kernel.unwatch(file)  # The next READ checks the attributes itself.
-                nursery.start_soon(self._while_open, self._pages.drop_all, file)
+                nursery.start_soon(self._while_open, self._pages.refresh, file)
             elif now >= watch.confirmed + _POLL_AFTER * self._timeout_s and file not in self._polling:
                 due[file.object] = file
         self._polling.update(due.values())

@@ -16,7 +16,7 @@ class ChangeCheck:
     """Repeated GETATTRs of many files.  The replicas skip each file that still has the version of the last reply."""
 
     def __init__(self, service: MetadataService) -> None:
-        self._recheck = getattr(service.core, "recheck", None)
+        self._service = service
         self._kept: dict[int, KeptAnswer] = {}
 
     def keep_only(self, objects: Collection[int]) -> None:
@@ -28,13 +28,13 @@ class ChangeCheck:
 
         This never waits for a write-back holder.  It leaves out the files that need an ordinary query.
         """
-        if self._recheck is not None:
+        if recheck := getattr(self._service.core, "recheck", None):
             kept = [
                 self._kept.get(file.object) or KeptAnswer(query_call(file.opener, "attr.getattr", file.object))
                 for file in files
             ]
             with contextlib.suppress(QunfsError):
-                kept, doubtful = await self._recheck(kept)
+                kept, doubtful = await recheck(kept)
                 self._kept |= {one.obj: one for one in kept}
                 return {one.obj: parse_answer(one.value).attributes(one.obj) for one in kept if one.obj not in doubtful}
         return {}

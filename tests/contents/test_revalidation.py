@@ -28,6 +28,7 @@ async def reader(request, mount, nursery, monkeypatch):
         dropped.append(trio.current_time())
 
     monkeypatch.setattr(to_kernel, "send", send)
+    one.kernel.answered(obj, 3, one.files.find)
     pages, handle = KernelPages(one.kernel, one.files, one.io), await one.open(obj, os.O_RDONLY)
     nursery.start_soon(Revalidator(one.service, one.files, one.kernel, pages, 1.0).run)
     assert await pages.read(handle, 0, 3) == b"old"

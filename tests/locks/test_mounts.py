@@ -12,6 +12,7 @@ import sqlite3
 import struct
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
@@ -295,15 +296,17 @@ def test_open_files_that_have_not_changed_keep_their_pages(paths):
         assert [is_cached(one) for one in readers] == [True, True, False]
 
 
-def test_a_mapping_of_a_file_that_was_never_read_reaches_its_new_end(paths):
+@pytest.mark.parametrize("pause_s", [0, 2], ids=["at once", "after a poll"])
+def test_a_mapping_of_a_file_that_was_never_read_reaches_its_new_end(paths, pause_s):
     """The kernel asks for nothing before it sends SIGBUS, so a lock must ask about files without pages too."""
-    data = [path.with_name("grown") for path in paths]
+    data = [path.with_name(f"grown-{pause_s}") for path in paths]
     data[0].touch()
     with start("peek", paths[1], data[1], 9000) as program:
         assert program.stdout.readline() == b"mapped\n"
         with opened(paths[0]) as fd:
             fcntl.flock(fd, fcntl.LOCK_EX)
             data[0].write_bytes(bytes(9000) + b"!")
+            time.sleep(pause_s)
         assert program.communicate(b"\n", PATIENCE_S)[0] == b"!"
 
 
