@@ -1,5 +1,6 @@
-"""Commands and upkeep connect to the block servers through this module, and record here what came of their work."""
+"""Connect to the block servers and the snapshot catalog, and record the results of gc and scrub."""
 
+import shlex
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -12,12 +13,14 @@ from qunfs.base.exception_groups import main_error
 from qunfs.base.words import ways_out
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.sealing import Seal
-from qunfs.cluster import Cluster
+from qunfs.cluster import Cluster, taken
+from qunfs.cluster.credentials import superuser_of
 from qunfs.driver.client import QuClient
 from qunfs.driver.registers import open_registers
 from qunfs.fsck.findings import Fault, Kind, Report
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.evidence import Finding, Ground
+from qunfs.snapshots.catalog import Catalog
 from qunfs.upkeep import collecting, notices, records, scrubbing
 from qunfs.upkeep.holders import Holders
 from qunfs.upkeep.inventory import Inventory
@@ -112,3 +115,32 @@ async def check_copies(core: QuClient, client: str, repair: bool, show: Callable
             scrubbing.add_to_report(report, await scrubbing.Scrub(survey, quick=True, dry_run=not repair).run())
     except* LocalError as errors:
         report.faults.append(Fault(Kind.COPIES, 0, text=f"they cannot be counted: {main_error(errors)}", path="blocks"))
+
+
+def require_replicated(loaded: Cluster) -> None:
+    """Raises LocalError for a cluster that cannot have snapshots."""
+    if not loaded.replicates_contents:
+        where = shlex.quote(str(loaded.directory))
+        raise LocalError(
+            "snapshots need replicated contents, and this cluster's are local; "
+            f"turn them on with: qunfs contents enable {where} && qunfs contents push {where}"
+        )
+
+
+def snapshot_client(loaded: Cluster, name: str | None, changes: bool = False) -> str:
+    """Return the client to act as.  Raises LocalError unless it may read all snapshots, and take one if wanted."""
+    require_replicated(loaded)
+    return superuser_of(taken.checked(loaded), name, changes).name
+
+
+def catalog_of(blocks: BlockClient, client: str) -> Catalog:
+    """Return the catalog for a client that is connected."""
+    return Catalog(Holders(blocks), Seal(blocks.cluster.contents_key(client)))
+
+
+@asynccontextmanager
+async def open_catalog(loaded: Cluster, client: str, wait: float) -> AsyncIterator[Catalog]:
+    """Provide the catalog.  Raises LocalError when a read waits for block servers for longer than ``wait``."""
+    blocks = BlockClient(loaded, client)
+    async with blocks.running(), impatient(blocks, wait):
+        yield catalog_of(blocks, client)

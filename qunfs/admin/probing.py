@@ -8,10 +8,10 @@ import msgpack
 import trio
 
 from qunfs.admin.causes import cause_of
-from qunfs.admin.credentials import credentials_of
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.names import SEALED_BYTES_MAX, name_of
 from qunfs.cluster import Client, Cluster
+from qunfs.cluster.credentials import credentials_of
 from qunfs.cluster.model import is_keeper
 from qunfs.driver.client import QuClient
 from qunfs.nfs.calls import parse_answer, query_call

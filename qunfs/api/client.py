@@ -10,9 +10,9 @@ from weakref import WeakValueDictionary
 
 import trio
 
-from qunfs.admin.credentials import credentials_of
 from qunfs.api.clusters import as_cluster
 from qunfs.cluster import Cluster, taken
+from qunfs.cluster.credentials import credentials_of
 from qunfs.driver.client import QuClient, open_client
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from qunfs import cluster
-from qunfs.admin.which_mount import cluster_of, mount_of
+from qunfs.admin.mounts import cluster_of, mount_of
 from qunfs.host import mounts
 from qunfs.protocol.model.errors import LocalError
 

@@ -43,9 +43,9 @@ def compact(
     (a replica finishes the step that it has begun).
     """
     from qunfs import cluster
-    from qunfs.admin.compacting import compact_all
-    from qunfs.admin.credentials import superuser_of
-    from qunfs.admin.superuser import run_as
+    from qunfs.admin.compact import compact_all
+    from qunfs.admin.session import run_as
+    from qunfs.cluster.credentials import superuser_of
 
     loaded = cluster.load(directory)
     name = superuser_of(loaded, client, changes=True).name

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from qunfs.admin.litter import litter_objects
 from qunfs.cli.enable_contents import enable
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait, cluster_directory
 from qunfs.cluster.times import SAFE_GRACE_S as SAFE_GRACE_S
@@ -72,6 +71,7 @@ def gc(
 
     Exit codes: 0 done, 4 done but for some servers, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
+    from qunfs.admin.findings import litter_objects
     from qunfs.cli import contents_reports as reports
     from qunfs.cli.contents_work import run_gc
 
@@ -125,6 +125,7 @@ def scrub(
     says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
+    from qunfs.admin.findings import litter_objects
     from qunfs.cli import contents_reports as reports
     from qunfs.cli.contents_work import run_scrub
 
@@ -159,7 +160,7 @@ def serve(directory: ClusterDirectory) -> None:
     Exit codes: 0 stopped on request, 1 could not start (one line says why), 2 wrong usage.
     """
     from qunfs import cluster
-    from qunfs.admin.snapshots import require_replicated
+    from qunfs.admin.contents import require_replicated
     from qunfs.block_server.supervisor import serve_alone
 
     require_replicated(loaded := cluster.load(directory))
@@ -213,7 +214,7 @@ def push(
 
 def _replicated(directory: Path, client: str | None, changes: bool) -> tuple["Cluster", str]:
     from qunfs import cluster
-    from qunfs.admin.credentials import superuser_of
+    from qunfs.cluster.credentials import superuser_of
 
     loaded = cluster.load(directory)
     if not loaded.replicates_contents:

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from qunfs.admin.litter import litter_lines
+from qunfs.admin.findings import litter_lines
 from qunfs.base.words import counted, size
 from qunfs.cli.screen import columns
 

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from qunfs.admin.contents import note_success, post_collected, post_scrub, surveying
-from qunfs.admin.superuser import run_as
+from qunfs.admin.session import run_as
 from qunfs.cli.output import say
 from qunfs.cli.progress import PROGRESS_LINES_EVERY_S, finished, working
 from qunfs.cluster import Cluster

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO, Final
 
 import typer
 
-from qunfs.admin.litter import litter_lines
 from qunfs.base.paths import creating, replacing, sync_directory
 from qunfs.base.words import counted
 from qunfs.cli.options import ClientName, ClusterDirectory, Wait
@@ -57,10 +56,11 @@ def dump(
     1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
-    from qunfs.admin.credentials import superuser_of
-    from qunfs.admin.snapshots import snapshot_client
-    from qunfs.admin.superuser import run_as
+    from qunfs.admin.contents import snapshot_client
+    from qunfs.admin.findings import litter_lines
+    from qunfs.admin.session import run_as
     from qunfs.cli import snapshot_work
+    from qunfs.cluster.credentials import superuser_of
     from qunfs.protocol.client.passes import View
 
     with working(EXIT_FAILED) as on_progress:

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from qunfs.admin.litter import litter_lines, litter_objects
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, ContentsFolder, Wait
 from qunfs.cli.output import console
 from qunfs.cli.progress import finished, working
@@ -59,9 +58,9 @@ def fsck(
     (one line says why, or a traceback), 2 wrong usage, 130 interrupted (what was repaired by then stays repaired).
     """
     from qunfs import cluster
-    from qunfs.admin import lost_bytes
-    from qunfs.admin.credentials import superuser_of
+    from qunfs.admin import findings
     from qunfs.base.paths import absolute
+    from qunfs.cluster.credentials import superuser_of
 
     with working(EXIT_NOT_DONE) as show:
         loaded = cluster.load(directory)
@@ -69,10 +68,10 @@ def fsck(
         folder = loaded.contents_directory(principal.name) if contents is None else absolute(contents)
         report = finished(_run(loaded, principal.name, folder, repair, wait, show))
     with working(EXIT_NOT_DONE):  # the exit code of an error that nobody catches would say that all is repaired
-        lost_bytes.remember(loaded, report.lost_bytes)
-        report.notes += [*litter_lines(loaded, report.litter), *lost_bytes.lines(report.lost_bytes)]
+        findings.remember(loaded, report.lost_bytes)
+        report.notes += [*findings.litter_lines(loaded, report.litter), *findings.lines(report.lost_bytes)]
         if as_json:
-            print(json.dumps(as_object(report) | {"litter": litter_objects(loaded, report.litter)}, indent=2))
+            print(json.dumps(as_object(report) | {"litter": findings.litter_objects(loaded, report.litter)}, indent=2))
         else:
             _tell(report)
         flush_output()
@@ -84,7 +83,7 @@ def _run(
     loaded: "Cluster", name: str, folder: Path, repair: bool, wait: float, on_progress: Callable[[str], None]
 ) -> "Report | None":
     """Run the check and return its report, or None if it was interrupted.  Raises QunfsError, possibly in a group."""
-    from qunfs.admin.superuser import run_as
+    from qunfs.admin.session import run_as
     from qunfs.fsck.check import Check
     from qunfs.protocol.client.passes import View
     from qunfs.vfs.belonging import open_folder
@@ -105,7 +104,7 @@ def as_object(report: "Report") -> dict[str, Any]:
     """Return the report as ``--json`` has it."""
     import dataclasses
 
-    from qunfs.admin import lost_bytes
+    from qunfs.admin import findings
 
     faults = [
         {
@@ -126,7 +125,7 @@ def as_object(report: "Report") -> dict[str, Any]:
         "faults": faults,
         "left": report.left,
         "unseen": report.unseen,
-        "lost_bytes": lost_bytes.as_objects(report.lost_bytes),
+        "lost_bytes": findings.as_objects(report.lost_bytes),
         "notes": report.notes,
         "replicas": [dataclasses.asdict(state) for state in report.replicas],
     }

@@ -26,7 +26,7 @@ def handover(
     Exit codes: 0 handed over, 1 not handed over (one line says why), 2 wrong usage.
     """
     from qunfs import cluster
-    from qunfs.admin.handing_over import hand_over
+    from qunfs.admin.mounts import hand_over
 
     loaded = cluster.load(directory)
     folder = hand_over(folder, loaded)

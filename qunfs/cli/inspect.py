@@ -37,8 +37,8 @@ def inspect(
     """
     from qunfs import cluster
     from qunfs.admin.asking import with_client
-    from qunfs.admin.inspect_asking import look_at
-    from qunfs.admin.which_mount import cluster_of, mount_of
+    from qunfs.admin.inspect import look_at
+    from qunfs.admin.mounts import cluster_of, mount_of
     from qunfs.cli.cluster_directory import refuse_mount
     from qunfs.cli.inspect_view import describe, lines
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
-from qunfs.admin.inspect_asking import Sight
+from qunfs.admin.inspect import Sight
 from qunfs.base.words import named
 from qunfs.cli.screen import width, wrapped
 from qunfs.objects.ids import is_directory, is_valid

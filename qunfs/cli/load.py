@@ -39,8 +39,8 @@ def load(
     Exit codes: 0 loaded, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
-    from qunfs.admin.credentials import superuser_of
-    from qunfs.admin.superuser import run_as
+    from qunfs.admin.session import run_as
+    from qunfs.cluster.credentials import superuser_of
     from qunfs.dump.loading import Load, lines_of, verify
 
     with working(EXIT_FAILED) as on_progress:

@@ -34,9 +34,9 @@ def locks(
     Exit codes: 0 done, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
-    from qunfs.admin.credentials import superuser_of
     from qunfs.admin.locks import Locks
-    from qunfs.admin.superuser import run_as
+    from qunfs.admin.session import run_as
+    from qunfs.cluster.credentials import superuser_of
     from qunfs.driver.client import QuClient
     from qunfs.locks.claims import Claims
     from qunfs.nfs.service import MetadataService

@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from qunfs.admin.litter import litter_lines
 from qunfs.cli.options import ClientName, ClusterDirectory, Durability, DurabilityOption, Wait
 from qunfs.cli.output import Status, say
 from qunfs.cli.progress import finished, rarely
@@ -49,11 +48,12 @@ def rebuild(
     Exit codes: 0 it is ready, 1 it is not (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
-    from qunfs.admin.credentials import superuser_of
+    from qunfs.admin.findings import litter_lines
     from qunfs.admin.rebuilding import await_ready, discard
+    from qunfs.admin.session import run_as
     from qunfs.admin.starting import start
-    from qunfs.admin.superuser import run_as
     from qunfs.cluster import taken
+    from qunfs.cluster.credentials import superuser_of
     from qunfs.host import processes
 
     loaded = taken.checked(cluster.load(directory))

@@ -15,7 +15,7 @@ from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from qunfs.admin.cluster_status import ClusterStatus
-    from qunfs.admin.resizing import Resizing
+    from qunfs.admin.resize import Resizing
     from qunfs.cluster import Cluster
     from qunfs.protocol.model.quorum import QuorumSystem
 
@@ -67,7 +67,7 @@ def resize(
     130 interrupted.
     """
     from qunfs import cluster
-    from qunfs.admin.resizing import Resizing, in_charge
+    from qunfs.admin.resize import Resizing, in_charge
     from qunfs.cli.progress import rarely
     from qunfs.cluster import resizing, taken
 
@@ -150,11 +150,11 @@ def _checked_status(loaded: "Cluster", client: str | None, drop_registers: bool)
     """Return the status, unless something speaks against beginning."""
     from qunfs.admin.asking import cluster_status
     from qunfs.admin.cluster_status import what_is_missing
-    from qunfs.admin.credentials import superuser_of
     from qunfs.admin.members import require_newest_of
-    from qunfs.admin.resizing import require_no_registers
+    from qunfs.admin.resize import require_no_registers
     from qunfs.base.words import ways_out
     from qunfs.cluster.contents import any_key
+    from qunfs.cluster.credentials import superuser_of
 
     if loaded.replicates_contents:
         any_key(loaded)
@@ -200,7 +200,7 @@ def _has_other_disks(loaded: "Cluster") -> bool:
 
 
 def _run(run: "Resizing", loaded: "Cluster", line: Status) -> "Cluster":
-    from qunfs.admin.resizing import Waiting
+    from qunfs.admin.resize import Waiting
     from qunfs.base.exception_groups import main_error
     from qunfs.cli.progress import not_done
 

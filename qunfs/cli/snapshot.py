@@ -73,7 +73,7 @@ def take(
     130 interrupted.
     """
     from qunfs import cluster
-    from qunfs.admin.snapshots import snapshot_client
+    from qunfs.admin.contents import snapshot_client
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cli import snapshot_work as work
     from qunfs.snapshots.catalog import check_label
@@ -107,7 +107,7 @@ def list_(
     Exit codes: 0 listed, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
-    from qunfs.admin.snapshots import snapshot_client
+    from qunfs.admin.contents import snapshot_client
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cli import snapshot_work as work
 
@@ -142,7 +142,7 @@ def diff(
     Exit codes: 0 compared, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
-    from qunfs.admin.snapshots import snapshot_client
+    from qunfs.admin.contents import snapshot_client
     from qunfs.cli import snapshot_work as work
     from qunfs.snapshots.trees import parse_path
 
@@ -182,7 +182,7 @@ def restore(
     2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
-    from qunfs.admin.snapshots import snapshot_client
+    from qunfs.admin.contents import snapshot_client
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cli import snapshot_work as work
     from qunfs.snapshots.trees import parse_path
@@ -227,8 +227,8 @@ def schedule(
     """
     from qunfs import cluster
     from qunfs.admin import upkeep_beside
+    from qunfs.admin.contents import require_replicated
     from qunfs.admin.members import require_newest
-    from qunfs.admin.snapshots import require_replicated
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cli.members import take_over, tell_others
     from qunfs.cluster import changing
@@ -272,8 +272,8 @@ def drop(
     Exit codes: 0 ordered, 1 not ordered, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
     from qunfs import cluster
+    from qunfs.admin.contents import require_replicated
     from qunfs.admin.members import require_newest
-    from qunfs.admin.snapshots import require_replicated
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cli import snapshot_work as work
     from qunfs.cli.members import take_over, tell_others

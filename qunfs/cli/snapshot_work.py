@@ -6,9 +6,8 @@ from typing import BinaryIO, NamedTuple, TypeVar
 
 import trio
 
-from qunfs.admin.contents import impatient, surveying
-from qunfs.admin.snapshots import open_catalog, snapshot_client
-from qunfs.admin.superuser import run_as
+from qunfs.admin.contents import impatient, open_catalog, snapshot_client, surveying
+from qunfs.admin.session import run_as
 from qunfs.base.exception_groups import main_error
 from qunfs.base.typed_times import moment_text
 from qunfs.base.words import in_words

@@ -10,10 +10,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from qunfs import cluster
-from qunfs.admin import clocks, links, lost_bytes, unsent
+from qunfs.admin import clocks, findings, links
 from qunfs.admin.cluster_status import NOT_RUNNING, ClusterStatus, Row, faults_left, what_is_missing
 from qunfs.admin.disks import full_disks
-from qunfs.admin.litter import litter_objects, littering, littering_lines
+from qunfs.admin.findings import litter_objects, littering, littering_lines
+from qunfs.admin.mounts import complaints
 from qunfs.admin.older import newest, older, steady_status
 from qunfs.admin.rebuilding import progress
 from qunfs.admin.resize_status import ResizeStatus, in_use
@@ -54,10 +55,10 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     records, abandoned = mounts.running_and_abandoned(loaded)
     waiting, behind, litter = what_is_missing(status), older(status, records), littering(status, time.time_ns())
     suspected, rows = suspects(status, records, contents.suspects() if contents else ()), status.rows()
-    noted, releases = lost_bytes.remembered(loaded), Releases(status)
+    noted, releases = findings.remembered(loaded), Releases(status)
     resize = None if loaded.resize is None else ResizeStatus(status, client)
     if noted and waiting is None:
-        noted = lost_bytes.still_noted(loaded, client, noted)
+        noted = findings.still_noted(loaded, client, noted)
     if as_json:
         told = {
             "directory": str(loaded.directory),
@@ -73,7 +74,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
             "mounts": [{**dataclasses.asdict(record), "detached": _is_detached(record)} for record in records],
             "killed_mounts": [record.mountpoint for record in abandoned],
             "litter": litter_objects(loaded, litter),
-            "lost_bytes": lost_bytes.as_objects(noted),
+            "lost_bytes": findings.as_objects(noted),
             "file_version": newest(status),
             "upgrade": releases.as_object(),
             "resize": resize and resize.as_object(),
@@ -84,7 +85,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     _tell_of_replicas(status, rows)
     if resize is not None:
         tell_whole(resize.line())
-    for text in unsent.complaints(loaded, records, abandoned):
+    for text in complaints(loaded, records, abandoned):
         tell_whole(text)
     if behind:
         print(f"the newest cluster.toml is version {newest(status)}; bring it to these,")
@@ -98,7 +99,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
         contents.tell_of_blocks()
         contents.tell_of_mounts()
     _tell_of_mounts(loaded, records, abandoned, waiting)
-    for text in lost_bytes.lines(noted, lost_bytes.FILES_SHOWN):
+    for text in findings.lines(noted, findings.FILES_SHOWN):
         tell_whole(text)
     for text in (*accusations(suspected), *littering_lines(loaded, litter)):
         print(text)

@@ -29,7 +29,7 @@ def trace(
     Exit codes: 0 or whatever else the command ends with; 1 could not trace (one line says why), 2 wrong usage, 126 the
     command cannot be run, 127 it is not found.
     """
-    from qunfs.admin.which_mount import mount_of
+    from qunfs.admin.mounts import mount_of
     from qunfs.cli.trace_view import run
 
     mountpoint, _ = mount_of(path, "see: findmnt -t fuse.qunfs")

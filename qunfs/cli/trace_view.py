@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, TextIO
 
-from qunfs.admin.which_mount import trace_address
+from qunfs.admin.mounts import trace_address
 from qunfs.base.words import counted, plain
 from qunfs.cli.output import say
 from qunfs.cli.screen import columns

@@ -29,11 +29,11 @@ def umount(
     Exit codes: 0 unmounted, 1 not mounted, in use, its process is still there, or updates are left unsent
     or were refused, 2 wrong usage.
     """
-    from qunfs.admin import unsent
+    from qunfs.admin.mounts import folder_named_at, last_words
     from qunfs.host import mounts
     from qunfs.protocol.model.errors import LocalError
 
-    folder = unsent.folder_named_at(mountpoint)
+    folder = folder_named_at(mountpoint)
     with Status() as status:
         mounts.unmount(
             mountpoint,
@@ -41,5 +41,5 @@ def umount(
             seconds_max=wait,
             on_wait=lambda pid: status.show(f"unmounted; process {pid} finishes, or programs still use the mount"),
         )
-    if folder is not None and (left := unsent.last_words(folder)):
+    if folder is not None and (left := last_words(folder)):
         raise LocalError(f"{mountpoint}: unmounted, but {left}")

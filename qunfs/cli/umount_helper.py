@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
-from qunfs.admin import unsent
+from qunfs.admin.mounts import folder_named_at, last_words
 from qunfs.cli.mount_helper import run_helper
 from qunfs.cli.output import say
 from qunfs.host import mounts, processes
@@ -39,7 +39,7 @@ def helper(
     Exit codes: 0 unmounted, 1 wrong usage, 32 not unmounted (one line says why).
     """
     mountpoint, flags = processes.followed(mountpoint), flags or []
-    pids, folder = mounts.daemons_of(mountpoint), unsent.folder_named_at(mountpoint)
+    pids, folder = mounts.daemons_of(mountpoint), folder_named_at(mountpoint)
     _detach(mountpoint, flags)
     if "-l" in flags:
         return
@@ -47,7 +47,7 @@ def helper(
         say(f"{NAME}: waiting for process {pids[0]} to send its last changes")
     if processes.wait_gone(pids, _PATIENCE_S):
         say(f"{NAME}: process {pids[0]} goes on; a bind mount or a container may still have {mountpoint}")
-    elif folder is not None and (left := unsent.last_words(folder)):
+    elif folder is not None and (left := last_words(folder)):
         say(f"{NAME}: {left}")
 
 

@@ -19,7 +19,7 @@ def upkeep(directory: ClusterDirectory, client: ClientName = None, metrics: Metr
     Exit codes: 0 stopped on request, 1 could not start (one line says why), 2 wrong usage.
     """
     from qunfs import cluster
-    from qunfs.admin.credentials import superuser_of
+    from qunfs.cluster.credentials import superuser_of
     from qunfs.daemons.upkeep_process import keep
     from qunfs.upkeep.schedule import keeper_here
 

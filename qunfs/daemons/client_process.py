@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from qunfs.admin.session import cancel_on_signal, read_root
 from qunfs.admin.suspects import as_suspect, of_blocks
-from qunfs.admin.waiting import cancel_on_signal, read_root
 from qunfs.base.exception_groups import main_error
 from qunfs.base.words import in_words
 from qunfs.cluster import FILE_NAME, Cluster, taken

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from qunfs.admin.clocks import ask_for_clocks
-from qunfs.admin.unsent import REFUSED, source_naming
+from qunfs.admin.mounts import REFUSED, source_naming
 from qunfs.base import garbage_collection
 from qunfs.daemons.client_process import RECORD_SECONDS as RECORD_SECONDS
 from qunfs.daemons.client_process import (

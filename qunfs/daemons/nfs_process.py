@@ -18,11 +18,11 @@ import trio
 from blake3 import blake3
 
 from qunfs.admin.clocks import ask_for_clocks
-from qunfs.admin.credentials import credentials_of
-from qunfs.admin.unsent import REFUSED
+from qunfs.admin.mounts import REFUSED
 from qunfs.base import garbage_collection
 from qunfs.blocks.client import BlockClient
 from qunfs.cluster import Cluster
+from qunfs.cluster.credentials import credentials_of
 from qunfs.daemons.block_access import block_access
 from qunfs.daemons.client_process import (
     await_quorum,

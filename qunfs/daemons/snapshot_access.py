@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import trio
 
-from qunfs.admin.snapshots import catalog_of, snapshot_client
+from qunfs.admin.contents import catalog_of, snapshot_client
 from qunfs.blocks.cache import DISK_BYTES
 from qunfs.blocks.client import BlockClient
 from qunfs.cluster import Cluster

@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 import msgpack
 import trio
 
-from qunfs.admin.which_mount import trace_address
+from qunfs.admin.mounts import trace_address
 from qunfs.driver.client import QuClient
 from qunfs.driver.observing import Observed
 from qunfs.fuse_client.binding.interrupts import requester

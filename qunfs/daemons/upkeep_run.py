@@ -14,21 +14,19 @@ from typing import Final, TypeVar
 import trio
 
 from qunfs import cluster
-from qunfs.admin import lost_bytes
+from qunfs.admin import findings
 from qunfs.admin.asking import answers_of
 from qunfs.admin.block_news import BlockNews
 from qunfs.admin.cluster_status import ClusterStatus
-from qunfs.admin.contents import post_collected, post_scrub, surveying
-from qunfs.admin.credentials import superuser_of
-from qunfs.admin.litter import litter_lines
-from qunfs.admin.snapshots import open_catalog
-from qunfs.admin.superuser import run_as
+from qunfs.admin.contents import open_catalog, post_collected, post_scrub, surveying
+from qunfs.admin.session import run_as
 from qunfs.base.exception_groups import main_error
 from qunfs.base.system_errors import is_expected
 from qunfs.base.words import counted, in_words, size
 from qunfs.block_server.supervisor import end_with
 from qunfs.blocks.lanes import SILENT_S
 from qunfs.cluster import Cluster, taken
+from qunfs.cluster.credentials import superuser_of
 from qunfs.driver.client import QuClient
 from qunfs.driver.registers import Registers, open_registers
 from qunfs.fsck.ending import end_nameless
@@ -89,8 +87,8 @@ def look(loaded: Cluster, client: str, job: str) -> Record:
         ):
             trouble = await (_collect(survey, shortage, record) if job == "gc" else _scrub(survey, client))
             noted = await survey.noted_files(FINDINGS_MAX)
-            lost_bytes.remember(loaded, noted)
-            for line in (*litter_lines(loaded, survey.litter), *lost_bytes.lines(noted, lost_bytes.FILES_SHOWN)):
+            findings.remember(loaded, noted)
+            for line in (*findings.litter_lines(loaded, survey.litter), *findings.lines(noted, findings.FILES_SHOWN)):
                 log.warning("%s", line)
             return trouble
 

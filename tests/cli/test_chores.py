@@ -7,7 +7,7 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.admin.chores import Chores
+from qunfs.admin.compact import Chores
 from qunfs.protocol.model.messages import Chore
 from qunfs.protocol.model.quorum import threshold
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from qunfs.admin.cluster_status import ClusterStatus
-from qunfs.admin.litter import littering, littering_lines
+from qunfs.admin.findings import littering, littering_lines
 from qunfs.delegation.holder import Mode
 from qunfs.objects.ids import FIRST_COUNTER, ROOT
 from qunfs.protocol.model.classify import Request

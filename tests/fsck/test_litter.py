@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from qunfs.admin.litter import litter_lines, litter_objects
+from qunfs.admin.findings import litter_lines, litter_objects
 from qunfs.objects.ids import ROOT, TOPOLOGY
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.messages import Listed, Query, QueryItem, QueryReply, Reply, RollReply

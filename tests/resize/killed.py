@@ -7,7 +7,7 @@ from functools import partial
 
 import trio
 
-from qunfs.admin import resizing as command
+from qunfs.admin import resize as command
 from qunfs.admin.asking_as_server import status_as
 from qunfs.admin.resize_status import as_key
 from qunfs.cli.main import main

@@ -12,8 +12,8 @@ import pytest
 import trio
 
 from qunfs import cluster
+from qunfs.admin.resize import Resizing
 from qunfs.admin.resize_status import as_key
-from qunfs.admin.resizing import Resizing
 from qunfs.block_server import pins
 from qunfs.block_server.log import SUFFIX, footprint
 from qunfs.blocks import messages, placing
@@ -521,7 +521,7 @@ def test_a_resize_does_not_end_before_its_snapshots_are_checked(monkeypatch):
     with running(0) as site, resized_by_command(site) as resize:
         before, taken = site.planted(), site.take()
         with monkeypatch.context() as patch:
-            patch.setattr("qunfs.admin.resize_check.scrub_snapshots", fail)
+            patch.setattr("qunfs.admin.resize.scrub_snapshots", fail)
             said = resize(3)
         assert "check the snapshots at the new servers: too few" in said
         assert "you may remove" not in said

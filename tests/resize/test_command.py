@@ -36,7 +36,7 @@ from tests.support.programs import done, eventually, needs_fuse, qunfs, said
 
 _KILLED = """
 import os, sys
-from qunfs.admin.resizing import Resizing
+from qunfs.admin.resize import Resizing
 from qunfs.cli.main import main
 from qunfs.resize.objects import ObjectMover
 step = sys.argv.pop(1)

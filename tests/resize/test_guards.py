@@ -13,9 +13,9 @@ import trio
 from qunfs import cluster
 from qunfs.admin.asking_as_server import silent_block_servers, status_as
 from qunfs.admin.members import reload_replicas
+from qunfs.admin.resize import Resizing
 from qunfs.admin.resize_status import as_key
-from qunfs.admin.resizing import Resizing
-from qunfs.admin.superuser import OBJECTS_KEPT
+from qunfs.admin.session import OBJECTS_KEPT
 from qunfs.block_server.answering import Answerer, may_ask
 from qunfs.block_server.service import BlockService
 from qunfs.block_server.store import BlockStore

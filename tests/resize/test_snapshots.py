@@ -6,7 +6,7 @@ import signal
 import pytest
 import trio
 
-from qunfs.admin.resizing import Resizing
+from qunfs.admin.resize import Resizing
 from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks.names import name_of
 from qunfs.cluster import changing

@@ -1,7 +1,7 @@
 """The simulator takes the steps of a resize by itself.  The command must seal the old servers just as it does."""
 
 from qunfs import cluster
-from qunfs.admin.resizing import Resizing
+from qunfs.admin.resize import Resizing
 from qunfs.cluster.gate import Gate
 from qunfs.net.tls import Peer
 from qunfs.resize.objects import ObjectMover

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import trio
 
 from qunfs import cluster
-from qunfs.admin.snapshots import open_catalog
+from qunfs.admin.contents import open_catalog
 from qunfs.bench.system import temporary_replicas
 from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks.draft import Draft, Version

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from qunfs.admin import lost_bytes
+from qunfs.admin import findings
 from qunfs.daemons import upkeep_run
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
@@ -35,9 +35,9 @@ def listed(house: House, command: str, *more: str) -> list[tuple[str, str]]:
 
 @pytest.fixture(autouse=True)
 def nothing_remembered(house: House, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.setattr(lost_bytes, "ANSWER_SECONDS_MAX", 60.0)
+    monkeypatch.setattr(findings, "ANSWER_SECONDS_MAX", 60.0)
     yield
-    lost_bytes.remember(house.cluster, [])
+    findings.remember(house.cluster, [])
 
 
 def test_fsck_lists_them_with_the_way_out_and_finds_no_fault(house: House) -> None:
@@ -60,7 +60,7 @@ def test_status_lists_them_without_a_walk_until_their_notes_are_gone(
     house.text("fsck")
     assert (house.cluster.run_directory / "lost-bytes.json").stat().st_mode & 0o077 == 0
     monkeypatch.delattr(Walk, "from_root")
-    monkeypatch.setattr(lost_bytes, "FILES_SHOWN", 2)
+    monkeypatch.setattr(findings, "FILES_SHOWN", 2)
     said = house.text("status")
     assert [text in said for text in ("/left has lost", "/removed", "1 more file", "cp -p")] == [1, 0, 1, 1]
     house.do(note, "emptied", 0)
@@ -87,4 +87,4 @@ def test_upkeep_finds_them_and_walks_only_then(house: House, monkeypatch: pytest
 @pytest.mark.parametrize("text", ["", "{", "7", "[[1]]", '[["a", "b", 1]]', '[[-1, "b", 1]]', "[[99999999, 1, 1e999]]"])
 def test_a_list_that_makes_no_sense_counts_as_empty(house: House, text: str) -> None:
     (house.cluster.run_directory / "lost-bytes.json").write_text(text)
-    assert lost_bytes.remembered(house.cluster) == []
+    assert findings.remembered(house.cluster) == []

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.admin import empty_start, inspect_asking, rebuilding
+from qunfs.admin import empty_start, inspect, rebuilding
 from qunfs.admin.asking import ask, with_client
 from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.bench.system import temporary_replicas
@@ -41,7 +41,7 @@ def six() -> Iterator[Cluster]:
 
 @pytest.fixture
 def patient(six: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(inspect_asking, "ANSWER_SECONDS_MAX", 30.0)
+    monkeypatch.setattr(inspect, "ANSWER_SECONDS_MAX", 30.0)
     await_all(six)
 
 
@@ -166,7 +166,7 @@ def test_what_cannot_be_checked_is_neither_healthy_nor_degraded(tmp_path: Path) 
 def test_long_names_and_many_replicas_fit() -> None:
     table = screen.columns(("a", "b", "c"), [("h" * 200 + ":9000", "\x1b[2J", 1)], texts=2, needed=2)
     assert table[1].endswith(r":9000  \x1b[2J")
-    sight = inspect_asking.Sight(1, dict.fromkeys(range(26), ZERO_HISTORY), dict.fromkeys(range(26), b""), {})
+    sight = inspect.Sight(1, dict.fromkeys(range(26), ZERO_HISTORY), dict.fromkeys(range(26), b""), {})
     text = "\n".join([*table, *lines(describe(threshold(5), sight))])
     assert (fits(text), text.count("  x")) == (True, 26)
 

@@ -3,7 +3,7 @@
 from contextlib import suppress
 from dataclasses import replace as changed
 
-from qunfs.admin import litter as naming
+from qunfs.admin import findings as naming
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.sender import Sender
 from qunfs.delegation.tenure import Tenure

@@ -2,7 +2,7 @@
 
 import math
 
-from qunfs.admin import resizing
+from qunfs.admin import resize
 from qunfs.objects import moving
 from qunfs.objects.state import CLAIM_ROWS
 from qunfs.protocol.model import news
@@ -59,7 +59,7 @@ def the_last_passes_use_the_copy_key() -> None:
     def connected(real, cluster, key, *more, **options):
         return real(cluster, "copy" if key == "seal" else key, *more, **options)
 
-    wrap(resizing._connected, connected)
+    wrap(resize._connected, connected)
 
 
 @mutant("a list that is far longer than those of a quorum is cut off", COPYING, f"{TESTS}an_endless_list_is_cut_off")

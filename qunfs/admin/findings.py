@@ -1,31 +1,37 @@
-"""This module tells operators which files carry a note of lost bytes (qunfs/objects/notes.py), and what to do.
+"""Report what scans find: clients that abandon objects ("litter"), and files that have lost bytes.
 
-Only a look at all files finds them.  So fsck and upkeep leave what they have found in ``DIR/run/lost-bytes.json``, and
-status asks the replicas only about those files.  The list is not in a register, because every client can read those,
-and paths and ids are not for everybody.
+Only a scan of all files finds lost bytes.  fsck and upkeep therefore save their list in ``DIR/run/lost-bytes.json``,
+and status asks the replicas about those files alone.  A register would disclose the paths to every client.
 """
 
 import json
 import secrets
-from collections.abc import Iterable, Iterator, Sequence
+import shlex
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from qunfs.admin.asking import ANSWER_SECONDS_MAX, with_client
-from qunfs.admin.credentials import credentials_of
 from qunfs.base.paths import creating, give_to_owner, make_folder, read_small, replacing
 from qunfs.base.words import counted
 from qunfs.cluster import Cluster
+from qunfs.cluster.credentials import credentials_of
+from qunfs.cluster.model import FIRST_KEY
 from qunfs.driver.client import QuClient
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import is_file
 from qunfs.objects.notes import CUT_SHORT
 from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.quorum import completing
 from qunfs.scan.noted import NotedFile
+
+if TYPE_CHECKING:
+    from qunfs.admin.cluster_status import ClusterStatus
+
 
 FILES_SHOWN: Final = 10
 """Status and upkeep's log name only so many files."""
@@ -39,6 +45,55 @@ _CAUSES: Final[dict[int, tuple[str, str]]] = {
 }
 """Each status of a note has a word for programs, and a clause for people."""
 _OTHER_CAUSE: Final = ("io-error", f"storing them has failed, {_NO_NAME}")
+
+
+def litter_objects(loaded: Cluster, litter: Mapping[int, int]) -> list[dict[str, int | str | None]]:
+    """Return the litter as ``--json`` has it.  A client that was removed has no name."""
+    names = {client.index: client.name for client in loaded.clients}
+    return [{"client": index, "name": names.get(index), "objects": count} for index, count in _blamed(litter)]
+
+
+def _blamed(litter: Mapping[int, int]) -> list[tuple[int, int]]:
+    """Leave out the keys of a resize.  Their copies of removed objects look like objects that never held anything."""
+    return [(index, count) for index, count in litter.items() if index < FIRST_KEY]
+
+
+def litter_lines(loaded: Cluster, litter: Mapping[int, int]) -> list[str]:
+    """Return a line for each client that has littered."""
+    names, lines = {client.index: client.name for client in loaded.clients}, []
+    for index, count in _blamed(litter):
+        left = f"has left at least {counted(count, 'object')} unfinished or useless"
+        if index in names:
+            lines.append(f"client {names[index]} {left}; crashes and contention leave some, else: qunfs client remove")
+        else:
+            lines.append(f"client number {index}, which was removed, {left}")
+    return lines
+
+
+def littering(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
+    """Return the clients that b+1 replicas say have littered much of late, each with the count that so many have
+    reached.
+    """
+    told: dict[int, dict[int, int]] = {client.index: {} for client in status.cluster.clients}
+    for teller, one in status.replicas.items():
+        for client, objects, until in one.litter:
+            if client in told and until > now_ns:
+                told[client][teller] = objects
+    found, are_enough = {}, status.cluster.quorums.exceeds_malevolent
+    for client, counts in told.items():
+        if (server := completing(are_enough, sorted(counts, key=counts.__getitem__, reverse=True))) is not None:
+            found[client] = counts[server]
+    return found
+
+
+def littering_lines(loaded: Cluster, litter: Mapping[int, int]) -> list[str]:
+    """Return two lines for each such client: what it does, and the remedy."""
+    lines = []
+    for one in litter_objects(loaded, litter):
+        remove = shlex.join(["qunfs", "client", "remove", str(loaded.directory), str(one["name"])])
+        lines.append(f"client {one['name']} has littered {one['objects']:,} unused ids; replicas limit that")
+        lines.append(f"  fix the program that uses this name, or: {remove}")
+    return lines
 
 
 def _cause(file: NotedFile) -> tuple[str, str]:

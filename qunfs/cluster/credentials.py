@@ -1,8 +1,8 @@
-"""This module chooses the client and the user as which administration acts."""
+"""Choose the client and the user that a command acts as."""
 
 import os
 
-from qunfs.cluster import Client, Cluster
+from qunfs.cluster.model import Client, Cluster
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
 

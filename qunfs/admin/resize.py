@@ -1,6 +1,6 @@
-"""This module takes a resize through its steps: copy, seal, finish, open, check (docs/internals/resize.md).
+"""Run the steps of a resize: copy, seal, finish, open, check (docs/internals/resize.md).
 
-Files beside its keys record the steps that cannot simply be repeated, so it goes on after a kill at any point.
+Marker files beside its keys record the steps that cannot be repeated, so a resize can resume after a kill at any point.
 """
 
 import fcntl
@@ -16,16 +16,18 @@ import trio
 
 from qunfs.admin import starting
 from qunfs.admin.cluster_status import ClusterStatus
+from qunfs.admin.contents import bar
 from qunfs.admin.members import reload_replicas
-from qunfs.admin.resize_check import check_snapshots
 from qunfs.admin.resize_status import Readiness, as_key, has_switched, is_closed
-from qunfs.admin.superuser import OBJECTS_KEPT
+from qunfs.admin.session import OBJECTS_KEPT
+from qunfs.base.exception_groups import main_error
 from qunfs.base.paths import sync_directory
 from qunfs.base.words import named
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.sealing import Seal
 from qunfs.cluster import FILE_NAME, Cluster, keys, load, resizing
 from qunfs.cluster.contents import any_key
+from qunfs.cluster.credentials import superuser_of
 from qunfs.driver.base import Driver
 from qunfs.driver.client import QuClient
 from qunfs.host import processes
@@ -37,6 +39,11 @@ from qunfs.resize.blocks import BlockMover
 from qunfs.resize.listener import SILENT_MAX_S
 from qunfs.resize.notes import Notes
 from qunfs.resize.objects import ObjectMover
+from qunfs.snapshots.scrubbing import scrub_snapshots
+from qunfs.upkeep.holders import Holders, left_out_lines
+from qunfs.upkeep.inventory import Inventory
+from qunfs.upkeep.scrubbing import Scrubbed
+from qunfs.upkeep.survey import Survey
 
 _SEALING: Final = "sealing"
 """From the moment of this file on, old servers may be sealed."""
@@ -306,3 +313,44 @@ async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> As
             await nursery.start(keep, driver)
         yield _Side(core, blocks)
         nursery.cancel_scope.cancel()
+
+
+class _OldHolders(Holders):
+    """The check goes on however few of these answer, so that one missing block costs no other its pin."""
+
+    def require_enough(self) -> None:
+        pass
+
+
+async def check_snapshots(
+    cluster: Cluster, client: str | None, show: Callable[[str], None], say: Callable[[str], None]
+) -> list[str]:
+    """Scrub the snapshots at the new servers, and return what the operator must do before the old ones may go.
+
+    The switch does not wait for slow servers, and one of those may be the only correct one with a block or its pin.
+    """
+    old, new = cluster.sets()
+    source = _OldHolders(BlockClient(as_key(old, "seal")))
+    try:
+        done = await _scrub(new, superuser_of(new, client, changes=True).name, source, show)
+    except* LocalError as errors:
+        steps = [f"check the snapshots at the new servers: {main_error(errors)}"]
+    else:
+        steps, troubles = [], left_out_lines(done.troubles())
+        for name in done.damaged_snapshots:
+            say(f"snapshot {name} cannot be read in full, and no old server has served what it lacks")
+        if (done.lost_snapshot_blocks or done.damaged_snapshots) and source.left_out:
+            steps.append(f"see to the old block servers that may have what snapshots lack ({source.reasons()})")
+        if done.unpinned:
+            steps.append(f"see to the new block servers, or give another --client ({'; '.join(troubles)})")
+        elif done.snapshots and troubles:
+            say(f"a scrub will bring the snapshots to the other new servers ({'; '.join(troubles)})")
+    return steps
+
+
+async def _scrub(new: Cluster, client: str, source: Holders, show: Callable[[str], None]) -> Scrubbed:
+    holders, core = Holders(BlockClient(new, client), source), QuClient(new, client, REGISTRY, OBJECTS_KEPT)
+    async with source.blocks.running(), holders.blocks.running():
+        with Inventory(new.n) as inventory:
+            seal = Seal(new.contents_key(client))
+            return await scrub_snapshots(Survey(core, holders, seal, inventory, lambda *state: show(bar(*state))))

@@ -1,23 +1,69 @@
-"""A mount may leave acknowledged updates in its contents folder.  Commands find and report them through this module."""
+"""Find this machine's mounts and their contents folders, and report the updates that they have not sent.
+
+Nothing here sends a request to a mount, which might block.  ``umount`` and ``serve`` load this module at start-up, so
+functions import the cluster file and the file layer only when they need them.
+"""
 
 import os
 from collections.abc import Iterator, Sequence
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, unquote_to_bytes
 
+from qunfs.base.paths import absolute
 from qunfs.base.words import counted
-from qunfs.host import mounts
+from qunfs.host import mounts, processes
 from qunfs.host.processes import followed
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
 
+
 REFUSED: Final = "updates refused"
 """A mount's counter of this name counts the acknowledged updates that did not take effect as they were."""
 
 _SOURCE: Final = "qunfs:"
+
+
+def mount_of(path: Path, remedy: str) -> tuple[Path, Path]:
+    """Return the mount point, and the path from there.  Raises LocalError."""
+    left, here, links = list(absolute(path).parts), Path("/"), 0
+    while left and links < processes.LINKS_MAX:
+        here = Path(os.path.normpath(here / left.pop(0)))
+        if mounts.filesystem_at(here) in mounts.OURS:
+            left = list(Path(os.path.normpath(Path(*left))).parts)
+            if left[:1] != [".."]:
+                return here, Path("/", *left)
+        elif os.path.islink(here):
+            left, here, links = [*here.readlink().parts, *left], here.parent, links + 1
+    raise LocalError(f"{path}: not in a mount of qunfs; {remedy}")
+
+
+def cluster_of(mountpoint: Path) -> tuple["Cluster", str]:
+    """Return the cluster that a mount's command line names, and the mount's client.  Raises LocalError."""
+    from qunfs import cluster
+
+    for pid in mounts.daemons_of(mountpoint):
+        for word in processes.arguments_of(pid):
+            with suppress(OSError):
+                directory = followed(Path(f"/proc/{pid}/cwd").readlink() / word)
+                if directory.is_relative_to(mountpoint) or not (directory / cluster.FILE_NAME).is_file():
+                    continue
+                loaded = cluster.load(directory)
+                for record in mounts.records(loaded):
+                    if record.pid == pid:
+                        return loaded, record.client
+    raise LocalError(f"{mountpoint}: its process is gone or another user's; name the cluster: qunfs inspect DIR /PATH")
+
+
+def trace_address(mountpoint: Path, pid: int) -> str:
+    """Return the address at which a mount takes tracers.
+
+    It is an abstract Unix socket, which leaves no file behind.
+    """
+    return f"\0qunfs-trace-{pid}-{mounts.device_at(mountpoint)}"
 
 
 def source_naming(contents: Path) -> str:
@@ -83,3 +129,23 @@ def complaints(
     folders |= {followed(Path(record.contents)) for record in killed}
     folders -= {followed(Path(record.contents)) for record in running}
     yield from filter(None, map(left_in, sorted(folders)))
+
+
+def hand_over(folder: Path, loaded: "Cluster") -> Path:
+    """Assign a folder to a cluster, and return the folder's real path.  Raises LocalError."""
+    from qunfs.vfs import belonging
+    from qunfs.vfs.folder import ContentStore, FolderInUse
+
+    is_link, folder = folder.is_symlink(), followed(folder)
+    if is_link:  # what cp -a makes of a folder that is kept on another disk
+        raise LocalError(f"that is a link to {folder}, and no copy: make one (cp -aL), or name that folder itself")
+    if not (folder / "store").is_file():
+        raise LocalError(f"{folder} is no contents folder: name one, such as OLD/clients/NAME/contents")
+    try:
+        with closing(ContentStore(folder)):
+            if not belonging.is_own(loaded, folder):
+                belonging.require_no_ties(folder)
+            belonging.assign(loaded, folder)
+    except FolderInUse as error:
+        raise LocalError(f"contents folder {folder} is in use: first end its mount or NFS server") from error
+    return folder

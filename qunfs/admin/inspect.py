@@ -1,4 +1,4 @@
-"""This module asks each replica by itself about an object.  An ordinary query would repair what is to be looked at."""
+"""Ask each replica separately about an object.  An ordinary query would repair the state to be inspected."""
 
 import os
 from collections import defaultdict
@@ -8,9 +8,9 @@ import trio
 
 from qunfs.admin.asking import ANSWER_SECONDS_MAX
 from qunfs.admin.causes import cause_of
-from qunfs.admin.credentials import credentials_of
 from qunfs.base.words import plain, ways_out
 from qunfs.cluster import Client
+from qunfs.cluster.credentials import credentials_of
 from qunfs.driver.client import QuClient
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import nfsstat3
