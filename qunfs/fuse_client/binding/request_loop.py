@@ -70,7 +70,7 @@ class Ticks:
         """Only the main thread may make this, since it gets the signals."""
         self._running = self._needed = False
         signal.signal(signal.SIGALRM, self._tick)
-        atexit.register(signal.setitimer, signal.ITIMER_REAL, 0)  # later a signal would end the process
+        atexit.register(stop_ticks)  # later a signal would end the process
 
     def read_follows(self) -> None:
         """Keep the signals coming, because pyfuse3 is about to read."""
@@ -82,7 +82,7 @@ class Ticks:
     def _tick(self, *_: object) -> None:
         if not self._needed:
             self._running = False
-            signal.setitimer(signal.ITIMER_REAL, 0)
+            stop_ticks()
         self._needed = False
 
 
@@ -143,6 +143,11 @@ class RequestWait:
         self._last = None
         await trio.lowlevel.wait_readable(fd)
         self._turn_ends = time.monotonic() + TURN_S
+
+
+def stop_ticks() -> None:
+    """Stop the signals.  One that arrives while trio closes its wakeup socket would print a traceback."""
+    signal.setitimer(signal.ITIMER_REAL, 0)
 
 
 def _nothing_else_to_do() -> bool:
