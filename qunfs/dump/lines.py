@@ -257,7 +257,9 @@ def _parse_header(fields: _Fields) -> Header:
     if fields.take("format", str) != FORMAT:
         raise Broken("another format")
     key = bytes.fromhex(fields.matching("key_fingerprint", _FINGERPRINT)[0]) if "key_fingerprint" in fields else None
-    return Header(UUID(fields.take("dump", str)).bytes, fields.take("made", str), key)
+    made = fields.take("made", str)
+    made.encode()  # JSON allows lone surrogates, which could not be printed.
+    return Header(UUID(fields.take("dump", str)).bytes, made, key)
 
 
 def _parse_end(fields: _Fields) -> End:

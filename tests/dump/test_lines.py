@@ -139,6 +139,7 @@ def test_a_line_with_something_wrong(line: Line, chance: random.Random) -> None:
         *(b"", b"\n", b"{}", b"[]", b"null", b"NaN", b"\xff", b"\x00" * 9),
         *(b"[" * 100_000, b'{"end":' + b"9" * 5000 + b"}"),
         *(b'{"directory":"0000000000000002"}', b'{"format":"qunfs dump 2","dump":"","made":""}'),
+        pack_line(Header(bytes(16), "then", None)).replace(b"then", rb"\ud800"),
     ],
 )
 def test_what_is_no_line(line: bytes) -> None:
