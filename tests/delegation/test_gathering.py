@@ -9,6 +9,7 @@ from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import LocalError, NoRoom, OutcomeUnknown, WrongClock
+from qunfs.protocol.model.lease import LEASE_S
 from tests.delegation.calls import (
     DIR,
     FILE,
@@ -124,7 +125,9 @@ def test_a_distant_holder_gathers_no_more_than_it_can_send(stage: Stage, round_t
     while holder.knows(by(users[count % 2], create(DIR, b"%d" % count, file(count)))):
         count += 1
     assert count > 16
+    began = stage.now
     assert stage.other.do(create(DIR, b"%d" % (count - 1))).status is nfsstat3.NFS3ERR_EXIST
+    assert stage.now - began < LEASE_S, "the queue is sent without drawing on the budget for slow holders"
 
 
 def test_one_quick_chain_does_not_let_the_backlog_swell(stage: Stage, holder: Actor) -> None:
@@ -135,7 +138,9 @@ def test_one_quick_chain_does_not_let_the_backlog_swell(stage: Stage, holder: Ac
     holder.request_s, count = 0.1, 0
     while holder.knows(create(DIR, b"%d" % count, file(2000 + count))):
         count += 1
+    began = stage.now
     assert stage.other.do(create(DIR, b"%d" % (count - 1))).status is nfsstat3.NFS3ERR_EXIST
+    assert stage.now - began < LEASE_S, "the queue is sent without drawing on the budget for slow holders"
 
 
 def test_nothing_is_gathered_while_disks_are_full(stage: Stage, holder: Actor) -> None:

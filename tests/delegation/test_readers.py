@@ -195,6 +195,8 @@ def test_a_holder_that_cannot_flush_stops_relying_on_its_lease(stage: Stage, hol
     assert holder.knows(chmod(DIR, 0o770))
     holder.client.backlog.entries[0].is_held = True
     ticket = reader.begin(stat(FILE))
+    stage.wait(2.1)
+    assert not holder.knows(stat(FILE)), "a reader that misses the heartbeats goes ahead now"
     stage.wait(60)
     assert reader.reply(ticket).ok
     assert reader.seconds_for(chmod(FILE, 0o600)) < 0.02

@@ -487,7 +487,7 @@ def outcomes(seed: int, cases: int) -> Iterator[str]:
     """One line for each case."""
     rng.seed(seed)
     tree = Tree()
-    methods = sorted(ARGUMENTS)
+    methods = sorted(name for name in ARGUMENTS if REGISTRY.find(name, version_in(DEFAULT_LIMITS.protocol)))
     for case in range(cases):
         if case % (12 * len(methods)) == 0:
             tree = Tree()
