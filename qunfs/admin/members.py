@@ -14,7 +14,7 @@ from qunfs.admin.asking import cluster_status
 from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.empty_start import rebuilding
 from qunfs.admin.older import cut_off, forked, newest, older, steady_status
-from qunfs.admin.starting import running_here
+from qunfs.admin.servers import running_here
 from qunfs.base.words import named
 from qunfs.cluster import Cluster, load, taken
 from qunfs.host import mounts, reloading

@@ -6,12 +6,11 @@ from typing import Final
 
 import trio
 
-from qunfs.admin import units
 from qunfs.admin.empty_start import require_may_discard
 from qunfs.block_server.supervisor import require_running
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
-from qunfs.host import processes
+from qunfs.host import processes, units
 from qunfs.objects.ids import part_of_files
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem

@@ -14,11 +14,11 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
-from qunfs.admin import starting
 from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.contents import bar
 from qunfs.admin.members import reload_replicas
 from qunfs.admin.resize_status import Readiness, as_key, has_switched, is_closed
+from qunfs.admin.servers import running_here, start
 from qunfs.admin.session import OBJECTS_KEPT
 from qunfs.base.exception_groups import main_error
 from qunfs.base.paths import sync_directory
@@ -261,13 +261,13 @@ class Resizing:
 
     def _start_new_servers(self) -> None:
         """Start those of this machine, with the durability of its old ones."""
-        new, running = self._new, starting.running_here(self._new)
+        new, running = self._new, running_here(self._new)
         here = [one for one in range(new.n) if new.is_here(one) and new.server_directory(one).is_dir()]
-        pids = [processes.replica_pid(self._old, server) or 0 for server in starting.running_here(self._old)[:1]]
+        pids = [processes.replica_pid(self._old, server) or 0 for server in running_here(self._old)[:1]]
         options = [pair for pid in pids for pair in pairwise(processes.arguments_of(pid)) if pair[0] == "--durability"]
         if missing := [server for server in here if server not in running]:
             self._say(f"starting new {named('server', missing)}")
-            starting.start(new, missing, options[-1] if options else (), lambda _: None, self._say)
+            start(new, missing, options[-1] if options else (), lambda _: None, self._say)
 
     def _require_ready(self) -> None:
         """Raises Waiting with what the operator has to do first."""

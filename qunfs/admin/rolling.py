@@ -6,12 +6,12 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from qunfs.admin import starting, units
+from qunfs.admin.servers import of_this_machine, start
 from qunfs.admin.upgrade import Readiness
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import LISTEN, TCP_ONLY
 from qunfs.driver.base import REDIAL_MAX_S
-from qunfs.host import log_file, processes
+from qunfs.host import log_file, processes, units
 from qunfs.native import PURE
 from qunfs.net.introductions import RELEASE
 from qunfs.protocol.model.errors import LocalError
@@ -36,7 +36,7 @@ class Roll:
 
     def servers_here(self, wanted: Sequence[int]) -> list[int]:
         """Return the wanted servers, or all of this machine.  Raises LocalError if one cannot be restarted here."""
-        here, running = starting.of_this_machine(self._loaded)
+        here, running = of_this_machine(self._loaded)
         servers = list(dict.fromkeys(wanted or here))
         for server in servers:
             if server not in here:
@@ -70,7 +70,7 @@ class Roll:
         self._show(f"server {server} restarts")
         units.stop(self._loaded, [server])
         try:
-            starting.start(self._loaded, [server], options, lambda _: None, self._warn)
+            start(self._loaded, [server], options, lambda _: None, self._warn)
             release = self.await_back(server).status.replicas[server].release
         except LocalError as error:
             listen = ["--listen", os.environ[LISTEN]] if os.environ.get(LISTEN) else []

@@ -12,7 +12,7 @@ from qunfs.admin.asking_as_server import silent_block_servers, status_as
 from qunfs.admin.causes import OTHER_RELEASE
 from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.members import require_newest_of
-from qunfs.admin.starting import running_here
+from qunfs.admin.servers import running_here
 from qunfs.base.words import named
 from qunfs.cluster import Cluster
 from qunfs.net.tls import TlsIdentity

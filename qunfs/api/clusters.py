@@ -5,10 +5,10 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Literal
 
-from qunfs.admin import starting, units, upkeep_beside
+from qunfs.admin.servers import has_lost_data, of_this_machine, start, start_upkeep, stop_upkeep
 from qunfs.block_server.supervisor import require_running
 from qunfs.cluster import Cluster, load, taken
-from qunfs.host import processes
+from qunfs.host import processes, units
 from qunfs.own_types.installed import install
 from qunfs.own_types.object_type import ObjectType
 from qunfs.protocol.model.errors import LocalError
@@ -36,20 +36,20 @@ def start_cluster(
     if not all(isinstance(kind, ObjectType) for kind in kinds):
         raise TypeError("types takes instances of qunfs.ObjectType")
     loaded = taken.checked(load(as_cluster(cluster).directory))
-    here, running = starting.of_this_machine(loaded)
+    here, running = of_this_machine(loaded)
     missing = [server for server in here if server not in running]
     install(loaded, here, running, kinds)
-    for server in starting.start(loaded, missing, ["--durability", durability], lambda _: None):
-        log.warning("%s", starting.has_lost_data(loaded.directory, server))
+    for server in start(loaded, missing, ["--durability", durability], lambda _: None):
+        log.warning("%s", has_lost_data(loaded.directory, server))
     if loaded.replicates_contents:
         require_running(loaded, missing)
-    if (hindrance := upkeep_beside.start(loaded)) is not None:
+    if (hindrance := start_upkeep(loaded)) is not None:
         log.warning("%s", hindrance)
 
 
 def stop_cluster(cluster: Cluster) -> None:
     """Stop this machine's replicas, and return when they are gone.  Raises LocalError."""
-    upkeep_beside.stop(as_cluster(cluster))
+    stop_upkeep(as_cluster(cluster))
     with suppress(LocalError):  # A resize may have brought other servers.
         cluster = load(cluster.directory)
     units.stop(cluster, range(cluster.n))

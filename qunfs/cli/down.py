@@ -23,11 +23,11 @@ def down(directory: ClusterDirectory) -> None:
     Exit codes: 0 none runs any more, 1 one could not be stopped, 2 wrong usage.
     """
     from qunfs import cluster
-    from qunfs.admin import units, upkeep_beside
-    from qunfs.host import mounts, processes
+    from qunfs.admin.servers import stop_upkeep
+    from qunfs.host import mounts, processes, units
 
     loaded = cluster.load(directory)
-    upkeep_beside.stop(loaded)
+    stop_upkeep(loaded)
     stopped = units.stop(loaded, range(loaded.n))
     for new in loaded.sets()[1:]:
         say(f"{counted(len(processes.stop(new, range(new.n))), 'new replica')} stopped")

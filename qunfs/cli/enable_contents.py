@@ -30,8 +30,8 @@ def enable(
 
     Exit codes: 0 on, 1 not on, or a server did not follow (one line says why), 2 wrong usage.
     """
-    from qunfs.admin import upkeep_beside
     from qunfs.admin.members import require_newest
+    from qunfs.admin.servers import start_upkeep
     from qunfs.block_server.supervisor import require_running
     from qunfs.cli.members import take_over, tell_others
     from qunfs.cluster import changing
@@ -43,7 +43,7 @@ def enable(
     tell_of_contents(loaded)
     running = take_over(loaded)
     require_running(loaded, running)
-    if running and (hindrance := upkeep_beside.start(loaded)):
+    if running and (hindrance := start_upkeep(loaded)):
         say(hindrance)
     tell_others(loaded, running)
     say(f"clients on other machines need the key and the new cluster.toml: qunfs bundle {where} --client NAME")

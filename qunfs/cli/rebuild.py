@@ -50,8 +50,8 @@ def rebuild(
     from qunfs import cluster
     from qunfs.admin.findings import litter_lines
     from qunfs.admin.rebuilding import await_ready, discard
+    from qunfs.admin.servers import start
     from qunfs.admin.session import run_as
-    from qunfs.admin.starting import start
     from qunfs.cluster import taken
     from qunfs.cluster.credentials import superuser_of
     from qunfs.host import processes

@@ -220,9 +220,9 @@ def _run(run: "Resizing", loaded: "Cluster", line: Status) -> "Cluster":
 
 
 def _tell_end(before: "Cluster", ended: "Cluster", run: "Resizing") -> None:
-    from qunfs.admin import units
     from qunfs.admin.resize_status import level_of
     from qunfs.cluster import FILE_NAME
+    from qunfs.host import units
 
     old, new = before.sets()
     has_switched = ended.server_set == new.server_set

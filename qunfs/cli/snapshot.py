@@ -226,9 +226,9 @@ def schedule(
     Exit codes: 0 done, 1 not done, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
     from qunfs import cluster
-    from qunfs.admin import upkeep_beside
     from qunfs.admin.contents import require_replicated
     from qunfs.admin.members import require_newest
+    from qunfs.admin.servers import start_upkeep
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cli.members import take_over, tell_others
     from qunfs.cluster import changing
@@ -242,7 +242,7 @@ def schedule(
         require_newest(directory)
         loaded = changing.set_schedule(directory, given, keep_max_s)
         tell_others(loaded, running := take_over(loaded))
-        if given and running and (hindrance := upkeep_beside.start(loaded)):
+        if given and running and (hindrance := start_upkeep(loaded)):
             say(hindrance)
         elif given and not running:
             say("the machine that runs upkeep needs the new cluster.toml too")

@@ -71,8 +71,7 @@ def _up(
     keeps_up: bool,
 ) -> None:
     """Start this machine's replicas of one set.  With ``keeps_up`` it starts upkeep too."""
-    from qunfs.admin import upkeep_beside
-    from qunfs.admin.starting import has_lost_data, of_this_machine, start
+    from qunfs.admin.servers import has_lost_data, of_this_machine, start, start_upkeep
     from qunfs.daemons.listening import loopback_warnings
     from qunfs.host import processes
 
@@ -114,7 +113,7 @@ def _up(
         try:
             _await_blocks(loaded, [server for server in here if server not in older])
         finally:
-            if keeps_up and (hindrance := upkeep_beside.start(loaded, metrics)):
+            if keeps_up and (hindrance := start_upkeep(loaded, metrics)):
                 say(hindrance)
 
 

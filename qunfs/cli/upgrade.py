@@ -110,7 +110,7 @@ def _show(loaded: "Cluster", client: str | None, as_json: bool) -> None:
 
 
 def _restart(loaded: "Cluster", roll: "Roll", wanted: Sequence[int], force: bool, line: Status) -> None:
-    from qunfs.admin import upkeep_beside
+    from qunfs.admin.servers import restart_upkeep
     from qunfs.net.introductions import RELEASE
 
     servers = roll.servers_here(wanted)
@@ -123,7 +123,7 @@ def _restart(loaded: "Cluster", roll: "Roll", wanted: Sequence[int], force: bool
         line.clear()
         say(f"server {server} is back with {RELEASE} ({place} of {len(servers)})")
     if not wanted:
-        upkeep_beside.restart(loaded)
+        restart_upkeep(loaded)
     say(f"the next step is shown by: qunfs upgrade {shlex.quote(str(loaded.directory))}")
 
 

@@ -17,7 +17,7 @@ import trio
 import qunfs as api
 from qunfs import cluster
 from qunfs.admin.probing import COUNTER
-from qunfs.admin.starting import running_here
+from qunfs.admin.servers import running_here
 from qunfs.bench.workloads.scale import dumping
 from qunfs.cluster import history, resizing
 from qunfs.cluster.file import parse, text_of

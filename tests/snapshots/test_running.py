@@ -15,7 +15,7 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.admin import upkeep_beside
+from qunfs.admin.servers import stop_upkeep
 from qunfs.block_server.supervisor import require_running
 from qunfs.cluster import Cluster
 from qunfs.cluster.times import parse_times
@@ -162,7 +162,7 @@ def test_upkeep_follows_a_new_schedule_and_missed_snapshots_show(tmp_path: Path)
         assert re.search(r'^qunfs_upkeep_last_success_seconds.*task="snapshot"} [1-9]', page, re.MULTILINE)
         done("client", "remove", made.directory, "client-1")
         eventually(lambda: site.json("snapshot list")["snapshots"][-1]["clients"] == ["client-2"])
-        upkeep_beside.stop(made)
+        stop_upkeep(made)
         assert eventually(lambda: problems(made))[0].startswith("no snapshot has been taken since")
         site.text("snapshot schedule", "off")
         assert not problems(made)
@@ -171,7 +171,7 @@ def test_upkeep_follows_a_new_schedule_and_missed_snapshots_show(tmp_path: Path)
 def test_lost_segments_show_and_make_upkeep_scrub(tmp_path: Path, monkeypatch) -> None:
     made = cluster.create(tmp_path / "c", b=1, contents="replicated")
     with up(made) as site:
-        upkeep_beside.stop(made)
+        stop_upkeep(made)
         before, taken = site.planted(), site.take()
         monkeypatch.setattr(schedule, "_HURRIED_S", 0.0)
         assert not upkeep_run.look(made, "client-1", "scrub").has_run

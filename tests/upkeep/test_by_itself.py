@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.admin import upkeep_beside
+from qunfs.admin.servers import stop_upkeep, upkeep_pid
 from qunfs.cluster import Cluster
 from qunfs.cluster.file import text_of
 from qunfs.cluster.times import parse_times
@@ -60,7 +60,7 @@ async def blocks_held(user: User) -> int:
 
 @pytest.mark.parametrize("small", ["gc_every=1s,gc_grace=4s,scrub_every=off"], indirect=True)
 def test_room_comes_back_after_up_and_silence_shows_when_upkeep_is_gone(small: Cluster) -> None:
-    house, pid = House(small), upkeep_beside.pid_of(small)
+    house, pid = House(small), upkeep_pid(small)
     house.do(User.store, DATA)
     began = time.time()
     eventually(lambda: (record := record_of(small)) is not None and record.has_run and record.since > began + 8)
@@ -69,9 +69,9 @@ def test_room_comes_back_after_up_and_silence_shows_when_upkeep_is_gone(small: C
     eventually(lambda: house.do(blocks_held) == 0)
     assert record_of(small, "scrub") is None
     done("up", small.directory, *ASYNC)
-    assert upkeep_beside.pid_of(small) == pid
+    assert upkeep_pid(small) == pid
 
-    upkeep_beside.stop(small)
+    stop_upkeep(small)
     assert not processes.arguments_of(pid)
     (line,) = eventually(lambda: problems(small))
     assert line.startswith("no gc has ended since")
@@ -100,14 +100,14 @@ def test_a_lost_file_shows_in_the_check_and_the_metrics_until_it_is_removed(smal
 @pytest.mark.parametrize("small", ["gc_every=1d"], indirect=True)
 def test_a_period_outlasts_a_restart_and_upkeep_does_not_outlast_its_cluster(small: Cluster, tmp_path: Path) -> None:
     assert problems(small) == []
-    first, pid = record_of(small), upkeep_beside.pid_of(small)
+    first, pid = record_of(small), upkeep_pid(small)
     done("down", small.directory)
     assert not processes.arguments_of(pid)
     done("up", small.directory, *ASYNC)
     assert upkeep_run.look(small, "client-1", "gc") == first
     assert not first.has_run
 
-    pid = upkeep_beside.pid_of(small)
+    pid = upkeep_pid(small)
     eventually(lambda: str(small.run_directory) in dict(whereabouts.open_files(pid)).values())
     processes.stop(small, [0])
     shutil.rmtree(small.run_directory)

@@ -50,7 +50,7 @@ def soak(
 
     Exit codes: 0 measured and the files are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.admin import upkeep_beside
+    from qunfs.admin.servers import start_upkeep
     from qunfs.bench.harness.document import document
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.soak.run import Soak, shortened
@@ -65,7 +65,7 @@ def soak(
         with sink(json_to, plot_to) as out, View() as view:
             made = temporary_replicas(faults, durability.value, place, view.step, contents=contents.value, times=chosen)
             with made as system, observed(system) as servers:
-                if (hindrance := upkeep_beside.start(system.cluster)) is not None:
+                if (hindrance := start_upkeep(system.cluster)) is not None:
                     raise LocalError(hindrance)
                 mount(system, options)
                 run = Soak(system, servers, options, files, view.step, view.progress)

@@ -1,0 +1,164 @@
+"""Start and stop this machine's servers, and the upkeep process that runs beside them."""
+
+import fcntl
+import logging
+import os
+import shlex
+import signal
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import BinaryIO
+
+from qunfs.admin.empty_start import has_data, require_may_start_empty
+from qunfs.base.paths import give_to_owner, is_root_visiting, open_log
+from qunfs.cluster import Cluster
+from qunfs.host import processes, units
+from qunfs.metrics import address
+from qunfs.protocol.model.errors import LocalError
+from qunfs.upkeep.schedule import keeper_here
+
+log = logging.getLogger(__name__)
+
+_UPKEEP = "qunfs.daemons.upkeep_process"
+
+
+def running_here(loaded: Cluster) -> list[int]:
+    """Return the replicas that have a process on this machine."""
+    return [server for server in range(loaded.n) if processes.replica_pid(loaded, server) is not None]
+
+
+def of_this_machine(loaded: Cluster) -> tuple[list[int], list[int]]:
+    """Return this machine's replicas, and those of them that run.  Raises LocalError if it has none."""
+    running = running_here(loaded)
+    here = [server for server in range(loaded.n) if server in running or loaded.is_here(server)]
+    if not here:
+        raise LocalError(
+            f"{loaded.directory}: no replica's keys are on this machine: bring its directory servers/I here, or use "
+            "up on the machines that have them; if the keys are here and the address is not, give --listen"
+        )
+    return here, running
+
+
+def start(
+    loaded: Cluster,
+    servers: Sequence[int],
+    arguments: Sequence[str],
+    on_listening: Callable[[int], None],
+    warn: Callable[[str], None] = log.warning,
+) -> list[int]:
+    """Start replicas of this machine, and return those that have lost their data and are rebuilt.
+
+    Those without data come last and are judged together, since each by itself could not know of the rest.  Raises
+    LocalError.
+    """
+
+    def launch(some: Sequence[int]) -> None:
+        if units.are_installed(loaded) and not (loaded.is_new_set and _has_old_servers(loaded)):
+            units.start(some, warn)
+            return
+        if some and is_root_visiting(loaded.directory):
+            warn(f"warning: replicas run as root; the owner of {loaded.directory} will need a chown -R to run them")
+        processes.start_and_wait(loaded, some, arguments, on_listening=on_listening)
+
+    empty = [server for server in servers if not has_data(loaded, server)]
+    others = [server for server in servers if server not in empty]
+    launch(others)
+    lost = require_may_start_empty(loaded, empty) if 0 < len(empty) < loaded.n else []
+    launch(empty)
+    return lost
+
+
+def _has_old_servers(loaded: Cluster) -> bool:
+    """Return whether this machine is in both sets of a resize.  Its units then belong to the old one."""
+    old = loaded.sets()[0]
+    return any(old.server_directory(server).is_dir() for server in range(old.n))
+
+
+def has_lost_data(directory: Path, server: int) -> str:
+    """Return what to say of a replica that :func:`start` has returned."""
+    return (
+        f"server {server} has no data any more and is rebuilt from the others; do not stop another one before: "
+        f"qunfs rebuild {shlex.quote(str(directory))} --server {server}"
+    )
+
+
+def start_upkeep(cluster: Cluster, metrics: str | None = None) -> str | None:
+    """Start upkeep unless it runs or has nothing to look after.  Return a warning if it cannot start.
+
+    Its metrics get the port after those of the replicas.
+    """
+    if not cluster.replicates_contents:
+        return None
+    client = keeper_here(cluster)
+    if client is None:
+        return "gc and scrub need a client that may act for root; on a machine that has one: qunfs upkeep DIR"
+    try:
+        if units.are_installed(cluster):
+            return units.start_upkeep()
+        _spawn_upkeep(cluster, client, "" if metrics is None else _behind_replicas(cluster, metrics))
+    except (OSError, LocalError) as error:
+        return f"gc and scrub will not run: {error}"
+    return None
+
+
+def stop_upkeep(cluster: Cluster) -> None:
+    """Stop upkeep, and return when it is gone.  Raises LocalError."""
+    units.stop_upkeep(cluster)
+    if (pid := upkeep_pid(cluster)) is not None:
+        processes.send_signal(-pid, signal.SIGKILL)  # with its children: a run may be cut off anywhere
+        processes.wait_gone([pid], processes.STOP_SECONDS_MAX)
+
+
+def restart_upkeep(cluster: Cluster) -> None:
+    """If upkeep runs, start it again with the options that it has.  Raises LocalError."""
+    if units.are_installed(cluster):
+        units.restart_upkeep()
+    elif words := processes.arguments_of(upkeep_pid(cluster) or 0):
+        stop_upkeep(cluster)
+        _spawn_upkeep(cluster, *words[-2:])
+
+
+def upkeep_pid(cluster: Cluster) -> int | None:
+    """Return the process that :func:`start_upkeep` has started, if it runs."""
+    with suppress(OSError, ValueError), _opened(_upkeep_file(cluster), os.O_RDONLY) as file:
+        if not _lock(file, fcntl.LOCK_SH) and _UPKEEP in processes.arguments_of(pid := int(file.read(32))):
+            return pid
+    return None
+
+
+def _spawn_upkeep(cluster: Cluster, client: str, metrics: str) -> None:
+    """Start upkeep.  It inherits the lock on its pid file, so nobody has to wait for it to come up."""
+    with _opened(_upkeep_file(cluster), os.O_RDWR | os.O_CREAT) as file:
+        if not _lock(file, fcntl.LOCK_EX):
+            return
+        with suppress(OSError):
+            give_to_owner(_upkeep_file(cluster))
+        os.pwrite(file.fileno(), b"\n" * 8, 0)  # a full disk shows before there is a process that nobody finds
+        with open_log(processes.log_directory(cluster) / "upkeep.log") as log:
+            pid = processes.detached(
+                [sys.executable, "-m", _UPKEEP, str(cluster.directory), client, metrics], log, file
+            )
+        os.pwrite(file.fileno(), str(pid).encode(), 0)
+
+
+def _behind_replicas(cluster: Cluster, metrics: str) -> str:
+    host, port = address.parse(metrics.removesuffix("+") + "+", cluster.n)
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def _opened(path: Path, flags: int) -> BinaryIO:
+    return open(os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o644), "rb", buffering=0)
+
+
+def _lock(file: BinaryIO, how: int) -> bool:
+    try:
+        fcntl.flock(file, how | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def _upkeep_file(cluster: Cluster) -> Path:
+    return cluster.run_directory / "upkeep.pid"
