@@ -213,10 +213,11 @@ def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     from tests.support.programs import PATIENCE_S
 
     for timeout in (
-        "admin.asking._STATUS_SECONDS",
         "blocks.client.SILENT_S",
         "blocks.dispatcher._DIRECT_S",
         "blocks.lanes.SILENT_S",
+        "health.asking._STATUS_SECONDS",
+        "health.dial.TIMEOUT_S",
         "scan.histories._AFTER_QUORUM_S",
         "upkeep.shortage.SILENT_S",
     ):

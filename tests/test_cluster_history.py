@@ -10,13 +10,12 @@ from pathlib import Path
 import pytest
 
 from qunfs.admin import members
-from qunfs.admin.cluster_status import ClusterStatus
-from qunfs.admin.older import older
 from qunfs.cli.main import run
 from qunfs.cluster import Cluster, bundling, changing, create, load, taken
 from qunfs.cluster.file import text_of
 from qunfs.cluster.history import link_of
 from qunfs.cluster.successor import successor
+from qunfs.health.replicas import ClusterStatus, older
 from qunfs.protocol.model.errors import LocalError
 
 HERE = Path(__file__).parent

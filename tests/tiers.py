@@ -137,6 +137,7 @@ TIERS: Final = {
     "fuse/test_unsent.py::test_umount_says_that_an_update_was_refused": LONG,
     "fuse/test_unsent.py::test_umount_without_replicas_says_what_is_unsent": LONG,
     "fuse/test_without_lookups.py": LONG,
+    "health/test_running.py": FULL,
     "locks/test_many_ranges.py": FULL,
     "locks/test_mounts.py": LONG,
     "locks/test_mounts.py::test_a_counter": FULL,

@@ -6,11 +6,11 @@ from typing import Any, Final
 
 import trio
 
-from qunfs.admin.causes import cause_of
 from qunfs.base.words import named
 from qunfs.driver.client import QuClient
 from qunfs.fsck.ending import end_removed
 from qunfs.fsck.tidying import tidy
+from qunfs.health.replicas import cause_of
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.messages import Chore
 from qunfs.protocol.model.quorum import mask_of

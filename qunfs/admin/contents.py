@@ -8,7 +8,6 @@ from typing import Final
 
 import trio
 
-from qunfs.admin.suspects import as_suspect, of_blocks
 from qunfs.base.exception_groups import main_error
 from qunfs.base.words import ways_out
 from qunfs.blocks.client import BlockClient
@@ -18,6 +17,7 @@ from qunfs.cluster.credentials import superuser_of
 from qunfs.driver.client import QuClient
 from qunfs.driver.registers import open_registers
 from qunfs.fsck.findings import Fault, Kind, Report
+from qunfs.health.replicas import as_suspect, of_blocks
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.evidence import Finding, Ground
 from qunfs.snapshots.catalog import Catalog

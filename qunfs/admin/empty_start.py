@@ -1,4 +1,4 @@
-"""Every entry point asks here whether a server may start without its data, give that up, or be replaced.
+"""Decide whether a server may start without its data.  Unlike the guard, this must let a new cluster start.
 
 Such a server is rebuilt from a quorum of the others, and counts as faulty until then.  If too many start empty, none of
 them can be rebuilt, and the data that they had is not accepted any more, even if its disk was only not mounted.
@@ -9,11 +9,10 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from qunfs.admin.asking_as_server import status_of_others
-from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.base.words import named
 from qunfs.cluster import Cluster
-from qunfs.cluster.model import is_loopback
+from qunfs.health.dial import status_of_others
+from qunfs.health.replicas import ClusterStatus
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.scan.replica_status import Stage
@@ -47,40 +46,6 @@ def require_may_start_empty(loaded: Cluster, empty: Sequence[int]) -> list[int]:
         time.sleep(0.2)
 
 
-def require_may_discard(loaded: Cluster, server: int, force: bool) -> None:
-    """Raise LocalError if a server may not give up its data.  With ``force`` it may although others are down."""
-    _require_redundancy(loaded, server)
-    if force:
-        require_may_start_empty(loaded, [server])  # or it would be refused when its data is gone already
-    else:
-        ready = status_of_others(loaded, server).those(lambda one: one.is_ready)
-        require_spare(loaded, [server], [one for one in range(loaded.n) if one != server and one not in ready])
-
-
-def require_may_replace(loaded: Cluster, server: int, force: bool) -> None:
-    """Raises LocalError when too few others may have data, also while they are stopped."""
-    from qunfs.admin.asking import cluster_status
-
-    _require_redundancy(loaded, server)
-    if force:
-        return
-    status = cluster_status(loaded)
-    empty = [one for one in status.silent() if loaded.is_here(one) and not has_data(loaded, one)]
-    if len(empty) == loaded.n:
-        if all(is_loopback(one.host) for one in loaded.servers):
-            return  # it has never run, so there is nothing to rebuild
-        empty = []  # these folders may be what qunfs init has left here of servers that run elsewhere
-    ready, others = status.those(lambda one: one.is_ready), [one for one in range(loaded.n) if one != server]
-    unsure = [one for one in others if one in empty or (loaded.servers[one].replacement and one not in ready)]
-    if not _can_do_without(loaded, [server, *unsure]):
-        where = shlex.quote(str(loaded.directory))
-        raise LocalError(
-            f"a new server {server} could not be rebuilt: {named('server', unsure)} may have no data. After a "
-            f"replacement, run: qunfs up {where} && qunfs rebuild {where} --server {unsure[0]}; if more disks are lost "
-            "than t, bring the data back"
-        )
-
-
 def require_spare(loaded: Cluster, fresh: Sequence[int], others: Sequence[int]) -> None:
     """Raises LocalError when some servers cannot start empty as long as others are not ready."""
     if _can_do_without(loaded, [*fresh, *others]):
@@ -102,7 +67,8 @@ def rebuilding(status: ClusterStatus) -> list[int]:
     return status.those(lambda one: one.stage in (Stage.ANNOUNCING, Stage.REBUILDING))
 
 
-def _require_redundancy(loaded: Cluster, server: int) -> None:
+def require_redundancy(loaded: Cluster, server: int) -> None:
+    """Raise LocalError if the cluster could never rebuild a server."""
     if not _can_do_without(loaded, [server]):
         raise LocalError(
             f"server {server} cannot be rebuilt: the cluster has no server to spare (t = 0), so all files would be "
@@ -116,5 +82,4 @@ def _can_do_without(loaded: Cluster, servers: Sequence[int]) -> bool:
 
 def _has_run(status: ClusterStatus, server: int) -> bool:
     """Return whether more replicas know of an earlier start of a server than can lie."""
-    tellers = mask_of(status.those(lambda one: one.has_seen_start(server)))
-    return status.cluster.quorums.exceeds_malevolent(tellers & ~(1 << server))
+    return status.is_believed(set(status.those(lambda one: one.has_seen_start(server))) - {server})

@@ -14,23 +14,22 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from qunfs.admin.asking import ANSWER_SECONDS_MAX, with_client
 from qunfs.base.paths import creating, give_to_owner, make_folder, read_small, replacing
 from qunfs.base.words import counted
 from qunfs.cluster import Cluster
 from qunfs.cluster.credentials import credentials_of
 from qunfs.cluster.model import FIRST_KEY
 from qunfs.driver.client import QuClient
+from qunfs.health.asking import ANSWER_SECONDS_MAX, with_client
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import is_file
 from qunfs.objects.notes import CUT_SHORT
 from qunfs.protocol.model.errors import QunfsError
-from qunfs.protocol.model.quorum import completing
 from qunfs.scan.noted import NotedFile
 
 if TYPE_CHECKING:
-    from qunfs.admin.cluster_status import ClusterStatus
+    from qunfs.health.replicas import ClusterStatus
 
 
 FILES_SHOWN: Final = 10
@@ -79,11 +78,7 @@ def littering(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
         for client, objects, until in one.litter:
             if client in told and until > now_ns:
                 told[client][teller] = objects
-    found, are_enough = {}, status.cluster.quorums.exceeds_malevolent
-    for client, counts in told.items():
-        if (server := completing(are_enough, sorted(counts, key=counts.__getitem__, reverse=True))) is not None:
-            found[client] = counts[server]
-    return found
+    return {client: count for client, counts in told.items() if (count := status.highest(counts))}
 
 
 def littering_lines(loaded: Cluster, litter: Mapping[int, int]) -> list[str]:

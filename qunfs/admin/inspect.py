@@ -6,12 +6,12 @@ from typing import NamedTuple
 
 import trio
 
-from qunfs.admin.asking import ANSWER_SECONDS_MAX
-from qunfs.admin.causes import cause_of
 from qunfs.base.words import plain, ways_out
 from qunfs.cluster import Client
 from qunfs.cluster.credentials import credentials_of
 from qunfs.driver.client import QuClient
+from qunfs.health.asking import ANSWER_SECONDS_MAX
+from qunfs.health.replicas import cause_of
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.codes import NAME_MAX

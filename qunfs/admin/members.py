@@ -10,17 +10,18 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from qunfs.admin.asking import cluster_status
-from qunfs.admin.cluster_status import ClusterStatus
-from qunfs.admin.empty_start import rebuilding
-from qunfs.admin.older import cut_off, forked, newest, older, steady_status
+from qunfs.admin.empty_start import has_data
 from qunfs.admin.servers import running_here
 from qunfs.base.words import named
 from qunfs.cluster import Cluster, load, taken
+from qunfs.cluster.model import is_loopback
+from qunfs.health import guard
+from qunfs.health.asking import cluster_status
+from qunfs.health.collect import collect_servers
+from qunfs.health.replicas import ClusterStatus, forked, newest
 from qunfs.host import mounts, reloading
 from qunfs.host.mounts import MountRecord
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.quorum import mask_of, servers_of
 
 MOUNTS_SECONDS_MAX: Final = 15.0
 
@@ -65,19 +66,13 @@ def await_mounts(loaded: Cluster, server: int | None, seconds_min: float) -> lis
     def is_behind(record: MountRecord) -> bool:
         return record.file_version < loaded.version or server in record.unreached
 
-    began = time.monotonic()
+    began, names = time.monotonic(), {client.name for client in loaded.clients}  # Removed clients never use the file.
     while True:
-        behind = [record for record in _mounts(loaded) if is_behind(record)]
+        behind = [record for record in mounts.records(loaded) if record.client in names and is_behind(record)]
         waited = time.monotonic() - began
         if waited >= seconds_min and (not behind or waited > MOUNTS_SECONDS_MAX):
             return behind
         time.sleep(0.1)
-
-
-def _mounts(loaded: Cluster) -> list[MountRecord]:
-    """Return the mounts of this machine, except those of removed clients, which never use the file."""
-    names = {client.name for client in loaded.clients}
-    return [record for record in mounts.records(loaded) if record.client in names]
 
 
 def require_newest(directory: Path) -> None:
@@ -100,7 +95,7 @@ def require_newest_of(status: ClusterStatus) -> None:
     loaded, latest, forks = status.cluster, newest(status), forked(status)
     if latest > loaded.version:
         what = f"is version {loaded.version}, and replicas use version {latest}"
-    elif loaded.quorums.exceeds_malevolent(mask_of(forks)):
+    elif status.is_believed(forks):
         what = f"was not made from the file of {named('replica', forks)}"
     else:
         return
@@ -109,33 +104,28 @@ def require_newest_of(status: ClusterStatus) -> None:
     )
 
 
-def require_others(loaded: Cluster, server: int) -> None:
-    """Raises LocalError when operations would wait while a server is out of reach, as far as that is known here."""
-    status = steady_status(loaded)
-    require_newest_of(status)
-    if not status.replicas and not running_here(loaded):
-        return  # the cluster is stopped
-    others = mask_of([one for one in range(loaded.n) if one != server])
+def require_others(loaded: Cluster, server: int, action: guard.Action = guard.Action.ROTATE) -> None:
+    """Raise LocalError unless a server can be spared to get other keys, or to be replaced."""
+    view = collect_servers(loaded)
+    require_newest_of(view.status)
+    if view.status.replicas or running_here(loaded):
+        guard.require(view, action, server)
+    elif action is guard.Action.REPLACE:
+        _require_data_of_stopped(loaded, server)
 
-    def suffices(servers: int) -> bool:
-        return loaded.quorums.lacking(servers & others) <= loaded.quorums.lacking(others)
 
-    silent, busy = ([one for one in some if one != server] for some in (status.silent(), rebuilding(status)))
-    reasons = []
-    if not suffices(mask_of(status.those(lambda one: (one.file_version or 0) >= loaded.version)) & ~mask_of(busy)):
-        if silent:
-            reasons.append(f"{named('replica', silent)} do{'es' if len(silent) == 1 else ''} not answer")
-        if busy:
-            reasons.append(f"{named('replica', busy)} {'is' if len(busy) == 1 else 'are'} starting or rebuilding")
-        reasons += [one.text for one in older(status, ()) if one.version is not None]
-    for record in _mounts(loaded):
-        if record.file_version < loaded.version:
-            reasons.append(f"{record.mountpoint} uses version {record.file_version}")
-    for name, missed in cut_off(status):
-        if not suffices(~missed):
-            reasons.append(f"client {name} does not reach {named('replica', servers_of(missed))}")
-    if reasons:
+def _require_data_of_stopped(loaded: Cluster, server: int) -> None:
+    """Judge a stopped cluster by its files, since no server can be asked."""
+    empty = {one for one in range(loaded.n) if loaded.is_here(one) and not has_data(loaded, one)}
+    if len(empty) == loaded.n:
+        if all(is_loopback(one.host) for one in loaded.servers):
+            return  # It has never run.
+        empty = set()  # qunfs init has left these folders, and the servers run elsewhere.
+    unsure = sorted(empty.union(one.index for one in loaded.servers if one.replacement) - {server})
+    if len(unsure) >= loaded.t:
+        where = shlex.quote(str(loaded.directory))
         raise LocalError(
-            f"operations would wait while server {server} gets other keys: {'; '.join(reasons)}. See: qunfs status "
-            f"{shlex.quote(str(loaded.directory))}; --force does it all the same"
+            f"a new server {server} could not be rebuilt: {named('server', unsure)} may have no data. After a "
+            f"replacement, run: qunfs up {where} && qunfs rebuild {where} --server {unsure[0]}; if more disks are lost "
+            "than t, bring the data back"
         )

@@ -21,9 +21,6 @@ if TYPE_CHECKING:
     from qunfs.cluster import Cluster
 
 
-REFUSED: Final = "updates refused"
-"""A mount's counter of this name counts the acknowledged updates that did not take effect as they were."""
-
 _SOURCE: Final = "qunfs:"
 
 
@@ -118,13 +115,10 @@ def last_words(folder: Path) -> str | None:
     return left
 
 
-def complaints(
+def unsent_updates(
     loaded: "Cluster", running: Sequence[mounts.MountRecord], killed: Sequence[mounts.MountRecord]
 ) -> Iterator[str]:
-    """Yield a line for each mount with refused updates, and each known folder with updates that nobody is sending."""
-    for record in running:
-        if refused := int(record.statistics.get(REFUSED, 0)):
-            yield f"{record.mountpoint}: replicas refused {counted(refused, 'acknowledged update')}; see its log"
+    """Yield a line for each known folder with updates that no mount is sending."""
     folders = {followed(loaded.contents_directory(client.name)) for client in loaded.clients}
     folders |= {followed(Path(record.contents)) for record in killed}
     folders -= {followed(Path(record.contents)) for record in running}

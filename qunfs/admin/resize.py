@@ -5,19 +5,19 @@ Marker files beside its keys record the steps that cannot be repeated, so a resi
 
 import fcntl
 import os
+import shlex
 import shutil
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
+from dataclasses import replace
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 import trio
 
-from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.contents import bar
 from qunfs.admin.members import reload_replicas
-from qunfs.admin.resize_status import Readiness, as_key, has_switched, is_closed
 from qunfs.admin.servers import running_here, start
 from qunfs.admin.session import OBJECTS_KEPT
 from qunfs.base.exception_groups import main_error
@@ -30,6 +30,9 @@ from qunfs.cluster.contents import any_key
 from qunfs.cluster.credentials import superuser_of
 from qunfs.driver.base import Driver
 from qunfs.driver.client import QuClient
+from qunfs.health import guard
+from qunfs.health.collect import collect_servers, new_servers
+from qunfs.health.replicas import CLOSED, ClusterStatus, what_is_missing
 from qunfs.host import processes
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.passes import View
@@ -137,7 +140,7 @@ class Resizing:
         if not self._has_reached(_SEALING):
             reload_replicas(self._old, 0.0, self._show)
             self._require_ready()
-        elif self._has_reached(_DECIDED) and is_closed(self._old):  # Whatever they have lost can still be copied.
+        elif self._has_reached(_DECIDED) and _has_switched(self._old) is False:  # What they lost can still be copied.
             for step in (_OPENED, _DECIDED):
                 (self._old.resize_directory / step).unlink(missing_ok=True)
         if self.makes_clients_wait():
@@ -158,7 +161,7 @@ class Resizing:
 
     def cancel(self) -> Cluster:
         """Return the cluster as it was."""
-        if not self.may_cancel() or has_switched(self._old):  # This folder may be a copy from before the switch.
+        if not self.may_cancel() or _has_switched(self._old):  # This folder may be a copy from before the switch.
             raise LocalError("the switch has begun, so clients may be using the new servers; run this without --cancel")
         back = resizing.end(self._old.directory, switch=False)
         self._clean_up(back, self._new)
@@ -284,7 +287,7 @@ class Resizing:
             time.sleep(0.3)
         if not self.drop_registers:
             require_no_registers(now.old)
-        self._require(steps, now.can_work())
+        self._require(steps, not (what_is_missing(now.old) or what_is_missing(now.new)))
 
     def _require(self, steps: Sequence[str], may_be_forced: bool) -> None:
         if steps and not (self.force and may_be_forced):
@@ -354,3 +357,66 @@ async def _scrub(new: Cluster, client: str, source: Holders, show: Callable[[str
         with Inventory(new.n) as inventory:
             seal = Seal(new.contents_key(client))
             return await scrub_snapshots(Survey(core, holders, seal, inventory, lambda *state: show(bar(*state))))
+
+
+def _has_switched(cluster: Cluster) -> bool | None:
+    """Return whether the new servers admit a client of this machine.  False needs the word of all of them."""
+    with suppress(LocalError):
+        new = new_servers(cluster)
+        if new.is_believed(new.replicas) or all(new.cause(server) == CLOSED for server in range(new.cluster.n)):
+            return bool(new.replicas)
+    return None
+
+
+def _by_host(cluster: Cluster, servers: Sequence[int]) -> list[tuple[str, list[int]]]:
+    hosts = dict.fromkeys(cluster.servers[server].host for server in servers)
+    return [(host, [server for server in servers if cluster.servers[server].host == host]) for host in hosts]
+
+
+def as_key(cluster: Cluster, name: str) -> Cluster:
+    """Return the cluster with a key of its resize as its only client.  Such a client heeds no other file."""
+    assert cluster.resize is not None
+    return replace(cluster, clients=tuple(key for key in cluster.resize.keys if key.name == name), stamp=None)
+
+
+class Readiness:
+    """The state of both sets of servers, as seen with the key that copies."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        old, new = (collect_servers(as_key(one, "copy"), "copy") for one in cluster.sets())
+        self.old, self.new = old.status, new.status
+        self._faults = {"old": guard.obstacles(old, guard.Action.RESIZE), "new": guard.faults(new, guard.Action.JOIN)}
+
+    def steps(self) -> Iterator[str]:
+        """Yield what is to be done before the servers are sealed, and where."""
+        cluster = self.old.cluster
+        where, file = shlex.quote(str(cluster.directory)), cluster.directory / FILE_NAME
+        for host, some in _by_host(self.new.cluster, self.new.silent()):
+            options = " ".join(f"--new-server {server}" for server in some)
+            yield (
+                f"start new {named('server', some)} on {host}, with DIR as the cluster's directory there: "
+                f"qunfs bundle {where} {options} -o - | ssh {host} 'mkdir -p DIR && tar -xC DIR && qunfs up DIR'"
+            )
+        behind = [server for server in self.old.silent() if self.old.cause(server) == "another cluster.toml"]
+        for host, some in _by_host(cluster, behind):
+            yield f"bring {file} to {host}, and run there for old {named('server', some)}: qunfs reload DIR"
+        for host, some in _by_host(cluster, sorted(set(self.old.silent()).difference(behind))):
+            yield f"start old {named('server', some)} on {host}, or see why there is no answer: qunfs up DIR"
+        if behind:  # These servers cannot tell yet which clients lack the file.
+            yield f"bring {file} to all machines with clients"
+        for age, status in (("old", self.old), ("new", self.new)):
+            yield from (f"see to {age} {one}" for one in self._faults[age] if one.server in status.replicas)
+        if lacking := self.new.those(lambda one: self._types() - set(one.types)):
+            yield f"give new {named('server', lacking)} the types {', '.join(sorted(self._types()))}, and restart"
+
+    def older_clients(self) -> list[int]:
+        """Return the connected clients that do not know the new servers, as more replicas say than can lie."""
+        told = {client for one in self.old.replicas.values() for client in one.older_clients}
+        return sorted(c for c in told if self._is_believed(lambda one, c=c: c in one.older_clients))
+
+    def _types(self) -> set[str]:
+        told = {name for one in self.old.replicas.values() for name in one.types}
+        return {name for name in told if self._is_believed(lambda one, name=name: name in one.types)}
+
+    def _is_believed(self, test: Callable[..., bool]) -> bool:
+        return self.old.is_believed(self.old.those(test))

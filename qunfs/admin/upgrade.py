@@ -1,24 +1,36 @@
-"""This module tells how far an upgrade is: who runs which release, and whether a server may stop.
+"""Upgrade a cluster: find out who runs which release, and restart the servers one at a time.
 
 Replicas may lie about themselves and about clients.  A liar can so hold an upgrade up, until the operator forces it.
 It can neither hide an old client nor make one up.
 """
 
-from collections.abc import Collection, Iterator
-from typing import Any, NamedTuple
+import os
+import shlex
+import time
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final, NamedTuple
 
-from qunfs.admin import links
-from qunfs.admin.asking_as_server import silent_block_servers, status_as
-from qunfs.admin.causes import OTHER_RELEASE
-from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.members import require_newest_of
-from qunfs.admin.servers import running_here
+from qunfs.admin.servers import of_this_machine, running_here, start
 from qunfs.base.words import named
 from qunfs.cluster import Cluster
-from qunfs.net.tls import TlsIdentity
+from qunfs.cluster.model import LISTEN, TCP_ONLY
+from qunfs.driver.base import REDIAL_MAX_S
+from qunfs.health import guard
+from qunfs.health.codes import Problem
+from qunfs.health.collect import collect_servers
+from qunfs.health.dial import keys_here, status_as
+from qunfs.health.replicas import OTHER_RELEASE, ClusterStatus, is_upgrading, protocol_of
+from qunfs.health.view import ClusterView
+from qunfs.host import log_file, processes, units
+from qunfs.native import PURE
+from qunfs.net.introductions import RELEASE
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
-from qunfs.protocol.model.quorum import completing, mask_of
+from qunfs.protocol.model.quorum import mask_of
+
+_LOOK_S: Final = 0.3
+_VARIABLES_KEPT: Final = (LISTEN, TCP_ONLY, PURE, log_file.LIMIT_VARIABLE)
 
 
 class Program(NamedTuple):
@@ -30,22 +42,17 @@ class Program(NamedTuple):
 
 
 class Releases:
-    """This is what the replicas say about their own releases and those of their clients."""
+    """What the replicas say about their own releases and those of their clients."""
 
     def __init__(self, status: ClusterStatus) -> None:
-        self.status, loaded = status, status.cluster
-        replicas, is_believed = status.replicas, loaded.quorums.exceeds_malevolent
-        teller = completing(is_believed, sorted(replicas, key=lambda server: -replicas[server].protocol))
-        self.protocol = max(loaded.protocol, 0 if teller is None else replicas[teller].protocol)
-        """This is the cluster's protocol: that of this machine's file, or a later one that correct replicas have."""
-        self.is_unfinished = any(one.protocol < max(one.newest_protocol, self.protocol) for one in replicas.values())
+        self.status, self.protocol = status, protocol_of(status)
         tellers: dict[Program, list[int]] = {}
-        names = {client.index: client.name for client in loaded.clients}
-        for server, one in replicas.items():
+        names = {client.index: client.name for client in status.cluster.clients}
+        for server, one in status.replicas.items():
             for newest, release, client in set(one.client_releases):
                 if client in names:
                     tellers.setdefault(Program(names[client], release, newest), []).append(server)
-        self.programs = sorted(one for one, servers in tellers.items() if is_believed(mask_of(servers)))
+        self.programs = sorted(one for one, servers in tellers.items() if status.is_believed(servers))
 
     def old_servers(self) -> list[int]:
         """Return the servers that do not speak this program's protocol."""
@@ -76,45 +83,8 @@ class Releases:
             told = {key: one and getattr(one, key) for key in ("release", "protocol", "newest_protocol")}
             servers.append({"server": server, **told})
         clients = [one._asdict() for one in self.programs]
-        return {"protocol": self.protocol, "unfinished": self.is_unfinished, "servers": servers, "clients": clients}
-
-
-class Readiness:
-    """This is one look at all servers, which tells whether the others can do without one more."""
-
-    def __init__(self, loaded: Cluster, client: str | None = None) -> None:
-        keys = _keys_here(loaded, client)
-        self.status = status = status_as(loaded, keys, range(loaded.n))
-        self.absent = dict.fromkeys(silent_block_servers(loaded, keys), "has no block server that answers")
-        """This maps the servers that are not back from a restart to the reasons."""
-        for link in links.broken_links(status):
-            self.absent[link.server] = f"cannot reach server {link.cannot_reach} ({link.cause})"
-        for server in status.those(lambda one: not one.is_ready or one.is_unnoted):
-            self.absent[server] = "is rebuilding" if status.replicas[server].is_rebuilding else "is starting"
-        self.absent |= {server: f"does not answer ({status.cause(server)})" for server in status.silent()}
-        self._faults = {
-            **dict.fromkeys(status.those(lambda one: one.count("damaged_objects")), "has damaged data"),
-            **dict.fromkeys(status.those(lambda one: one.is_full), "has a full disk"),
-            **dict.fromkeys(status.wrong_clocks, "has a wrong clock"),
-            **self.absent,
-        }
-
-    def against_stopping(self, server: int | None = None) -> str | None:
-        """Return why a server should not stop now, or None.  Without a number, that is about any server.
-
-        Where no fault is tolerated, operations wait during a restart anyway.  It then suffices that nothing is amiss.
-        """
-        loaded = self.status.cluster
-        others = set(self._faults) - {server}
-        stopping = range(loaded.n) if server is None else [server]
-        if not others or all(self._can_do_without({one, *others}) for one in stopping):
-            return None
-        return "; ".join(f"server {one} {self._faults[one]}" for one in sorted(others))
-
-    def _can_do_without(self, servers: Collection[int]) -> bool:
-        loaded = self.status.cluster
-        rest = [server for server in range(loaded.n) if server not in servers]
-        return len(servers) <= loaded.t and loaded.quorums.contains_quorum(mask_of(rest))
+        unfinished = is_upgrading(self.status)
+        return {"protocol": self.protocol, "unfinished": unfinished, "servers": servers, "clients": clients}
 
 
 def require_may_finish(loaded: Cluster, client: str | None, force: bool) -> str | None:
@@ -125,7 +95,7 @@ def require_may_finish(loaded: Cluster, client: str | None, force: bool) -> str 
                 f"nothing changed: to skip a protocol, first stop {named('server', running)} and all others"
             )
         return None
-    releases = Releases(status_as(loaded, _keys_here(loaded, client), range(loaded.n)))
+    releases = Releases(status_as(loaded, keys_here(loaded, client), range(loaded.n)))
     require_newest_of(releases.status)
     if loaded.protocol == PROTOCOL:
         if loaded.quorums.exceeds_malevolent(mask_of(ahead := releases.newer_servers())):
@@ -165,12 +135,90 @@ def next_step(releases: Releases, release: str, directory: str) -> str:
     return "none, since all servers run this release and its protocol"
 
 
-def _keys_here(loaded: Cluster, client: str | None) -> TlsIdentity:
-    """Return a client's keys if this machine has some, since replicas take a server's keys for the server."""
-    try:
-        return loaded.client_tls(client)
-    except LocalError:
-        here = [server for server in range(loaded.n) if loaded.server_directory(server).is_dir()]
-        if client is not None or not here:
-            raise
-        return loaded.server_tls(here[0])
+class Roll:
+    """Each wait takes ``seconds`` at most.  ``show`` hears what it is for, and ``warn`` what the operator must read."""
+
+    def __init__(
+        self,
+        loaded: Cluster,
+        client: str | None,
+        seconds: float,
+        show: Callable[[str], None],
+        warn: Callable[[str], None],
+    ) -> None:
+        self._loaded, self._client, self._seconds, self._show, self._warn = loaded, client, seconds, show, warn
+        self._directory = shlex.quote(str(loaded.directory))
+
+    def servers_here(self, wanted: Sequence[int]) -> list[int]:
+        """Return the wanted servers, or all of this machine.  Raises LocalError if one cannot be restarted here."""
+        here, running = of_this_machine(self._loaded)
+        servers = list(dict.fromkeys(wanted or here))
+        for server in servers:
+            if server not in here:
+                raise LocalError(f"server {server} is not on this machine; choose from {', '.join(map(str, here))}")
+            if server not in running:
+                raise LocalError(f"server {server} does not run; first start it: qunfs up {self._directory}")
+            self._options(server)
+        collect_servers(self._loaded, self._client)  # this fails if the release cannot serve the cluster's protocol
+        return servers
+
+    def await_others(self, server: int | None = None, action: guard.Action = guard.Action.STOP) -> None:
+        """Return when a server, or any one, may stop.  Raises LocalError."""
+        view = self._await("no server may stop", lambda view: guard.obstacles(view, action, server))
+        for problem in guard.obstacles(view, guard.Action.STOP, server):
+            self._warn(f"stop no other server yet: {problem}; {problem.remedy}")
+
+    def await_back(self, server: int) -> ClusterView:
+        """Return when a server takes part again, and its clients have had the time to call it.  Raises LocalError."""
+        now = self._await(f"server {server} is not back", lambda view: guard.still_restarting(view, server))
+        time.sleep(REDIAL_MAX_S)
+        return now
+
+    def restart(self, server: int) -> None:
+        """Stop a server, start it with this release and its old options, and await it.  Raises LocalError."""
+        options, pid = self._options(server), processes.replica_pid(self._loaded, server) or 0
+        for name in _VARIABLES_KEPT:
+            os.environ.pop(name, None)
+            if (value := processes.variable_of(pid, name)) is not None:
+                os.environ[name] = value
+        renew = f"qunfs deploy systemd {self._directory} -o /etc/systemd/system --force && systemctl daemon-reload"
+        self._show(f"server {server} restarts")
+        units.stop(self._loaded, [server])
+        try:
+            start(self._loaded, [server], options, lambda _: None, self._warn)
+            release = self.await_back(server).status.replicas[server].release
+        except LocalError as error:
+            listen = ["--listen", os.environ[LISTEN]] if os.environ.get(LISTEN) else []
+            again = f"qunfs up {self._directory} {shlex.join([*options, *listen])}".strip()
+            first = f"{renew}; then " if units.are_installed(self._loaded) else ""
+            raise LocalError(
+                f"{error}; no further server was stopped. Before the finish, use the old release to go back: {first}"
+                f"--restart if the server runs, and otherwise: {again}"
+            ) from error
+        if release != RELEASE:
+            raise LocalError(
+                f"server {server} has come back with {release}, since its unit names another installation; run: {renew}"
+            )
+
+    def _options(self, server: int) -> list[str]:
+        """Return the options of a running server.  That a loss was accepted once does not hold for the next start."""
+        if units.are_installed(self._loaded):
+            return []
+        options = processes.options_of(processes.replica_pid(self._loaded, server) or 0)
+        if options is None:
+            raise LocalError(
+                f"server {server} was started neither by qunfs up nor by its unit; restart it in your own way, "
+                f"between two runs of: qunfs upgrade {self._directory} --wait"
+            )
+        return [option for option in options if option != "--accept-loss"]
+
+    def _await(self, failure: str, obstacles: Callable[[ClusterView], list[Problem]]) -> ClusterView:
+        end = time.monotonic() + self._seconds
+        while obstacle := guard.describe(obstacles(now := collect_servers(self._loaded, self._client))):
+            if time.monotonic() > end:
+                raise LocalError(
+                    f"{failure} after {self._seconds:g} s: {obstacle}; see: qunfs status {self._directory}"
+                )
+            self._show(f"{failure} yet: {obstacle}")
+            time.sleep(_LOOK_S)
+        return now

@@ -20,7 +20,7 @@ from qunfs.block_server.notices import Watch
 from qunfs.block_server.store import log
 from qunfs.blocks import messages
 from qunfs.blocks.messages import GET, MORE, PUT, QUESTION, WATCH, Status, Verb
-from qunfs.cluster import Cluster
+from qunfs.cluster import Client, Cluster
 from qunfs.cluster.gate import Gate
 from qunfs.cluster.successor import renewed_servers
 from qunfs.cluster.watcher import LOOK_S, Watcher
@@ -36,6 +36,8 @@ _GROUP_MAX: Final = 32
 _GROUP_S: Final = 0.05
 """How long a put waits for those that were said to follow."""
 _SEGMENTS_LOOK_S: Final = 60.0
+_OTHER_SERVER: Final = Client(0, "a server", b"", rights="ro", squash="all")
+"""The rights of a server that asks for the status.  They keep the heads of snapshots hidden."""
 
 
 class BlockService:
@@ -99,7 +101,6 @@ class BlockService:
         """Somebody has called."""
         connection.widen(messages.SOCKET_BYTES)
         if connection.peer.kind != "client":
-            connection.close("blocks are for clients")
             return
         self._callers.add(connection)
         try:
@@ -150,8 +151,15 @@ class BlockService:
             log.warning("%s sent the block server a malformed message: %s", connection.peer, error)
             connection.close(f"malformed message: {error}")
             return
+        if connection.peer.kind == "client":
+            caller = self._gate.admitted[connection.peer.index]
+        elif request.kind == QUESTION and request.detail in messages.STATUS_VERBS and request.time_ns != WATCH:
+            caller = _OTHER_SERVER
+        else:
+            connection.close("blocks are for clients")
+            return
         self._served[request.kind] += 1
-        answer = self._answerer.answer(self._gate.admitted[connection.peer.index], request)
+        answer = self._answerer.answer(caller, request)
         if answer is None:
             return
         status, body = answer

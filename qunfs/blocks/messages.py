@@ -87,6 +87,10 @@ class Verb(IntEnum):
     """The two names hold a row of the catalog."""
 
 
+STATUS_VERBS: Final = (Verb.USAGE, Verb.CONDITION, Verb.CATALOG)
+"""The questions that another server may ask too, so that its operator can see the cluster's health."""
+
+
 class Draw(IntEnum):
     """In the second byte of a put: how far it may go beyond a limit."""
 

@@ -4,22 +4,89 @@ import shlex
 import time
 from typing import Any
 
-from qunfs.admin.block_status import BlockStatus, name_of
-from qunfs.admin.upkeep_health import complaints, date
 from qunfs.base.words import counted, size
-from qunfs.cli.replica_view import explanations
+from qunfs.blocks.placing import copies
 from qunfs.cli.screen import columns, tell
+from qunfs.cluster import Client, Cluster
+from qunfs.health.collect import collect
+from qunfs.health.problems import date
+from qunfs.health.replicas import Suspect, cause_of, hearsay
+from qunfs.health.view import ClusterView
 from qunfs.upkeep.notices import Notice
 
 
-class ContentsStatus(BlockStatus):
-    """This is the status of replicated contents, with the methods that print it."""
+class ContentsStatus:
+    """The block servers, quotas, upkeep and other machines' mounts of a view, as text and as JSON."""
+
+    def __init__(self, loaded: Cluster, client: str | None, view: ClusterView | None = None) -> None:
+        self._view = view or collect(loaded, client)
+        self.cluster, self.copies = self._view.cluster, copies(self._view.cluster.quorums)
+        records = self._view.records
+        self.mounts, self.scrub, self.pinned, self.upkeep = records.mounts, records.scrub, records.gc, records.upkeep
+
+    def suspects(self) -> list[Suspect]:
+        """Return what other machines' mounts and the last scrub hold against servers."""
+        told = [one for mount in self.mounts for one in hearsay(mount["suspects"], name_of(mount))]
+        return told + (hearsay(self.scrub["suspects"], f"scrub ({self.scrub['client']})") if self.scrub else [])
+
+    def as_object(self) -> dict[str, Any]:
+        """Return the status as ``--json`` has it."""
+        contents = {
+            "copies": self.copies,
+            "servers": self.servers(),
+            "clients": [{"client": c.name, "bytes": self.use(c), "quota": c.quota_bytes} for c in self.cluster.clients],
+            "scrub": self.scrub,
+            "upkeep": {job: record._asdict() for job, record in self.upkeep.items()},
+            "snapshots": self.snapshots(),
+        }
+        return {
+            "contents": contents,
+            "other_mounts": self.mounts,
+            "other_mounts_complete": self._view.records.has_all_mounts,
+        }
+
+    def snapshots(self) -> dict[str, Any]:
+        """Return count, newest time and room of the snapshots.  What is not known is None."""
+        listings = self._view.snapshots()
+        return {
+            "count": None if listings is None else len(listings),
+            "newest": listings[-1].at_ns / 1e9 if listings else None,
+            "bytes": self.pinned["bytes"] if self.pinned else None,
+            "bytes_at": self.pinned["at"] if self.pinned else None,
+            "schedule": list(map(str, self.cluster.snapshots.schedule)),
+        }
+
+    def servers(self) -> list[dict[str, Any]]:
+        """Return a row for each block server."""
+        rows = []
+        for server in self.cluster.servers:
+            row = {"server": server.index, "address": f"{server.host}:{server.block_port}", "state": "silent"}
+            one = self._view.blocks[server.index]
+            if one.is_up:
+                row["state"] = "full" if one.is_full else "running"
+            else:
+                row |= {"cause": cause_of(one.reason), "reason": one.reason}
+            if usage := one.usage:
+                row |= {"blocks": usage.blocks, "bytes": usage.bytes, "free": usage.free, "losses": one.losses}
+            rows.append(row)
+        return rows
+
+    def use(self, client: Client) -> int:
+        """Estimate how much a client stores, not counting copies.
+
+        The b highest figures are cut down, since they may be lies.
+        """
+        usages = [one.usage for one in self._view.blocks.values() if one.usage]
+        told, b = sorted(usage.clients.get(client.index, 0) for usage in usages), self.cluster.b
+        if len(told) <= b:
+            return 0
+        return sum(min(one, told[-1 - b]) for one in told) * self.cluster.n // len(told) // self.copies
 
     def tell_of_blocks(self) -> None:
         """Print the block servers, quotas and upkeep."""
         rows, where = self.servers(), shlex.quote(str(self.cluster.directory))
         heads = ("block server", "address", "state", "blocks", "used", "free")
-        print("", *columns(heads, map(_cells, rows), texts=3, needed=6), *explanations(rows, "block server"), sep="\n")
+        print("", *columns(heads, map(_cells, rows), texts=3, needed=6), sep="\n")
         taking = sum(row["state"] == "running" for row in rows)
         stuck = "" if taking >= self.copies else ", so nothing can be written"
         tell(f"{taking} of {counted(len(rows), 'block server')} can take blocks; each block needs {self.copies}{stuck}")
@@ -27,12 +94,11 @@ class ContentsStatus(BlockStatus):
             quota = "" if client.quota_bytes is None else f" of its quota of {size(client.quota_bytes)}"
             if (use := self.use(client)) or quota:
                 tell(f"{client.name} stores about {size(use)}{quota}")
-        tell(_scrub_line(self.scrub) if self.scrub else f"no scrub is known; run: qunfs contents scrub {where}")
+        if self.scrub or self._view.records.is_complete:
+            tell(_scrub_line(self.scrub) if self.scrub else f"no scrub is known; run: qunfs contents scrub {where}")
         if (gc := self.upkeep.get("gc")) and gc.has_run:
             tell(f"last gc, {date(gc.since)}")
         tell(self._snapshots_line(where))
-        for line in (*complaints(self.cluster, self.upkeep), *self.news.complaints()):
-            tell(line)
 
     def _snapshots_line(self, where: str) -> str:
         told = self.snapshots()
@@ -53,8 +119,13 @@ class ContentsStatus(BlockStatus):
             )
             doing = f"waited: {mount['waiting']}" if mount["waiting"] else "worked"
             tell(f"{name_of(mount)}, {about}: {max(0, time.time() - mount['at']):.0f} s ago it {doing}")
-        if self.unread:
+        if self._view.has_client_keys and not self._view.records.has_all_mounts:
             tell("mounts of other machines may be missing here: too few replicas answered in time")
+
+
+def name_of(mount: Notice) -> str:
+    """Return how status names a mount of another machine."""
+    return f"{mount['mountpoint']} on {mount['host']} ({mount['client']})"
 
 
 def _cells(row: dict[str, Any]) -> list[int | str]:

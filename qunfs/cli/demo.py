@@ -113,12 +113,12 @@ def _run(
     system: "System", replay: "Replay | None", view: "View", expected: "Counts", files: int, transactions: int
 ) -> None:
     """Run PostMark or its replay with the faults, and print the tables.  Raise LocalError if the result is wrong."""
-    from qunfs.admin.asking import cluster_status
     from qunfs.bench.workloads.postmark import postmark
     from qunfs.bench.workloads.postmark.mounted import check
     from qunfs.cli.demo_story import Story
     from qunfs.cli.demo_view import tables
     from qunfs.cli.output import console
+    from qunfs.health.asking import cluster_status
 
     client = replay or system
     story = Story(system, view.event)

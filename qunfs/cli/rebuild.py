@@ -49,7 +49,7 @@ def rebuild(
     """
     from qunfs import cluster
     from qunfs.admin.findings import litter_lines
-    from qunfs.admin.rebuilding import await_ready, discard
+    from qunfs.admin.rebuild import await_ready, discard
     from qunfs.admin.servers import start
     from qunfs.admin.session import run_as
     from qunfs.cluster import taken
@@ -86,7 +86,7 @@ def rebuild(
 
 def _fill_blocks(loaded: "Cluster", server: int, client: str, wait: float) -> None:
     """Servers do not fetch blocks from each other: only a client can tell which are in use.  Raises LocalError."""
-    from qunfs.admin.rebuilding import require_may_fill
+    from qunfs.admin.rebuild import require_may_fill
     from qunfs.cli.contents_reports import tell_scrubbed
     from qunfs.cli.contents_work import run_scrub
 

@@ -5,11 +5,10 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from qunfs.admin.causes import CLOCK, REMEDIES
-from qunfs.admin.cluster_status import ClusterStatus, what_is_missing
-from qunfs.admin.suspects import Suspect
 from qunfs.base.words import counted, named, size
 from qunfs.cli.screen import wrapped
+from qunfs.health.codes import Problem
+from qunfs.health.replicas import ClusterStatus, Suspect, what_is_missing
 from qunfs.scan.replica_status import HELD
 
 if TYPE_CHECKING:
@@ -50,16 +49,15 @@ def figures(row: Mapping[str, Any]) -> dict[str, str]:
     return {name: f"{sum(row.get(key, 0) for key in keys):,}" for name, keys in FIGURES.items()}
 
 
-def explanations(rows: Sequence[Mapping[str, Any]], noun: str = "replica") -> Iterator[str]:
-    """Lines about the silent ones among some servers: cause, what was seen, and remedy."""
-    silent = [row for row in rows if row.get("cause") not in (None, CLOCK)]
-    for cause in dict.fromkeys(row["cause"] for row in silent):
-        alike = [row for row in silent if row["cause"] == cause]
-        yield from wrapped(f"{named(noun, [row['server'] for row in alike])}: {cause}")
-        for row in alike if cause not in ("refused", "time-out") else ():
-            for part in re.split(r" (?=\(its )", row["reason"]):
-                yield from wrapped(part, "  ")
-        yield from wrapped(REMEDIES.get(cause, ""), "  ")
+def problem_lines(found: Sequence[Problem]) -> Iterator[str]:
+    """Yield a line with code and remedy for each problem.  Servers with the same problem share one."""
+    alike: dict[tuple[str, str, str], list[int]] = {}
+    for one in found:
+        of_server = re.fullmatch(r"(replica|block server) (\d+)(: .*)", str(one))
+        noun, server, text = of_server.groups() if of_server else ("", "0", str(one))
+        alike.setdefault((one.code.name, noun, f"{text}; {one.remedy}"), []).append(int(server))
+    for (code, noun, text), servers in alike.items():
+        yield f"{code}: {named(noun, servers) if noun else ''}{text}"
 
 
 def accusations(found: Sequence[Suspect]) -> Iterator[str]:

@@ -14,9 +14,9 @@ from qunfs.cli.output import Status, say
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
-    from qunfs.admin.cluster_status import ClusterStatus
     from qunfs.admin.resize import Resizing
     from qunfs.cluster import Cluster
+    from qunfs.health.replicas import ClusterStatus
     from qunfs.protocol.model.quorum import QuorumSystem
 
 EXIT_WAITING: Final = 3
@@ -127,7 +127,7 @@ def _is_so(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) ->
 
 
 def _require_same(loaded: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> None:
-    from qunfs.admin.resize_status import level_of
+    from qunfs.health.view import level_of
 
     if not _is_so(new := loaded.sets()[-1], quorums, addresses):
         raise LocalError(f"another resize is under way, to {level_of(new)}; give no options to finish it, or --cancel")
@@ -135,8 +135,8 @@ def _require_same(loaded: "Cluster", quorums: "QuorumSystem", addresses: Address
 
 def _tell_of_none(loaded: "Cluster") -> None:
     """Say that nothing is to be done.  A command that was killed at its very end has left its keys."""
-    from qunfs.admin.resize_status import level_of
     from qunfs.cluster import FILE_NAME, changing
+    from qunfs.health.view import level_of
 
     with changing.locked(loaded.directory) as now:
         if now.resize is None and (now.resize_directory / "seal").is_dir():
@@ -148,13 +148,13 @@ def _tell_of_none(loaded: "Cluster") -> None:
 
 def _checked_status(loaded: "Cluster", client: str | None, drop_registers: bool) -> "ClusterStatus":
     """Return the status, unless something speaks against beginning."""
-    from qunfs.admin.asking import cluster_status
-    from qunfs.admin.cluster_status import what_is_missing
     from qunfs.admin.members import require_newest_of
     from qunfs.admin.resize import require_no_registers
     from qunfs.base.words import ways_out
     from qunfs.cluster.contents import any_key
     from qunfs.cluster.credentials import superuser_of
+    from qunfs.health.asking import cluster_status
+    from qunfs.health.replicas import what_is_missing
 
     if loaded.replicates_contents:
         any_key(loaded)
@@ -172,10 +172,10 @@ def _tell_plan(loaded: "Cluster", quorums: "QuorumSystem", status: "ClusterStatu
     """Say what will change, and return the bytes that all new servers need together."""
     from statistics import median_low
 
-    from qunfs.admin.block_status import BlockStatus
-    from qunfs.admin.resize_status import level_of
     from qunfs.base.words import counted
     from qunfs.blocks.placing import copies
+    from qunfs.health.collect import block_servers
+    from qunfs.health.view import level_of
 
     def usual(name: str) -> int:
         return int(median_low(one.count(name) for one in status.replicas.values()))
@@ -185,7 +185,8 @@ def _tell_plan(loaded: "Cluster", quorums: "QuorumSystem", status: "ClusterStatu
     say(f"from {level_of(loaded)} to b={quorums.b}, t={quorums.t} ({counted(quorums.n, 'new server')})")
     needs = f"about {size(room)} for {objects:,} objects"
     if loaded.replicates_contents:
-        held = median_low(row.get("bytes", 0) for row in BlockStatus(loaded, client).servers())
+        stores = block_servers(loaded, loaded.client_tls(client)).values()
+        held = median_low(one.usage.bytes if one.usage else 0 for one in stores)
         share = held * loaded.n * copies(quorums) // (copies(loaded.quorums) * quorums.n)
         needs, room = f"{needs} and {size(share)} for blocks", room + share
     say(f"each new server needs {needs}; that is {size(room * quorums.n)} in all, beside what the old ones keep")
@@ -220,8 +221,8 @@ def _run(run: "Resizing", loaded: "Cluster", line: Status) -> "Cluster":
 
 
 def _tell_end(before: "Cluster", ended: "Cluster", run: "Resizing") -> None:
-    from qunfs.admin.resize_status import level_of
     from qunfs.cluster import FILE_NAME
+    from qunfs.health.view import level_of
     from qunfs.host import units
 
     old, new = before.sets()

@@ -21,8 +21,8 @@ def status(
 ) -> None:
     """Show the state of replicas and mounts.
 
-    It asks every replica, and says whether operations run or what they wait for.  A replica that does not answer
-    within three seconds counts as silent.  It names replicas that cannot reach each other.  If mounts or replicas have
+    It asks every server, and lists each problem with its code and remedy.  A server that does not answer within three
+    seconds counts as silent.  A server's keys suffice, but show less than a client's.  If mounts or replicas have
     seen something that speaks against a replica, it says what, since when, and whether that is proof of a lie or may
     have an honest reason.  It shows what each replica holds, and the space that it takes.  With replicated contents it
     also shows the block servers, quotas, the last scrub and the mounts of other machines.  It lists the files in which

@@ -3,44 +3,69 @@
 import dataclasses
 import json
 import os
-import shlex
+import re
 import time
+import traceback
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Final
 
 from qunfs import cluster
-from qunfs.admin import clocks, findings, links
-from qunfs.admin.cluster_status import NOT_RUNNING, ClusterStatus, Row, faults_left, what_is_missing
-from qunfs.admin.disks import full_disks
+from qunfs.admin import findings
 from qunfs.admin.findings import litter_objects, littering, littering_lines
-from qunfs.admin.mounts import complaints
-from qunfs.admin.older import newest, older, steady_status
-from qunfs.admin.rebuilding import progress
-from qunfs.admin.resize_status import ResizeStatus, in_use
-from qunfs.admin.suspects import suspects
+from qunfs.admin.mounts import unsent_updates
 from qunfs.admin.upgrade import Releases
-from qunfs.base.words import counted, plain
+from qunfs.base.system_errors import is_expected
+from qunfs.base.words import counted, in_words, plain
+from qunfs.cli.contents_status import ContentsStatus
 from qunfs.cli.output import Status, console
-from qunfs.cli.replica_view import FIGURES, ROOM, accusations, explanations, figures, headline, room_cells
-from qunfs.cli.screen import columns, tell, tell_whole, wrapped
+from qunfs.cli.replica_view import (
+    FIGURES,
+    ROOM,
+    accusations,
+    figures,
+    headline,
+    problem_lines,
+    room_cells,
+)
+from qunfs.cli.screen import columns, tell, tell_whole
 from qunfs.cluster import Cluster
+from qunfs.health.codes import Problem
+from qunfs.health.collect import collect
+from qunfs.health.guard import faults_left
+from qunfs.health.problems import Health, problems, verdict
+from qunfs.health.replicas import (
+    ClusterStatus,
+    Row,
+    broken_links,
+    newest,
+    older,
+    suspects,
+    what_is_missing,
+)
+from qunfs.health.view import ClusterView, Stage
 from qunfs.host import mounts
 from qunfs.host.mounts import MountRecord
 from qunfs.protocol.model.quorum import mask_of
 
-if TYPE_CHECKING:
-    from qunfs.cli.contents_status import ContentsStatus
+_UNWRAPPED: Final = "^MOUNT_KILLED|^RESIZE_|start what does not run"
+"""Scripts look for these lines, so they stay whole in a pipe."""
 
 
 def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: bool) -> int:
     """Print what ``--check`` finds, and return the exit code."""
-    from qunfs.admin.health import verdict
-
-    health, summary, problems = verdict(directory, client, seconds)
-    told = json.dumps({"health": health.name.lower(), "summary": summary, "problems": problems}, indent=2)
+    found: list[Problem] = []
     try:
-        print(told if as_json else "\n".join(map(plain, [f"{health.name}: {summary}", *problems])), flush=True)
+        view = collect(cluster.load(directory), client, seconds, probe=True)
+        found, (health, summary, lines) = problems(view), verdict(view)
+    except Exception as error:  # Even a bug must not exit with 1, which says that the cluster works.
+        if not is_expected(error):
+            traceback.print_exception(error)
+        health, summary, lines = Health.UNKNOWN, in_words(error), ()
+    result = {"health": health.name.lower(), "summary": summary, "problems": lines}
+    told = json.dumps(result | {"problem_details": [one.as_object() for one in found]}, indent=2)
+    try:
+        print(told if as_json else "\n".join(map(plain, [f"{health.name}: {summary}", *lines])), flush=True)
     except OSError:  # a closed pipe must not change the exit code, now or when the program ends
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
     return health.value
@@ -48,16 +73,16 @@ def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: b
 
 def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     """Print the status of replicas, block servers and mounts."""
-    loaded = in_use(cluster.load(directory), client)
     with Status() as line:
         line.show_on_terminal("asking the replicas")
-        status, contents = steady_status(loaded, client), _contents(loaded, client)
-    records, abandoned = mounts.running_and_abandoned(loaded)
+        view = collect(cluster.load(directory), client)
+    loaded, status, found = view.cluster, view.status, problems(view)
+    contents = ContentsStatus(loaded, client, view) if loaded.replicates_contents else None
+    records, abandoned = view.mounts, [record for record, _ in view.killed_mounts]
     waiting, behind, litter = what_is_missing(status), older(status, records), littering(status, time.time_ns())
-    suspected, rows = suspects(status, records, contents.suspects() if contents else ()), status.rows()
+    suspected, rows = suspects(status, records, contents.suspects() if contents else ()), view.rows
     noted, releases = findings.remembered(loaded), Releases(status)
-    resize = None if loaded.resize is None else ResizeStatus(status, client)
-    if noted and waiting is None:
+    if noted and waiting is None and view.has_client_keys:
         noted = findings.still_noted(loaded, client, noted)
     if as_json:
         told = {
@@ -67,9 +92,10 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
             "n": loaded.n,
             "quorum": waiting is None,
             "waiting": waiting,
-            "faults_left": faults_left(status),
+            "faults_left": faults_left(view),
+            "problem_details": [one.as_object() for one in found],
             "replicas": rows,
-            "broken_links": [link._asdict() for link in links.broken_links(status)],
+            "broken_links": [link._asdict() for link in broken_links(status)],
             "suspects": suspected,
             "mounts": [{**dataclasses.asdict(record), "detached": _is_detached(record)} for record in records],
             "killed_mounts": [record.mountpoint for record in abandoned],
@@ -77,55 +103,41 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
             "lost_bytes": findings.as_objects(noted),
             "file_version": newest(status),
             "upgrade": releases.as_object(),
-            "resize": resize and resize.as_object(),
+            "resize": _resize_object(view),
             "older": [{"who": one.who, "version": one.version} for one in behind],
         }
         print(json.dumps(told | (contents.as_object() if contents else {}), indent=2))
         return
-    _tell_of_replicas(status, rows)
-    if resize is not None:
-        tell_whole(resize.line())
-    for text in complaints(loaded, records, abandoned):
+    _print_table(rows)
+    tell(headline(status))
+    _tell_of_problems(view, found)
+    for text in unsent_updates(loaded, records, abandoned):
         tell_whole(text)
-    if behind:
-        print(f"the newest cluster.toml is version {newest(status)}; bring it to these,")
-        print("replicas then need qunfs reload:")
-        for one in behind:
-            tell(f"  {one.text}")
-    if releases.is_unfinished:
-        tell(f"an upgrade is unfinished; the next step is shown by: qunfs upgrade {shlex.quote(str(directory))}")
     _tell_of_space(status)
     if contents:
         contents.tell_of_blocks()
         contents.tell_of_mounts()
-    _tell_of_mounts(loaded, records, abandoned, waiting)
+    _tell_of_mounts(loaded, records, waiting)
     for text in findings.lines(noted, findings.FILES_SHOWN):
         tell_whole(text)
     for text in (*accusations(suspected), *littering_lines(loaded, litter)):
         print(text)
 
 
-def _tell_of_replicas(status: ClusterStatus, rows: Sequence[Row]) -> None:
-    _print_table(rows)
-    tell(headline(status))
-    for line in explanations(rows):
-        print(line)
-    if any(row["state"] == NOT_RUNNING for row in rows):
-        tell_whole(f"start what does not run: qunfs up {shlex.quote(str(status.cluster.directory))}")
-    if unready := status.those(lambda one: not one.is_ready):
-        left = faults_left(status)
-        advice = f"the cluster tolerates {counted(left, 'more fault')} meanwhile" if left else "do not stop another one"
-        for server in unready:
-            tell(f"{progress(server, status.replicas[server])}; {advice}")
-    _tell_of_links(status)
-    for server, one in status.replicas.items():
-        if damaged := int(one.count("damaged_objects")):
-            tell(f"replica {server} does without {counted(damaged, 'object')} whose stored data is damaged;")
-            tell("  its log says what to do")
-    for line in full_disks(status):
-        tell(line)
-    for line in clocks.complaints(status):
-        print(*wrapped(line), sep="\n")
+def _tell_of_problems(view: ClusterView, found: Sequence[Problem]) -> None:
+    for line in problem_lines(found):
+        (tell_whole if re.search(_UNWRAPPED, line) else tell)(line)
+    if (left := faults_left(view)) < view.cluster.t and view.status.replicas:
+        tell(f"the cluster tolerates {counted(left, 'more fault')}" if left else "do not stop another server")
+
+
+def _resize_object(view: ClusterView) -> dict[str, object] | None:
+    if view.resize is None:
+        return None
+    old, new = ({"b": one.b, "t": one.t, "n": one.n} for one in view.cluster.sets())
+    now = {Stage.SWITCHED: new, Stage.UNKNOWN: None}.get(view.resize.stage, old)
+    levels = {"names": now, "contents": now if view.cluster.replicates_contents else None}
+    return {"stage": view.resize.stage.value, "from": old, "to": new, **levels, "absent": view.resize.absent}
 
 
 def _tell_of_space(status: ClusterStatus) -> None:
@@ -140,9 +152,7 @@ def _tell_of_space(status: ClusterStatus) -> None:
             tell(f"replica {server} could not give disk space back: {one.rewrite_failure}")
 
 
-def _tell_of_mounts(
-    loaded: Cluster, records: Sequence[MountRecord], abandoned: Sequence[MountRecord], waiting: str | None
-) -> None:
+def _tell_of_mounts(loaded: Cluster, records: Sequence[MountRecord], waiting: str | None) -> None:
     for record in records:
         tell_whole(f"{record.mountpoint} (process {record.pid}, {record.client}) {_doing(loaded, record, waiting)}")
         if record.waiting:
@@ -150,30 +160,6 @@ def _tell_of_mounts(
         for one in record.nfs_clients or ():
             used = f"{counted(one['connections'], 'connection')}, {counted(one['calls'], 'call')}"
             tell(f"  NFS client {one['address']}: {used}")
-    for record in abandoned:
-        point = Path(record.mountpoint)
-        tell_whole(f"{point} (process {record.pid}, {record.client}) was killed; first: {mounts.ending(point)}")
-
-
-def _contents(loaded: Cluster, client: str | None) -> "ContentsStatus | None":
-    if not loaded.replicates_contents:
-        return None
-    from qunfs.cli.contents_status import ContentsStatus
-
-    return ContentsStatus(loaded, client)
-
-
-def _tell_of_links(status: ClusterStatus) -> None:
-    broken = list(links.complaints(status))
-    for line in broken:
-        tell(line)
-    if broken:
-        print(*wrapped("see to the network between them, and their logs, before you stop a server", "  "), sep="\n")
-    for server in status.those(lambda one: one.is_unnoted):
-        tell(
-            f"replica {server} serves, but too few others have noted how recent its data is; "
-            "an older copy in its place would go unnoticed"
-        )
 
 
 def _doing(loaded: Cluster, record: MountRecord, waiting: str | None) -> str:

@@ -31,7 +31,7 @@ def top(
     Exit codes: 0 ended, 1 could not ask (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
-    from qunfs.admin.asking import with_client
     from qunfs.cli.top_view import watch
+    from qunfs.health.asking import with_client
 
     with_client(cluster.load(directory), client, lambda core: watch(core, delay, iterations))

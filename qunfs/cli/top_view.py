@@ -1,6 +1,7 @@
 """The pictures of ``qunfs top``: the differences between two looks at the counters."""
 
 import contextlib
+import functools
 import itertools
 import os
 import signal
@@ -9,6 +10,7 @@ import termios
 import time
 import tty
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 import trio
@@ -16,17 +18,20 @@ from rich.console import Console
 from rich.control import Control
 from rich.text import Text
 
-from qunfs.admin import links
-from qunfs.admin.asking import status_through
-from qunfs.admin.cluster_status import ClusterStatus
-from qunfs.cli.replica_view import FIGURES, headline
+from qunfs.cli.replica_view import FIGURES, headline, problem_lines
 from qunfs.cli.screen import columns, wrapped
-from qunfs.cluster import Cluster
 from qunfs.daemons.client_process import RECORD_SECONDS
 from qunfs.driver.client import QuClient
+from qunfs.health.asking import status_through
+from qunfs.health.collect import collect
+from qunfs.health.problems import problems
+from qunfs.health.replicas import ClusterStatus
+from qunfs.health.view import ClusterView
 from qunfs.host import mounts
 from qunfs.scan.replica_status import ReplicaStatus
 
+_COLLECT_EVERY_S: Final = 15.0
+"""The interval of queries to block servers and registers.  Their new connections would distort every picture."""
 _Rates = Mapping[str, tuple[Sequence[str], float]]
 """By column: the counters that it adds up, and its unit."""
 _OF_REPLICAS: Final[_Rates] = {
@@ -110,11 +115,15 @@ async def _cancel_at_q(scope: trio.CancelScope) -> None:
 
 
 async def _show(core: QuClient, delay_s: float, iterations: int | None, show: Callable[[str], None]) -> None:
-    before = await _look(core)
+    client = next(one.name for one in core.cluster.clients if one.index == core.index)
+    collect_view = functools.partial(trio.to_thread.run_sync, collect, core.cluster, client, abandon_on_cancel=True)
+    view, before = await collect_view(), await _look(core)
     for _ in itertools.islice(itertools.count(), iterations):
         await trio.sleep_until(before.at + delay_s)
         now = await _look(core)
-        show("\n".join(_picture(core.cluster, before, now)))
+        if abs(time.time() - view.now) > _COLLECT_EVERY_S:
+            view = await collect_view()
+        show("\n".join(_picture(view, before, now)))
         before = now
 
 
@@ -124,22 +133,21 @@ async def _look(core: QuClient) -> _Look:
     return _Look(at, await status_through(core), records, recorded_at)
 
 
-def _picture(loaded: Cluster, before: _Look, now: _Look) -> Iterator[str]:
+def _picture(view: ClusterView, before: _Look, now: _Look) -> Iterator[str]:
     seconds = now.at - before.at
     yield from wrapped(f"{time.strftime('%H:%M:%S')}  {headline(now.status)}; numbers are per second")
     yield ""
-    rows = [_replica(server, before.status, now.status, seconds) for server in range(loaded.n)]
+    rows = [_replica(server, before.status, now.status, seconds) for server in range(now.status.cluster.n)]
     yield from columns(["replica", "state", *_OF_REPLICAS], rows, texts=2, needed=4)
-    for line in links.complaints(now.status):
+    if view.resize is None:  # Otherwise the view may be of the other set of servers.
+        view = replace(view, status=now.status, mounts=list(now.records.values()))
+    for line in problem_lines(problems(view)):
         yield from wrapped(line)
     if not now.records:
         return
     yield ""
     rows = [_mount(pid, before, now) for pid in now.records]
     yield from columns(["mount", *_OF_MOUNTS], rows, texts=1, needed=1 + len(_OF_MOUNTS))
-    for record in now.records.values():
-        if record.waiting:
-            yield from wrapped(f"{record.mountpoint}: {record.waiting}")
 
 
 def _replica(server: int, before: ClusterStatus, now: ClusterStatus, seconds: float) -> list[Any]:

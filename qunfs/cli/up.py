@@ -105,7 +105,7 @@ def _up(
             break
     older = _tell_of_older_files(loaded, running)
     if not loaded.is_new_set and (running or len(here) < loaded.n):  # those just started have this machine's clock
-        from qunfs.admin.clocks import clocks_of
+        from qunfs.health.asking import clocks_of
 
         for line in clocks_of(loaded):
             say(line)

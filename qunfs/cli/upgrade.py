@@ -11,7 +11,7 @@ from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, finite
 from qunfs.cli.output import Status, say
 
 if TYPE_CHECKING:
-    from qunfs.admin.rolling import Roll
+    from qunfs.admin.upgrade import Roll
     from qunfs.cluster import Cluster
 
 
@@ -54,8 +54,9 @@ def upgrade(
     Exit codes: 0 shown or done, 1 not done (one line says why), 2 wrong usage.
     """
     from qunfs import cluster
-    from qunfs.admin.rolling import Roll
+    from qunfs.admin.upgrade import Roll
     from qunfs.cluster import taken
+    from qunfs.health.guard import Action
 
     if restart + wait + finish + as_json > 1:
         raise typer.BadParameter("give only one of --restart, --wait, --finish and --json")
@@ -78,19 +79,21 @@ def upgrade(
         elif wait:
             for number in server or ():
                 roll.await_back(number)
-            roll.await_others()
+            roll.await_others(action=Action.JOIN if server else Action.STOP)
         else:
             _show(loaded, client, as_json)
 
 
 def _show(loaded: "Cluster", client: str | None, as_json: bool) -> None:
-    from qunfs.admin.upgrade import Readiness, Releases, next_step
+    from qunfs.admin.upgrade import Releases, next_step
     from qunfs.cli.screen import columns, tell, tell_whole
+    from qunfs.health import guard
+    from qunfs.health.collect import collect_servers
     from qunfs.net.introductions import RELEASE
     from qunfs.protocol.model.protocols import PROTOCOL
 
-    now = Readiness(loaded, client)
-    releases, obstacle = Releases(now.status), now.against_stopping()
+    now = collect_servers(loaded, client)
+    releases, obstacle = Releases(now.status), guard.describe(guard.obstacles(now, guard.Action.STOP)) or None
     told, step = releases.as_object(), next_step(releases, RELEASE, shlex.quote(str(loaded.directory)))
     if as_json:
         told |= {"release": RELEASE, "newest_protocol": PROTOCOL, "may_stop": obstacle is None}

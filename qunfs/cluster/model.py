@@ -333,9 +333,11 @@ class Cluster:
         client = self.client(name)
         directory = self.client_directory(client.name)
         if not directory.is_dir():
+            # A client's bundle has the contents key, which would open the blocks on a server's machine.
+            is_server = (self.directory / "servers").is_dir() and not any(directory.parent.glob("*/key.pem"))
+            bundle = "" if is_server else f", or bring them with: qunfs bundle DIR --client {client.name}"
             raise LocalError(
-                f"{directory / 'key.pem'}: this client's keys are not on this machine; run this where they are, or "
-                f"bring them with: qunfs bundle DIR --client {client.name}"
+                f"{directory / 'key.pem'}: this client's keys are not on this machine; run this where they are{bundle}"
             )
         return _tls_identity(directory, Peer("client", client.index), client.certificate_der)
 

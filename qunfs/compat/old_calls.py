@@ -9,7 +9,7 @@ from dataclasses import dataclass, fields
 from functools import partial, wraps
 from typing import Any, Final
 
-from qunfs.admin.cluster_status import ClusterStatus
+from qunfs.health.replicas import ClusterStatus
 from qunfs.protocol.model.classify import Proof
 from qunfs.protocol.model.disk_space import Shortage
 from qunfs.protocol.model.history import Kind

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from qunfs.admin.session import cancel_on_signal, read_root
-from qunfs.admin.suspects import as_suspect, of_blocks
 from qunfs.base.exception_groups import main_error
 from qunfs.base.words import in_words
 from qunfs.cluster import FILE_NAME, Cluster, taken
 from qunfs.daemons.mount_reports import FAILED, WAITING
 from qunfs.daemons.mount_versions import FileVersions
+from qunfs.health.replicas import as_suspect, of_blocks
 from qunfs.host import mounts, whereabouts
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.throttle import QUIET_SECONDS, Throttle

@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from qunfs.admin.clocks import ask_for_clocks
-from qunfs.admin.mounts import REFUSED, source_naming
+from qunfs.admin.mounts import source_naming
 from qunfs.base import garbage_collection
 from qunfs.daemons.client_process import RECORD_SECONDS as RECORD_SECONDS
 from qunfs.daemons.client_process import (
@@ -28,7 +27,9 @@ from qunfs.daemons.client_process import (
 from qunfs.daemons.mount_options import KERNEL_FLAGS, TIMEO, TIMEOUT_SECONDS_MAX, WRITEBACK, typed_options
 from qunfs.daemons.mount_reports import ANY_PATH, NOTE, READY, Announcer
 from qunfs.daemons.mount_request import MountRequest
+from qunfs.health.asking import ask_for_clocks
 from qunfs.host import mounts
+from qunfs.host.mounts import REFUSED
 from qunfs.host.throttle import Throttle
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError

@@ -11,10 +11,9 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from qunfs.admin.asking import answers_of
-from qunfs.admin.cluster_status import ClusterStatus
-from qunfs.admin.older import newest
 from qunfs.cluster import FILE_NAME
+from qunfs.health.asking import answers_of
+from qunfs.health.replicas import ClusterStatus, newest
 from qunfs.protocol.model.evidence import Finding, Ground
 
 if TYPE_CHECKING:

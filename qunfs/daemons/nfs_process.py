@@ -17,8 +17,6 @@ from typing import Final
 import trio
 from blake3 import blake3
 
-from qunfs.admin.clocks import ask_for_clocks
-from qunfs.admin.mounts import REFUSED
 from qunfs.base import garbage_collection
 from qunfs.blocks.client import BlockClient
 from qunfs.cluster import Cluster
@@ -36,7 +34,9 @@ from qunfs.daemons.mount_reports import Announcer
 from qunfs.daemons.snapshot_access import Opened, open_snapshot
 from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HISTORIES_KEPT, HoldingClient
+from qunfs.health.asking import ask_for_clocks
 from qunfs.host import mounts
+from qunfs.host.mounts import REFUSED
 from qunfs.host.notifying import tell_ready
 from qunfs.host.processes import raise_descriptor_limit
 from qunfs.host.throttle import Throttle

@@ -15,9 +15,6 @@ import trio
 
 from qunfs import cluster
 from qunfs.admin import findings
-from qunfs.admin.asking import answers_of
-from qunfs.admin.block_news import BlockNews
-from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.contents import open_catalog, post_collected, post_scrub, surveying
 from qunfs.admin.session import run_as
 from qunfs.base.exception_groups import main_error
@@ -31,6 +28,11 @@ from qunfs.driver.client import QuClient
 from qunfs.driver.registers import Registers, open_registers
 from qunfs.fsck.ending import end_nameless
 from qunfs.fsck.findings import FINDINGS_MAX
+from qunfs.health import collect as health
+from qunfs.health.asking import answers_of
+from qunfs.health.codes import Code
+from qunfs.health.problems import problems
+from qunfs.health.replicas import ClusterStatus
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.task_dump import dump_on_signal
 from qunfs.nfs.calls import query_call
@@ -104,9 +106,10 @@ def look(loaded: Cluster, client: str, job: str) -> Record:
 
 
 def _has_losses(loaded: Cluster, client: str) -> bool:
-    news = BlockNews(loaded)
-    trio.run(news.ask, client, SILENT_S)
-    return any(news.losses.values())
+    """Return whether a scrub is urgent.  Repeating one by hand that found losses makes them show in the metrics."""
+    codes = {problem.code for problem in problems(health.collect(loaded, client, SILENT_S))}
+    found_by_scrub = codes & {Code.FILES_UNREADABLE, Code.SNAPSHOTS_DAMAGED, Code.COPIES_MISSING}
+    return Code.BLOCKS_LOST in codes or bool(found_by_scrub and Code.UPKEEP_FAILED not in codes)
 
 
 def _look_at_snapshots(loaded: Cluster, client: str, every_s: float) -> Record:

@@ -28,6 +28,8 @@ MOUNT_TABLE: Final = Path("/proc/self/mounts")
 MOUNT_DEVICES: Final = Path("/proc/self/mountinfo")
 OURS: Final = ("fuse.qunfs", "fuse")
 UNMOUNT_STEP_SECONDS: Final = 1.0
+REFUSED: Final = "updates refused"
+"""The name of a mount's counter of acknowledged updates that the replicas refused."""
 _PATHS: Final = ("mountpoint", "contents", "log")
 """A record's file has their bytes as UTF-8: who reads it may have another locale than the mount."""
 
@@ -36,7 +38,7 @@ _PATHS: Final = ("mountpoint", "contents", "log")
 class MountRecord:
     """What a mount says about itself; ``since`` in seconds since the epoch, ``statistics`` counters of its client.
 
-    ``suspects`` is what it has seen that speaks against replicas, as :mod:`qunfs.admin.suspects` writes it.
+    ``suspects`` is what it has seen that speaks against replicas, as :mod:`qunfs.health.replicas` writes it.
     """
 
     pid: int

@@ -69,3 +69,8 @@ def keeper_here(cluster: Cluster, preferred: str | None = None) -> str | None:
     """Return a client that may do the jobs and has its keys on this machine."""
     here = [one.name for one in cluster.clients if is_keeper(one) and cluster.client_directory(one.name).is_dir()]
     return preferred if preferred in here else next(iter(here), None)
+
+
+def jobs_on(cluster: Cluster) -> list[str]:
+    """Return the jobs that are turned on."""
+    return [job for job in JOBS if math.isfinite(period_s(cluster, job))]

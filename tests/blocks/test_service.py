@@ -10,7 +10,7 @@ from qunfs import cluster
 from qunfs.block_server.answering import Answerer, may_ask
 from qunfs.block_server.service import BlockService
 from qunfs.block_server.store import BlockStore
-from qunfs.blocks.messages import GET, PUT, QUESTION, Request, Status, Verb
+from qunfs.blocks.messages import GET, PUT, QUESTION, WATCH, Request, Status, Verb, pack_question
 from qunfs.net.tls import Peer
 from tests.blocks.samples import blocks_of
 
@@ -52,3 +52,22 @@ def test_a_connection_that_takes_no_replies_waits_unread_and_holds_up_no_other_o
     service.step()
     service.reactor.close()
     stalled.send_now.assert_called_once_with(bytes((GET, Status.MISSING)), b"")
+
+
+def test_another_server_may_ask_only_for_the_status(made, tmp_path):
+    answerer = Mock(answer=Mock(return_value=(Status.OK, b"")), store=BlockStore(tmp_path, made.identity))
+    service = BlockService(made, 0, answerer)
+
+    def is_answered(frame):
+        connection = Mock(peer=Peer("server", made.client().index), closed=False, backlog=lambda: 0)
+        service.on_frames([(connection, frame)])
+        service.step()
+        assert connection.close.called != connection.send_now.called
+        return connection.send_now.called
+
+    answered = [verb for verb in Verb if is_answered(bytes((QUESTION, verb)) + pack_question([bytes(32)] * 2))]
+    assert answered == [Verb.USAGE, Verb.CATALOG, Verb.CONDITION]
+    assert not any(is_answered(bytes((kind, 0)) + bytes(32)) for kind in (GET, PUT))
+    assert not is_answered(bytes((QUESTION, Verb.USAGE)) + pack_question(time_ns=WATCH))
+    assert not any(call.args[0].may_act_for_root for call in answerer.answer.call_args_list), "heads stay hidden"
+    service.reactor.close()

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
-from qunfs.admin.clocks import complaints
-from qunfs.admin.cluster_status import ClusterStatus, what_is_missing
 from qunfs.cluster import Cluster
+from qunfs.health.replicas import ClusterStatus, what_is_missing
+from qunfs.health.replicas import clock_warnings as complaints
 from qunfs.host import processes
 from tests.support.other_clock import AHEAD_S
 from tests.support.programs import needs_fuse, qunfs

@@ -8,12 +8,11 @@ import pytest
 from typer.testing import CliRunner
 
 from qunfs import cluster
-from qunfs.admin.cluster_status import ClusterStatus, what_is_missing
-from qunfs.admin.rebuilding import progress
 from qunfs.cli import main
 from qunfs.cli.init import parse_addresses
 from qunfs.cli.program import program
 from qunfs.cluster import Cluster
+from qunfs.health.replicas import ClusterStatus, progress, what_is_missing
 from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.replica_status import ReplicaStatus
 from tests.support.programs import needs_fuse
@@ -245,4 +244,4 @@ def test_data_is_not_set_aside_where_a_server_s_keys_show_that_the_others_are_do
     shutil.rmtree(made.directory / "clients")
     code, _, errors = run_main("rebuild", made.directory, "--server", "3", "--from-nothing")
     assert code == 1
-    assert "server 3 cannot start empty now: servers 0, 1, 2, 4, 5 are down" in errors
+    assert "server 3 cannot start empty now: " + "; ".join(f"replica {one}: refused" for one in "01245") in errors

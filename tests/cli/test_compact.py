@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.admin.asking import ask
 from qunfs.cluster import Cluster, Times, changing
+from qunfs.health.asking import ask
 from qunfs.host import processes
 from tests.store.disks import disk
 from tests.support.clusters import ASYNC, running, status

@@ -6,11 +6,11 @@ import pytest
 
 import qunfs
 from qunfs import cluster
-from qunfs.admin.asking_as_server import status_of_others
 from qunfs.admin.empty_start import has_data, rebuilding
 from qunfs.cli.rebuild import rebuild
 from qunfs.cli.up import up
 from qunfs.cluster import changing
+from qunfs.health.dial import status_of_others
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import eventually

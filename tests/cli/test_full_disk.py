@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
-from qunfs.admin.cluster_status import ClusterStatus
-from qunfs.admin.disks import full_disks
 from qunfs.cluster import Cluster
+from qunfs.compat.old_health import full_disks
+from qunfs.health.replicas import ClusterStatus
 from qunfs.host import mounts, processes
 from tests.support.programs import done
 from tests.watching.tools import here

@@ -153,7 +153,7 @@ def test_a_replica_that_has_not_heard_is_named_and_no_server_gets_other_keys_the
     assert "client 1 uses version 2 of cluster.toml, and this server version 1: " in log_of(six, 0)
     refused = qunfs("server", "rotate", six.directory, "3")
     assert refused.returncode == 1
-    assert "operations would wait while server 3 gets other keys: replica 0 uses version 1. See: " in refused.stderr
+    assert "server 3 cannot get other keys now: replica 0 uses version 1, not 2. See: " in refused.stderr
     assert load(six.directory).version == 2
     done("server", "rotate", six.directory, "0")
 
@@ -213,7 +213,7 @@ async def test_with_another_server_down_operations_wait_for_the_one_with_other_k
             nursery.start_soon(work, (1 << 32) + number)
         processes.kill(six, 5)
         refused = await trio.to_thread.run_sync(qunfs, "server", "rotate", six.directory, "3")
-        assert "operations would wait while server 3 gets other keys: replica 5 does not answer" in refused.stderr
+        assert "now: replica 5: refused" in refused.stderr
         await trio.to_thread.run_sync(done, "server", "rotate", six.directory, "3", "--force")
         with trio.fail_after(60):
             while core.unreached() != [5]:  # noqa: ASYNC110 - the client tells nobody

@@ -6,12 +6,11 @@ from typing import Any, cast
 
 import pytest
 
-from qunfs.admin.cluster_status import ClusterStatus
-from qunfs.admin.older import cut_off, newest, older
 from qunfs.cluster import Cluster
 from qunfs.daemons import mount_versions
 from qunfs.daemons.mount_versions import FileVersions
 from qunfs.driver.client import QuClient
+from qunfs.health.replicas import ClusterStatus, cut_off, newest, older
 from qunfs.protocol.model.evidence import Evidence, Finding, Ground
 
 

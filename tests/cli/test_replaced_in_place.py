@@ -1,8 +1,8 @@
 """A server that is replaced on the machine which still has its data does not go on with that."""
 
-from qunfs.admin.asking import ask
 from qunfs.bench.system import temporary_replicas
 from qunfs.cluster import changing
+from qunfs.health.asking import ask
 from qunfs.host import processes, reloading
 from tests.support.programs import eventually
 

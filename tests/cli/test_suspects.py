@@ -5,10 +5,9 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
-from qunfs.admin.cluster_status import ClusterStatus
-from qunfs.admin.suspects import as_suspect, suspects
 from qunfs.cli.replica_view import figures, table
 from qunfs.cluster import Cluster
+from qunfs.health.replicas import ClusterStatus, as_suspect, suspects
 from qunfs.host.mounts import MountRecord
 from qunfs.protocol.model.evidence import Evidence, Ground
 from qunfs.protocol.model.quorum import threshold

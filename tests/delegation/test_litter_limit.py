@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.findings import littering, littering_lines
 from qunfs.delegation.holder import Mode
+from qunfs.health.replicas import ClusterStatus
 from qunfs.objects.ids import FIRST_COUNTER, ROOT
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ObjectHistorySet

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import trio
 
-from qunfs.admin.rebuilding import LOOK_S, await_ready
+from qunfs.admin.rebuild import LOOK_S, await_ready
 from qunfs.dump.taking import Dump
 from qunfs.dump.writing import Written
 from qunfs.fsck.check import Check

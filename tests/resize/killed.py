@@ -8,10 +8,10 @@ from functools import partial
 import trio
 
 from qunfs.admin import resize as command
-from qunfs.admin.asking_as_server import status_as
-from qunfs.admin.resize_status import as_key
+from qunfs.admin.resize import as_key
 from qunfs.cli.main import main
 from qunfs.cluster import resizing
+from qunfs.health.dial import status_as
 from qunfs.resize.notes import Notes
 from tests.support.programs import eventually
 

@@ -12,8 +12,7 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.admin.resize import Resizing
-from qunfs.admin.resize_status import as_key
+from qunfs.admin.resize import Resizing, as_key
 from qunfs.block_server import pins
 from qunfs.block_server.log import SUFFIX, footprint
 from qunfs.blocks import messages, placing

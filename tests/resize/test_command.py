@@ -16,12 +16,12 @@ import trio
 
 import qunfs as api
 from qunfs import cluster
-from qunfs.admin.probing import COUNTER
 from qunfs.admin.servers import running_here
 from qunfs.bench.workloads.scale import dumping
 from qunfs.cluster import history, resizing
 from qunfs.cluster.file import parse, text_of
 from qunfs.driver.client import open_client
+from qunfs.health.probe import COUNTER
 from qunfs.host import processes
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE

@@ -11,10 +11,8 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.admin.asking_as_server import silent_block_servers, status_as
 from qunfs.admin.members import reload_replicas
-from qunfs.admin.resize import Resizing
-from qunfs.admin.resize_status import as_key
+from qunfs.admin.resize import Resizing, as_key
 from qunfs.admin.session import OBJECTS_KEPT
 from qunfs.block_server.answering import Answerer, may_ask
 from qunfs.block_server.service import BlockService
@@ -26,6 +24,8 @@ from qunfs.cluster import resizing
 from qunfs.cluster.gate import CLOSED, SEALED, Gate
 from qunfs.driver.client import QuClient, open_client
 from qunfs.driver.lookout import Lookout
+from qunfs.health.collect import block_servers
+from qunfs.health.dial import status_as
 from qunfs.host import processes
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
@@ -295,7 +295,7 @@ def start(one):
 def greets(one, keys):
     """Return whether a replica and its block server greet some keys, and the replica's words if it does not."""
     status = status_as(one, keys, [0])
-    return not status.silent(), not silent_block_servers(one, keys), status.cause(0) if status.silent() else ""
+    return not status.silent(), block_servers(one, keys)[0].is_up, status.cause(0) if status.silent() else ""
 
 
 def expect(one, name, cause=""):

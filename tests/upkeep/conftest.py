@@ -2,15 +2,15 @@ from collections.abc import Iterator
 
 import pytest
 
-from qunfs.admin import block_status
 from qunfs.bench.system import temporary_replicas
+from qunfs.health import dial
 from tests.upkeep.house import House, User
 
 
 @pytest.fixture(autouse=True)
 def patient_status(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy machine, status would give up on the registers and show nothing of them."""
-    monkeypatch.setattr(block_status, "ANSWER_SECONDS_MAX", 60.0)
+    monkeypatch.setattr(dial, "TIMEOUT_S", 60.0)
 
 
 @pytest.fixture(scope="package")

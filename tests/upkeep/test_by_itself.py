@@ -149,6 +149,7 @@ def test_a_failure_is_told_to_all_and_a_run_by_hand_ends_it(house: House, monkey
     monkeypatch.setattr(records, "_RACE_S", 0.0)
     record_of(house.cluster, put=Record(int(time.time()) - DAY - 1))
     assert upkeep_run.look(house.cluster, "client-1", "gc").failures == 1
+    house.text("contents scrub", "--quick")  # An earlier test's scrub may have found losses.
     told = house.json("status", "--check", "--client", "client-2", "--timeout", 60, code=1)
     assert told["problems"][0].startswith("gc failed: too few block servers answer; ")
     house.text("contents gc", "--dry-run")

@@ -1,16 +1,17 @@
 """When jobs are due, and what status says of them."""
 
 import math
-import time
 from pathlib import Path
 
 import pytest
 
 from qunfs import cluster
-from qunfs.admin.upkeep_health import complaints, jobs_on
 from qunfs.cluster.times import parse_times
+from qunfs.health.problems import verdict
+from qunfs.health.view import Records
 from qunfs.protocol.model.errors import LocalError
-from qunfs.upkeep.schedule import Record
+from qunfs.upkeep.schedule import Record, jobs_on
+from tests.health import views
 
 DAY = 86400
 
@@ -31,7 +32,10 @@ def test_a_failing_job_is_tried_ever_more_rarely_but_once_a_period() -> None:
 
 
 def test_silence_is_a_fault_after_three_periods_unless_the_cluster_has_just_started(tmp_path: Path) -> None:
-    made, now = cluster.create(tmp_path / "c", b=0, contents="replicated"), int(time.time())
+    def complaints(made, upkeep, up_s=DAY):
+        return verdict(views.view_of(made, {0: {"uptime_s": up_s}}, records=Records(True, upkeep=upkeep))).problems
+
+    made, now = cluster.create(tmp_path / "c", b=0, contents="replicated"), views.NOW
     assert not list(complaints(made, {"gc": Record(now - 2 * DAY), "scrub": Record(now - 20 * DAY)}))
     silent = Record(now - 4 * DAY)
     (line,) = complaints(made, {"gc": silent})

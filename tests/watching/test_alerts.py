@@ -42,6 +42,7 @@ FAULTS = [
     ("", 'replica_reaches.*peer="6"', "0"),  # which has no page
     ("ReplicaUnnoted", "unnoted.*host0", "1"),
     ("DiskFull", "disk_full.*host0", "1"),
+    ("DiskFull DataDamaged TooManyFaults", "disk_full.*host0|damaged.*host1", "1"),
     ("DataDamaged", "damaged.*host0", "1"),
     ("ClockOff", "clock.*host0", "-40+60"),
     ("OlderConfiguration", "version.*host0", "1"),

@@ -5,13 +5,14 @@ import logging
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from qunfs import cluster
-from qunfs.admin import asking, health
 from qunfs.cluster import Cluster
+from qunfs.health import collect
+from qunfs.health.replicas import ClusterStatus
 from qunfs.metrics import page
 from qunfs.metrics.replica import ReplicaMetrics
 from qunfs.net.tls import Peer
@@ -38,11 +39,8 @@ def answers(six: Cluster, monkeypatch: pytest.MonkeyPatch) -> Answers:
     def ask(*_: object) -> list[dict[str, Any] | None]:
         return [said.get(server, {"unreached": []}) for server in range(six.n)]
 
-    async def try_replicas(_: object) -> Any:
-        return health.ClusterStatus(six, ask()), set()
-
-    monkeypatch.setattr(asking, "ask", ask)
-    monkeypatch.setattr(health._Check, "_try_replicas", try_replicas)
+    monkeypatch.setattr("qunfs.health.dial.status_as", lambda *_: ClusterStatus(six, ask()))
+    monkeypatch.setattr(collect, "run_probe", AsyncMock())
     return said
 
 
@@ -63,7 +61,8 @@ def test_a_broken_link_is_named_and_is_not_healthy(six: Cluster, answers: Answer
     answers |= {0: {"unreached": [(1, "no answer")]}, 1: {"unreached": [(0, "Connection refused")]}}
     lines = ["replica 0: cannot reach replica 1 (time-out)", "replica 1: cannot reach replica 0 (refused)"]
     assert problems(six) == lines
-    assert " ".join(["operations run", *lines, "see to the network"]) in text_of(six)
+    assert "operations run" in text_of(six)
+    assert all(f"LINK_BROKEN: {line}; see to the network" in text_of(six) for line in lines)
     assert told("status", six.directory)["broken_links"] == [
         {"server": 0, "cannot_reach": 1, "cause": "time-out", "confirmed": True},
         {"server": 1, "cannot_reach": 0, "cause": "refused", "confirmed": True},
@@ -100,7 +99,8 @@ def test_who_waits_at_its_start_is_neither_rebuilding_nor_well(six: Cluster, ans
     answers |= {0: {"stage": stage}, 1: {"stage": stage}}
     assert [problem.split(",")[0] for problem in problems(six)] == ["replica 0: is starting", "replica 1: is starting"]
     text = text_of(six)
-    assert "operations wait: for 1 of the replicas 0, 1 server 0 is starting" in text
+    assert "operations wait: for 1 of the replicas 0, 1" in text
+    assert "replicas 0, 1: is starting" in text
     assert "rebuilding" not in text
     answers[1] = {"stage": "learning"}
     assert "server 1 is rebuilding" in text_of(six)
@@ -109,7 +109,7 @@ def test_who_waits_at_its_start_is_neither_rebuilding_nor_well(six: Cluster, ans
 def test_who_serves_unnoted_is_shown(six: Cluster, answers: Answers) -> None:
     answers[4] = {"unnoted": True}
     assert problems(six) == ["replica 4: serves, but too few others have noted how recent its data is"]
-    assert "operations run replica 4 serves, but too few" in text_of(six)
+    assert "operations run START_UNACKNOWLEDGED: replica 4: serves, but too few" in text_of(six)
     assert told("status", six.directory)["replicas"][4]["unnoted"] is True
 
 

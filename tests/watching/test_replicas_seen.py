@@ -11,15 +11,15 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.admin import empty_start, inspect, rebuilding
-from qunfs.admin.asking import ask, with_client
-from qunfs.admin.cluster_status import ClusterStatus
+from qunfs.admin import empty_start, inspect
 from qunfs.bench.system import temporary_replicas
 from qunfs.cli import screen
 from qunfs.cli.inspect_view import describe, lines
 from qunfs.cluster import Cluster, changing
 from qunfs.driver import base
 from qunfs.driver.client import QuClient
+from qunfs.health.asking import ask, with_client
+from qunfs.health.replicas import ClusterStatus, progress
 from qunfs.host import processes
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
@@ -183,4 +183,4 @@ def test_a_liars_figures_stop_no_command(six: Cluster, monkeypatch: pytest.Monke
     status = ClusterStatus(six, [{"stage": "learning", **answer}])
     monkeypatch.setattr(empty_start, "status_of_others", lambda *_: status)
     assert empty_start.require_may_start_empty(six, [3]) == []
-    assert rebuilding.progress(0, status.replicas[0]).startswith("server 0 is rebuilding")
+    assert progress(0, status.replicas[0]).startswith("server 0 is rebuilding")

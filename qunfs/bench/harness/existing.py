@@ -9,12 +9,12 @@ from dataclasses import replace
 from pathlib import Path
 
 from qunfs import cluster
-from qunfs.admin.asking import ask
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.runs import Tell
 from qunfs.bench.system import Guest, System, scratch_name, stop_all, temporary_directory, uninterrupted
 from qunfs.cluster import Cluster
 from qunfs.daemons.mount_request import MountRequest
+from qunfs.health.asking import ask
 from qunfs.host import mounts
 from qunfs.host.fuse_checks import require_fuse
 from qunfs.protocol.model.errors import LocalError

@@ -7,12 +7,12 @@ from typing import Any, Final
 
 import trio
 
-from qunfs.admin import asking
 from qunfs.bench.harness.closed_loop import expected_error
 from qunfs.bench.harness.document import Figures
 from qunfs.bench.system import System
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient, open_client
+from qunfs.health import asking
 from qunfs.host import processes
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError

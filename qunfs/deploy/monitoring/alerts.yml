@@ -1,4 +1,5 @@
 # Alert rules for Prometheus.  They expect the jobs qunfs-replicas, qunfs-mounts and qunfs-upkeep (docs/guides/monitoring.md).
+# The annotation "problem" is a code of qunfs status (docs/reference/troubleshooting.md).
 groups:
   - name: qunfs
     rules:
@@ -7,25 +8,31 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
+          problem: REPLICA_DOWN
           summary: The replica at {{ $labels.instance }} does not answer.
           description: Run qunfs status, which says why. Stop no other server meanwhile.
 
       - alert: QunfsTooManyFaults
         expr: >-
-          sum by (filesystem) (qunfs_replica_ready)
+          sum by (filesystem) (
+            0 * (qunfs_replica_disk_full > 0 or qunfs_replica_damaged_objects > 0 or qunfs_replica_unnoted > 0
+                 or qunfs_blocks_losses > 0 or qunfs_blocks_up == 0)
+            or qunfs_replica_ready)
           < max by (filesystem) (qunfs_replica_cluster_size - qunfs_replica_faults_tolerated)
           or max(up{job="qunfs-replicas"}) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: More replicas are out than the cluster is built to tolerate.
-          description: Run qunfs status, which says for which replicas operations wait.
+          problem: UNAVAILABLE
+          summary: More servers are faulty than the cluster is built to tolerate.
+          description: Run qunfs status, which names them.
 
       - alert: QunfsReplicaLearning
         expr: qunfs_replica_ready == 0
         for: 30m
         labels: {severity: warning}
         annotations:
+          problem: REPLICA_REBUILDING
           summary: Replica {{ $labels.server }} is still starting, or learning its data from the others.
           description: Run qunfs status, which says how far it is. Stop no other server meanwhile.
 
@@ -37,6 +44,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
+          problem: LINK_BROKEN
           summary: Replica {{ $labels.server }} cannot reach replica {{ $labels.peer }}.
           description: Run qunfs status, which says why. Stop no server meanwhile.
 
@@ -45,6 +53,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
+          problem: START_UNACKNOWLEDGED
           summary: Too few servers have noted how recent the data of replica {{ $labels.server }} is.
           description: Run qunfs status, which says whom it cannot reach. Do not restore its disk meanwhile.
 
@@ -53,6 +62,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
+          problem: DISK_FULL
           summary: Replica {{ $labels.server }} has no room for new objects.
           description: Free space on its disk.
 
@@ -61,6 +71,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
+          problem: DATA_DAMAGED
           summary: Replica {{ $labels.server }} has damaged data.
           description: Check its disk, then run qunfs rebuild with --from-nothing.
 
@@ -69,6 +80,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
+          problem: CLOCK_SKEWED
           summary: The clock of replica {{ $labels.server }} is off.
           description: Set it. At ten minutes the replica refuses updates.
 
@@ -77,6 +89,7 @@ groups:
         for: 1d
         labels: {severity: warning}
         annotations:
+          problem: UPGRADE_UNFINISHED
           summary: An upgrade was begun more than a day ago, and is not finished.
           description: Run qunfs upgrade, which shows the next step.
 
@@ -87,6 +100,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
+          problem: CONFIG_OUTDATED
           summary: Replica {{ $labels.server }} goes by an older cluster.toml.
           description: Bring it the newest file and run qunfs reload.
 
@@ -95,6 +109,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
+          problem: BLOCK_SERVER_DOWN
           summary: Block server {{ $labels.server }} does not answer.
           description: See the log of its replica. When it is back, run qunfs contents scrub.
 
@@ -103,6 +118,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
+          problem: BLOCK_SPACE_LOW
           summary: Block server {{ $labels.server }} has less than a tenth of its disk left.
           description: Remove files and run qunfs contents gc, or add space. qunfs status says how much snapshots hold.
 
@@ -111,6 +127,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
+          problem: BLOCKS_LOST
           summary: Block server {{ $labels.server }} has lost blocks.
           description: Its log says what. Check its disk. Upkeep scrubs soon, or run qunfs contents scrub --quick.
 
@@ -119,6 +136,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
+          problem: UPKEEP_FAILED
           summary: The last {{ $labels.task }} has failed, or left something undone.
           description: Run qunfs status --check, which says why, and see the log of upkeep at {{ $labels.instance }}.
 
@@ -127,6 +145,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
+          problem: UPKEEP_LATE
           summary: No {{ $labels.task }} has ended well for three of its periods.
           description: Run qunfs status --check, and see the log of upkeep at {{ $labels.instance }}.
 
@@ -135,6 +154,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
+          problem: UPKEEP_LATE
           summary: Nothing is seen to collect garbage and to scrub.
           description: Run qunfs upkeep with --metrics on a client's machine, and add it to prometheus.yml.
 
@@ -143,6 +163,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
+          problem: MOUNT_KILLED
           summary: The mount or NFS server at {{ $labels.instance }} does not answer.
           description: Run qunfs status on its machine, and see its log.
 
@@ -151,6 +172,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
+          problem: MOUNT_WAITING
           summary: Operations wait at {{ $labels.mount }} of {{ $labels.client }}.
           description: Run qunfs status on its machine, which says for what.
 
@@ -159,6 +181,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
+          problem: CLIENT_CUT_OFF
           summary: Replica {{ $labels.server }} runs, but {{ $labels.mount }} of {{ $labels.client }} does not reach it.
           description: Run qunfs status on the machine of the mount, which says why.
 
@@ -173,6 +196,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
+          problem: UPDATES_REFUSED
           summary: Replicas refused updates that {{ $labels.mount }} of {{ $labels.client }} had acknowledged.
           description: See the log of the mount.
 
@@ -181,5 +205,6 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
+          problem: SERVER_LIES
           summary: A mount has proof that server {{ $labels.server }} lies.
           description: See the evidence in qunfs status, then run qunfs server replace.

@@ -1,23 +1,22 @@
-"""This module asks all replicas at once for their status, as a client."""
+"""Query the replicas through a client, for programs that have one."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, TypeVar
 
 import trio
 
-from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.base.exception_groups import main_error
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient, open_client
+from qunfs.health.replicas import ClusterStatus, clock_warnings
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.passes import View
+from qunfs.protocol.model.errors import LocalError
 
 ANSWER_SECONDS_MAX: Final = 3.0
-
-
+CLOCK_SECONDS_MAX: Final = 1.0
 _STATUS_SECONDS: Final = 2.0
 """A replica has so long to answer, on top of the time for connecting."""
-
 
 T = TypeVar("T")
 
@@ -75,3 +74,17 @@ def with_client(loaded: Cluster, client: str | None, work: Callable[[QuClient], 
         return trio.run(run)
     except BaseExceptionGroup as group:
         raise main_error(group) from None
+
+
+async def ask_for_clocks(core: QuClient) -> list[str]:
+    """Return warnings about clocks, judging by the replicas that are reached and answer soon."""
+    reached = set(range(core.cluster.n)).difference(core.unreached())
+    return clock_warnings(ClusterStatus(core.cluster, await answers_of(core, reached, CLOCK_SECONDS_MAX)))
+
+
+def clocks_of(loaded: Cluster) -> list[str]:
+    """Return those warnings for a command that has no client, or none if no client's keys are here."""
+    try:
+        return with_client(loaded, None, ask_for_clocks)
+    except LocalError:
+        return []

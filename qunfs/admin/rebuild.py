@@ -1,4 +1,4 @@
-"""To rebuild a server, this module sets its data aside and helps it until it is ready."""
+"""Set a server's data aside, and help the server to rebuild."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -6,12 +6,14 @@ from typing import Final
 
 import trio
 
-from qunfs.admin.empty_start import require_may_discard
+from qunfs.admin.empty_start import require_may_start_empty, require_redundancy
 from qunfs.block_server.supervisor import require_running
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
+from qunfs.health import guard
+from qunfs.health.collect import collect_servers
+from qunfs.health.replicas import progress
 from qunfs.host import processes, units
-from qunfs.objects.ids import part_of_files
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.scan.lagging import refresh
@@ -21,7 +23,6 @@ from qunfs.scan.replica_status import ReplicaStatus
 LOOK_S: Final = 0.3
 SILENT_S_MAX: Final = 30.0
 """A server that has not answered for so long is not waited for."""
-STARTING: Final = "is starting, and waits until enough others have answered it"
 
 
 def discard(loaded: Cluster, server: int, force: bool) -> Path | None:
@@ -30,7 +31,11 @@ def discard(loaded: Cluster, server: int, force: bool) -> Path | None:
 
     if not loaded.is_here(server):
         raise LocalError(f"server {server} is not this machine's: use the same command where it is")
-    require_may_discard(loaded, server, force)
+    require_redundancy(loaded, server)
+    if force:
+        require_may_start_empty(loaded, [server])  # Otherwise it would be refused only when its data is gone.
+    else:
+        guard.require(collect_servers(loaded), guard.Action.REBUILD, server)
     units.stop(loaded, [server])
     return set_aside(loaded.data_directory(server)) if loaded.data_directory(server).exists() else None
 
@@ -65,18 +70,3 @@ def require_may_fill(loaded: Cluster, server: int, client: str) -> None:
         raise LocalError(f"its blocks would count against the quota of {client}: choose another client with --client")
     if processes.replica_pid(loaded, server) is not None:
         require_running(loaded, [server])
-
-
-def progress(server: int, status: ReplicaStatus) -> str:
-    """Return a line that says how far a replica is that is not ready."""
-    if status.is_starting:
-        return f"server {server} {STARTING}"
-    done, part, size = map(status.count, ("objects_learnt", "learnt_part", "synced_bytes"))
-    if part >= 1:
-        far = f"{done:,.0f} objects, {int(status.count('objects_unsettled')):,} left that clients have left half done"
-    elif done and (share := part_of_files(part * 2**64)):  # an estimate, from how far it is in the order of ids
-        digits = 0 if done / share < 10_000 else -3
-        far = f"{round(done, digits):,.0f} of about {round(done / share, digits):,.0f} objects"
-    else:
-        far = "it has just begun"
-    return f"server {server} is rebuilding: {far}" + (f", {size / 1e6:,.1f} MB" if size else "")

@@ -1,4 +1,4 @@
-"""A probe really reads and writes, and leaves nothing behind that grows."""
+"""Read and write through the cluster, without leaving anything behind that grows."""
 
 import errno
 import os
@@ -7,15 +7,18 @@ from typing import Final
 import msgpack
 import trio
 
-from qunfs.admin.causes import cause_of
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.names import SEALED_BYTES_MAX, name_of
 from qunfs.cluster import Client, Cluster
 from qunfs.cluster.credentials import credentials_of
 from qunfs.cluster.model import is_keeper
-from qunfs.driver.client import QuClient
+from qunfs.driver.client import QuClient, open_client
+from qunfs.health.replicas import cause_of
+from qunfs.health.view import Probe
 from qunfs.nfs.calls import parse_answer, query_call
+from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE, RESERVED_MAX, ROOT
+from qunfs.protocol.client.passes import View
 from qunfs.protocol.model.errors import LocalError, NoRoom
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 
@@ -24,11 +27,22 @@ COUNTER: Final = RESERVED_MAX
 _BLOCK: Final = b"qunfs status --check"
 
 
-async def probe_names(core: QuClient, client: Client, seconds: float) -> str | None:
-    """Read the root, count the counter up and read it back.
+async def run_probe(cluster: Cluster, client: Client, seconds: float, result: Probe) -> None:
+    """Probe the replicas and the block servers at once."""
 
-    Return what went wrong, if anything.  Raises OperationRefused.
-    """
+    async def blocks() -> None:
+        result.block_failures = await probe_blocks(cluster, client, seconds)
+
+    async with trio.open_nursery() as nursery:
+        if cluster.replicates_contents:
+            nursery.start_soon(blocks)
+        async with open_client(cluster, client.name, REGISTRY, view=View.REPLICAS, follows=False) as core:
+            result.failure = await probe_names(core, client, seconds)
+            result.liars = {finding.server for finding in core.findings() if finding.proof}
+
+
+async def probe_names(core: QuClient, client: Client, seconds: float) -> str | None:
+    """Read the root, increment a counter and read it back.  Return the failure, if any.  Raises OperationRefused."""
     who, counter = credentials_of(client), ((COUNTER, COUNTER_TYPE),)
     step = "read"
     with trio.move_on_after(seconds):

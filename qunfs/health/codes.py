@@ -1,0 +1,103 @@
+"""The kinds of problems, with the severity, impact and remedy of each."""
+
+from dataclasses import dataclass
+from enum import Enum, Flag, IntEnum, auto, unique
+from typing import Any
+
+
+class Severity(IntEnum):
+    """How bad a problem is.  The worst one decides the verdict of ``status --check``."""
+
+    NOTICE = 0
+    UNKNOWN = 1
+    WARNING = 2
+    CRITICAL = 3
+
+
+class Impact(Flag):
+    """What a server with a problem cannot be relied on for."""
+
+    NONE = 0
+    VOTES = auto()
+    """Taking part in operations."""
+    METADATA = auto()
+    BLOCKS = auto()
+    CONFIG = auto()
+    """Having, and being reached with, the newest cluster.toml."""
+
+
+NOTICE, UNKNOWN, WARNING, CRITICAL = Severity
+NONE, (VOTES, METADATA, BLOCKS, CONFIG) = Impact.NONE, Impact
+
+
+@unique
+class Code(Enum):
+    """A kind of problem.  The names are stable, because programs see them.  DIR and I in a remedy are filled in."""
+
+    UNAVAILABLE = CRITICAL, NONE, "fix the problems of the servers"
+    NO_SPACE = CRITICAL, NONE, "nothing can be created until there is free space; removing still works"
+    BLOCKS_UNWRITABLE = CRITICAL, NONE, "start more block servers, or free space on them"
+    RESIZE_PAUSED = CRITICAL, NONE, "if its command has ended, run where it began: qunfs resize DIR, or with --cancel"
+    REPLICA_DOWN = WARNING, VOTES | METADATA, "check the network, and its log"
+    REPLICA_STARTING = WARNING, VOTES, "start the other servers, or repair its links"
+    REPLICA_REBUILDING = WARNING, VOTES | METADATA, "wait for it: qunfs rebuild DIR --server I"
+    START_UNACKNOWLEDGED = WARNING, VOTES, "repair its links, and do not restore its disk meanwhile"
+    DISK_FULL = WARNING, VOTES, "free space on its disk"
+    DATA_DAMAGED = WARNING, METADATA, "check its disk, then run: qunfs rebuild DIR --server I --from-nothing"
+    CLOCK_WRONG = WARNING, VOTES, "set its clock"
+    LINK_BROKEN = WARNING, VOTES, "see to the network between them, and their logs, before you stop a server"
+    SERVER_LIES = WARNING, VOTES | METADATA | BLOCKS, "replace it: qunfs server replace DIR I"
+    CONFIG_OUTDATED = WARNING, CONFIG, "bring it the newest cluster.toml, and run there: qunfs reload DIR"
+    CONFIG_FORKED = WARNING, CONFIG, "compare the files, and bring one of them to all machines"
+    BLOCK_SERVER_DOWN = WARNING, VOTES | BLOCKS, "check the network, and the log of its replica"
+    BLOCK_SERVER_FAILING = WARNING, VOTES | BLOCKS, "check its disk, and the log of its replica"
+    BLOCKS_LOST = WARNING, BLOCKS, "see its log, and run: qunfs contents scrub DIR --quick"
+    # A full block server still serves its blocks, and new ones go to the others.
+    BLOCK_DISK_FULL = WARNING, NONE, "add space, or remove files and run: qunfs contents gc DIR"
+    BLOCK_SPACE_LOW = WARNING, NONE, "to free space, remove files and run: qunfs contents gc DIR"
+    SNAPSHOTS_HOLD_SPACE = WARNING, NONE, "the servers' operators can free it: qunfs snapshot drop DIR --since TIME"
+    FILES_UNREADABLE = WARNING, NONE, "restore or remove what this lists, then repeat it: qunfs contents scrub DIR"
+    SNAPSHOTS_DAMAGED = WARNING, NONE, "take a new snapshot; this names the damaged ones: qunfs contents scrub DIR"
+    COPIES_MISSING = WARNING, NONE, "when the block servers work, run: qunfs contents scrub DIR --quick"
+    UPKEEP_FAILED = WARNING, NONE, "see the log of upkeep"
+    UPKEEP_LATE = WARNING, NONE, "see its log, or start: qunfs upkeep DIR"
+    SNAPSHOT_MISSED = WARNING, NONE, "see the log of upkeep, or start: qunfs upkeep DIR"
+    RESIZE_UNFINISHED = WARNING, NONE, "bring it here, or if there is none yet, run where it began: qunfs resize DIR"
+    BLOCKS_UNKNOWN = UNKNOWN, BLOCKS, "upgrade it, or run this command on a client's machine"
+    SCRUB_UNKNOWN = UNKNOWN, NONE, "when operations work, run: qunfs contents scrub DIR --quick"
+    NO_CLIENT_KEYS = UNKNOWN, NONE, "run this command on a client's machine to see those"
+    CLIENT_OUTDATED = NOTICE, CONFIG, "bring the newest cluster.toml there"
+    CLIENT_CUT_OFF = NOTICE, CONFIG, "bring it the newest cluster.toml, or check its network"
+    CLOCK_SKEWED = NOTICE, NONE, "set it"
+    UPGRADE_UNFINISHED = NOTICE, NONE, "the next step is shown by: qunfs upgrade DIR"
+    RESIZE_RUNNING = NOTICE, NONE, "see: qunfs resize DIR"
+    MOUNT_KILLED = NOTICE, NONE, "unmount it, and mount again"
+    MOUNT_WAITING = NOTICE, NONE, "bring back the servers that it waits for"
+    UPDATES_REFUSED = NOTICE, NONE, "see the mount's log"
+
+    def __init__(self, severity: Severity, impact: Impact, remedy: str) -> None:
+        self.severity, self.impact, self.remedy = severity, impact, remedy
+
+
+@dataclass(frozen=True)
+class Problem:
+    """One thing that is wrong with a server, or with the cluster if ``server`` is None."""
+
+    code: Code
+    server: int | None
+    summary: str
+    """The line of ``status --check``, which scripts may match."""
+    detail: str = ""
+    """A longer form of the summary, with figures."""
+    remedy: str = ""
+    peers: tuple[int, ...] = ()
+    """The other ends of broken links."""
+
+    def __str__(self) -> str:
+        return self.detail or self.summary
+
+    def as_object(self) -> dict[str, Any]:
+        """Return the problem as ``--json`` has it."""
+        impact = [str(one.name).lower() for one in self.code.impact]
+        kind = {"code": self.code.name, "severity": self.code.severity.name.lower(), "impact": impact}
+        return kind | {"server": self.server, "summary": str(self), "remedy": self.remedy}

@@ -1,0 +1,139 @@
+"""Collect a view of the cluster.  All questions are asked at once, so that their timeouts do not add up."""
+
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from qunfs.base.exception_groups import main_error
+from qunfs.blocks import messages
+from qunfs.cluster import Cluster
+from qunfs.driver.registers import open_registers
+from qunfs.health import dial
+from qunfs.health.probe import run_probe
+from qunfs.health.replicas import CLOSED, SEALED, ClusterStatus, cut_off
+from qunfs.health.view import BlockServer, ClusterView, Probe, Records, Resize, Stage
+from qunfs.host import mounts
+from qunfs.net.tls import TlsIdentity
+from qunfs.protocol.model.errors import LocalError, MalformedMessage, QunfsError
+from qunfs.upkeep import collecting, notices, presence, records, scrubbing
+from qunfs.upkeep.schedule import jobs_on
+
+
+def collect(cluster: Cluster, client: str | None = None, seconds: float = 0.0, probe: bool = False) -> ClusterView:
+    """Return all that this machine can learn about the servers in use.  With ``probe``, also try to read and write.
+
+    Raises LocalError if the machine has no usable keys.
+    """
+    if client is None and not cluster.client_directory(cluster.client().name).is_dir():
+        for servers in cluster.sets():
+            if dial.server_keys(servers) is not None:
+                view = collect_servers(servers, None, seconds)
+                view.has_client_keys, view.resize = False, cluster.resize and Resize(Stage.UNKNOWN, [])
+                return view
+    new = None if cluster.resize is None else new_servers(cluster, client, seconds)
+    switched = new if new is not None and new.is_believed(new.replicas) else None
+    view = ClusterView(switched or ClusterStatus(cluster, ()), time.time(), probe=Probe() if probe else None)
+    _fill(view, view.cluster.client_tls(client), seconds, cluster.client(client).name)
+    if new is not None:
+        is_sealed = view.status.is_believed(one for one in view.status.silent() if view.status.cause(one) == SEALED)
+        stage = Stage.SWITCHED if switched else Stage.SEALED if is_sealed else Stage.COPYING
+        view.resize = Resize(stage, [server for server in new.silent() if new.cause(server) != CLOSED])
+    return view
+
+
+def collect_servers(cluster: Cluster, client: str | None = None, seconds: float = 0.0) -> ClusterView:
+    """Return the part of :func:`collect` that needs no quorum, for one set of servers.  The guard needs no more."""
+    view = ClusterView(ClusterStatus(cluster, ()), time.time())
+    _fill(view, dial.keys_here(cluster, client), seconds, None)
+    return view
+
+
+def new_servers(cluster: Cluster, client: str | None = None, seconds: float = 0.0) -> ClusterStatus:
+    """Call the new servers of a resize.  They answer a client only after the switch."""
+    new = cluster.sets()[-1]
+    return dial.status_as(new, new.client_tls(client), range(new.n), seconds)
+
+
+def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | None) -> None:
+    cluster, seconds = view.cluster, seconds or dial.TIMEOUT_S
+    if view.probe and cluster.client(client).rights != "rw":
+        raise LocalError(f"{client} may only read: check with a --client that may write")
+
+    def ask_replicas() -> None:
+        if not view.status.replicas:
+            view.status = dial.status_as(cluster, keys, range(cluster.n), seconds)
+        if any(cut_off(view.status)) and not view.probe:  # That client may just have been exiting.
+            view.status = dial.status_as(cluster, keys, range(cluster.n), seconds)
+
+    async def ask_blocks() -> None:
+        view.blocks = await trio.to_thread.run_sync(block_servers, cluster, keys, seconds, abandon_on_cancel=True)
+
+    async def ask_all() -> None:
+        async with trio.open_nursery() as nursery:
+            if view.probe:
+                nursery.start_soon(run_probe, cluster, cluster.client(client), seconds, view.probe)
+            if cluster.replicates_contents:
+                nursery.start_soon(ask_blocks)
+                if client is not None:
+                    nursery.start_soon(_read_records, cluster, client, seconds, view.records, bool(view.probe))
+            await trio.to_thread.run_sync(ask_replicas, abandon_on_cancel=True)
+
+    try:
+        trio.run(ask_all)
+    except BaseExceptionGroup as group:
+        raise main_error(group) from None
+    view.rows, (view.mounts, killed) = view.status.rows(), mounts.running_and_abandoned(cluster)
+    view.killed_mounts = [(record, mounts.ending(Path(record.mountpoint))) for record in killed]
+
+
+def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> dict[int, BlockServer]:
+    """Ask each block server for its usage, losses and snapshots."""
+    verbs, question = messages.STATUS_VERBS, messages.pack_question()
+
+    def parse(server: int, payload: bytes) -> Any:
+        kind, status, body = messages.parse_reply_untrusted(payload)
+        if (kind, status) != (messages.QUESTION, messages.Status.OK):
+            raise MalformedMessage(f"the reply to a status query is {messages.Status(status).name}")
+        return messages.parse_answer_untrusted(verbs[len(calls.replies[server])], question, body)
+
+    def result(server: int) -> BlockServer:
+        if len(calls.replies[server]) == len(verbs):
+            usage, condition, catalog = calls.replies[server]
+            return BlockServer(True, None, usage, condition.losses, catalog)
+        has_hung_up = server in calls.connected_at and server in calls.why and "malformed" not in calls.why[server]
+        return BlockServer(has_hung_up and keys.peer.kind == "server", calls.why.get(server))
+
+    calls = dial.Calls([bytes((messages.QUESTION, verb)) + question for verb in verbs], parse, seconds)
+    calls.run(cluster, keys, range(cluster.n), to_blocks=True)
+    return {server: result(server) for server in range(cluster.n)}
+
+
+async def _read_records(cluster: Cluster, client: str, seconds: float, found: Records, is_check: bool) -> None:
+    """Read the registers.  A check skips the mounts, and starts the first period of each upkeep job."""
+    unread = {one.name for one in cluster.clients if one.rights == "rw"}
+
+    async def read_mounts(name: str) -> None:
+        with suppress(QunfsError):
+            listed = await presence.mounts_of(registers, name)
+            found.mounts += [mount for mount in listed if not presence.is_here(cluster, mount)]
+            unread.remove(name)
+
+    async with open_registers(cluster, client=client) as registers, trio.open_nursery() as nursery:
+        nursery.cancel_scope.deadline = trio.current_time() + seconds
+        for name in () if is_check else unread:
+            nursery.start_soon(read_mounts, name)
+        with suppress(QunfsError):
+            if scrub := await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0}):
+                found.scrub = {**scrub, "suspects": presence.suspects_in(scrub, cluster.n)}
+            found.gc = await notices.read(registers, collecting.REGISTER, collecting.NOTICE) or None
+            for job in jobs_on(cluster):
+                if (record := await records.read(registers, job)) and record.at:
+                    found.upkeep[job] = record
+            found.is_complete = scrub != {}
+            for job in set(jobs_on(cluster)).difference(found.upkeep) if is_check else ():
+                await records.current(registers, job, client)
+    found.has_all_mounts = not unread
+    found.mounts.sort(key=lambda mount: (mount["host"], mount["mountpoint"]))

@@ -1,0 +1,70 @@
+"""The one rule for commands that stop or empty a server: at most t servers may be faulty, including that one.
+
+A lying server can report problems that it does not have, so each such command also has ``--force``.
+"""
+
+import shlex
+from collections.abc import Sequence
+from enum import Enum
+
+from qunfs.health.codes import BLOCKS, CONFIG, METADATA, VOTES, Code, Impact, Problem
+from qunfs.health.problems import problems
+from qunfs.health.view import ClusterView
+from qunfs.protocol.model.errors import LocalError
+
+
+class Action(Enum):
+    """What a command does to a server, what the others must be good for meanwhile, and the problems that it ignores."""
+
+    # The previous release hides its losses from other servers, which must not prevent an upgrade from it.
+    STOP = "cannot stop now", VOTES | METADATA | BLOCKS, Code.BLOCKS_UNKNOWN
+    ROTATE = "cannot get other keys now", VOTES | METADATA | BLOCKS | CONFIG
+    REBUILD = "cannot start empty now", VOTES | METADATA | BLOCKS
+    REPLACE = "cannot be replaced now", VOTES | METADATA | BLOCKS | CONFIG
+    RESIZE = "cannot be retired now", VOTES | METADATA | BLOCKS
+    # Waiting for a server that has just started.  Only a client can give it its blocks, and only afterwards.
+    JOIN = "is not ready", VOTES | METADATA
+
+    def __init__(self, refusal: str, needs: Impact, *ignored: Code) -> None:
+        self.refusal, self.needs, self.ignored = refusal, needs, ignored
+
+
+def faults(view: ClusterView, action: Action) -> list[Problem]:
+    """Return the problems that make a server count as faulty for an action."""
+    return [one for one in problems(view) if one.code.impact & action.needs and one.code not in action.ignored]
+
+
+def obstacles(view: ClusterView, action: Action, server: int | None = None) -> list[Problem]:
+    """Return the problems that forbid an action on a server, or on a healthy one if ``server`` is None.
+
+    With t = 0 operations wait in any case, and it is enough that nothing else is wrong.  A resize tolerates no known
+    fault, because it retires all servers at once.
+    """
+    found = faults(view, action)
+    others = [one for one in found if server is None or (one.server != server and one.peers != (server,))]
+    if action is Action.RESIZE or len({one.server for one in others} - {None}) >= view.cluster.t:
+        return others
+    return [one for one in others if one.server is None]
+
+
+def require(view: ClusterView, action: Action, server: int) -> None:
+    """Raise LocalError if anything forbids an action."""
+    if found := obstacles(view, action, server):
+        status = f"qunfs status {shlex.quote(str(view.cluster.directory))}"
+        raise LocalError(f"server {server} {action.refusal}: {describe(found)}. See: {status}; --force does it anyway")
+
+
+def faults_left(view: ClusterView) -> int:
+    """Return how many more servers may fail, with the loss of their disks."""
+    return max(0, view.cluster.t - len({one.server for one in faults(view, Action.REBUILD)}))
+
+
+def still_restarting(view: ClusterView, server: int) -> list[Problem]:
+    """Return a server's problems that keep it from counting as back.  Those that no restart cures do not."""
+    lasting = (Code.DISK_FULL, Code.DATA_DAMAGED, Code.CLOCK_WRONG, Code.SERVER_LIES)
+    return [one for one in faults(view, Action.JOIN) if one.server == server and one.code not in lasting]
+
+
+def describe(found: Sequence[Problem]) -> str:
+    """Join problems into one line."""
+    return "; ".join(map(str, found))

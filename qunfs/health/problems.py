@@ -1,0 +1,237 @@
+"""Derive the problems of a cluster, and one verdict, from a view.  Nothing here does I/O."""
+
+import re
+import shlex
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from qunfs.base.words import counted, named
+from qunfs.blocks.placing import copies
+from qunfs.health import replicas
+from qunfs.health.codes import CRITICAL, UNKNOWN, WARNING, Code, Problem
+from qunfs.health.replicas import REMEDIES, ClusterStatus
+from qunfs.health.view import ClusterView, Stage, level_of
+from qunfs.host.mounts import REFUSED
+from qunfs.protocol.model.quorum import mask_of, servers_of
+from qunfs.snapshots.schedule import is_missed
+from qunfs.upkeep.schedule import period_s
+from qunfs.upkeep.shortage import shortage_of
+
+_UNACKNOWLEDGED: Final = "serves, but too few others have noted how recent its data is"
+
+
+class Health(IntEnum):
+    """The verdict of a check, which is also its exit code, as monitoring plug-ins have them."""
+
+    HEALTHY = 0
+    DEGRADED = 1
+    DOWN = 2
+    UNKNOWN = 3
+
+
+class Verdict(NamedTuple):
+    """The result of a check, with a line for each problem."""
+
+    health: Health
+    summary: str
+    problems: tuple[str, ...] = ()
+
+
+def problems(view: ClusterView) -> list[Problem]:
+    """Return all problems, the worst first."""
+    where = shlex.quote(str(view.cluster.directory))
+
+    def with_remedy(one: Problem) -> Problem:
+        values = {"DIR": where, "I": str(one.server)}
+        remedy = re.sub(r"(?<= )(DIR|I)\b", lambda match: values[match[0]], one.remedy or one.code.remedy)
+        return one if one.code is Code.MOUNT_KILLED else replace(one, remedy=remedy)  # That one has a user's path.
+
+    found = [*_of_resize(view), *_of_service(view), *_of_replicas(view), *_of_links(view.status), *_of_clients(view)]
+    if view.cluster.replicates_contents:
+        found += [*_of_block_servers(view), *_of_scrub(view), *_of_upkeep(view)]
+    return sorted(map(with_remedy, found), key=lambda one: -one.code.severity)
+
+
+def verdict(view: ClusterView) -> Verdict:
+    """Return the verdict that the worst problem implies."""
+    found, n = [one for one in problems(view) if one.code.severity >= UNKNOWN], view.cluster.n
+    lines = tuple(_line(one) for one in found if one.code.severity is not CRITICAL)
+    if not found:
+        blocks = f" and {counted(n, 'block server')}" if view.cluster.replicates_contents else ""
+        return Verdict(Health.HEALTHY, f"reads and writes work, with {counted(n, 'replica')}{blocks}")
+    if found[0].code is Code.RESIZE_PAUSED:  # That every server is sealed is no news.
+        return Verdict(Health.DOWN, _line(found[0]))
+    if found[0].code.severity is CRITICAL:
+        return Verdict(Health.DOWN, found[0].summary, lines)
+    summary = f"{'reads and writes work' if view.probe else 'a quorum answers'}; {counted(len(lines), 'problem')}"
+    return Verdict(Health.DEGRADED if found[0].code.severity is WARNING else Health.UNKNOWN, summary, lines)
+
+
+def _line(one: Problem) -> str:
+    """Return a line of the check.  Scripts match these, so the short ones stay without a remedy."""
+    return f"{one.summary}; {one.remedy}" if one.server is None or one.code is Code.BLOCKS_LOST else one.summary
+
+
+def date(seconds: float) -> str:
+    """Format a time as local time."""
+    return time.strftime("%Y-%m-%d %H:%M", time.localtime(min(seconds, 2**33)))
+
+
+def _of_resize(view: ClusterView) -> Iterator[Problem]:
+    if view.resize is None:
+        return
+    (stage, absent), (old, new) = view.resize, map(level_of, view.cluster.sets())
+    what = "names and contents have" if view.cluster.replicates_contents else "names have"
+    if stage is Stage.SWITCHED:
+        text = "this machine lacks the last cluster.toml of a resize, so upkeep and commands fail"
+        detail = f"a resize has switched to the new servers, so {what} {new}; {text}"
+        yield Problem(Code.RESIZE_UNFINISHED, None, text, detail)
+    elif stage is Stage.SEALED and (view.probe is None or view.probe.failure):
+        text = f"the servers are sealed for a resize to {new}, and all operations wait"
+        yield Problem(Code.RESIZE_PAUSED, None, text)
+    else:
+        silent = f"; no answer from new {named('server', absent)}" if absent else ""
+        text = f"a resize to {new} is under way; until the switch, {what} {old}{silent}"
+        yield Problem(Code.RESIZE_RUNNING, None, text)
+
+
+def _of_service(view: ClusterView) -> Iterator[Problem]:
+    """Yield what keeps operations from working.  A real attempt outranks what the replicas say."""
+    status = view.status
+    if view.probe and view.probe.failure:
+        yield Problem(Code.UNAVAILABLE, None, view.probe.failure)
+    elif view.probe is None and (waiting := replicas.what_is_missing(status)):
+        yield Problem(Code.UNAVAILABLE, None, f"operations wait {waiting}")
+    free = status.those(lambda one: not one.is_full)
+    if len(free) < len(status.replicas) and view.cluster.quorums.lacking(mask_of(free)):
+        yield Problem(Code.NO_SPACE, None, "nothing can be created: too few replicas have free space")
+    if not view.has_client_keys:
+        what = "scrubs, upkeep and other mounts, or " if view.cluster.replicates_contents else ""
+        yield Problem(Code.NO_CLIENT_KEYS, None, f"a server's keys do not show {what}whether reads and writes work")
+    if replicas.is_upgrading(status):
+        yield Problem(Code.UPGRADE_UNFINISHED, None, "an upgrade is unfinished")
+
+
+def _silent(code: Code, noun: str, server: int, reason: str | None, view: ClusterView) -> Problem:
+    cause = replicas.cause_of(reason)
+    is_stopped = bool(view.rows) and view.rows[server]["state"] == replicas.NOT_RUNNING
+    remedy = "start what does not run: qunfs up DIR" if is_stopped else REMEDIES.get(cause, "")
+    summary = f"{noun} {server}: {cause}"
+    return Problem(code, server, summary, "" if cause in ("refused", "time-out") else f"{summary}; {reason}", remedy)
+
+
+def _of_replicas(view: ClusterView) -> Iterator[Problem]:
+    status = view.status
+    latest, forks, clocks = replicas.newest(status), replicas.forked(status), replicas.skewed_clocks(status)
+    for server in status.silent():
+        yield _silent(Code.REPLICA_DOWN, "replica", server, status.why.get(server), view)
+    for server, one in status.replicas.items():
+        name, damaged, version = f"replica {server}", int(one.count("damaged_objects")), one.file_version or latest
+        damage = f"{name} has damaged data in {counted(damaged, 'object')}"
+        progress, outdated = replicas.progress(server, one), f"{name} uses version {version}, not {latest}"
+        for code, applies, text, detail in (
+            (Code.CLOCK_WRONG, server in status.wrong_clocks, "clock", clocks.get(server, "")),
+            (Code.REPLICA_REBUILDING, one.is_rebuilding, "is learning its data from the others", progress),
+            (Code.REPLICA_STARTING, one.is_starting, replicas.STARTING, ""),
+            (Code.START_UNACKNOWLEDGED, one.is_unnoted, _UNACKNOWLEDGED, ""),
+            (Code.DISK_FULL, one.is_full, "disk full", ""),
+            (Code.DATA_DAMAGED, damaged > 0, "has damaged data", damage),
+            (Code.CONFIG_OUTDATED, version < latest, "goes by an older cluster.toml", outdated),
+            (Code.CONFIG_FORKED, server in forks, "goes by a fork of this machine's cluster.toml", ""),
+        ):
+            if applies:
+                yield Problem(code, server, f"{name}: {text}", detail)
+    yield from (Problem(Code.CLOCK_SKEWED, who, text) for who, text in clocks.items() if who not in status.wrong_clocks)
+    liars = {suspect["server"] for suspect in replicas.suspects(status, view.mounts) if suspect["proof"]}
+    for server in sorted(liars.union(view.probe.liars if view.probe else ())):
+        yield Problem(Code.SERVER_LIES, server, f"server {server}: proven to lie")
+
+
+def _of_links(status: ClusterStatus) -> Iterator[Problem]:
+    """Yield a problem for each replica that reports a broken link.  So a liar can only make itself count as faulty."""
+    alike: dict[tuple[int, str, bool], list[int]] = {}
+    for link in replicas.broken_links(status):
+        alike.setdefault((link.server, link.cause, link.confirmed), []).append(link.cannot_reach)
+    for (server, cause, confirmed), peers in alike.items():
+        cannot = "cannot reach" if confirmed else "says that it cannot reach"
+        text = f"replica {server}: {cannot} {named('replica', peers)} ({cause})"
+        yield Problem(Code.LINK_BROKEN, server, text, peers=tuple(peers))
+
+
+def _of_clients(view: ClusterView) -> Iterator[Problem]:
+    latest = replicas.newest(view.status)
+    for one in replicas.older_here(view.status, view.mounts):
+        yield Problem(Code.CLIENT_OUTDATED, None, f"{one.text}, not {latest}")
+    for name, missed in replicas.cut_off(view.status):
+        for server in servers_of(missed):
+            yield Problem(Code.CLIENT_CUT_OFF, server, f"client {name} does not reach replica {server}")
+    for record in view.mounts:
+        if record.waiting:
+            yield Problem(Code.MOUNT_WAITING, None, f"{record.mountpoint}: {record.waiting}")
+        if refused := int(record.statistics.get(REFUSED, 0)):
+            text = f"{record.mountpoint}: replicas refused {counted(refused, 'acknowledged update')}"
+            yield Problem(Code.UPDATES_REFUSED, None, text)
+    for record, command in view.killed_mounts:
+        text = f"{record.mountpoint} (process {record.pid}, {record.client}) was killed"
+        yield Problem(Code.MOUNT_KILLED, None, text, remedy=f"first: {command}")
+
+
+def _of_block_servers(view: ClusterView) -> Iterator[Problem]:
+    failures, writable, needed = view.probe.block_failures if view.probe else {}, 0, copies(view.cluster.quorums)
+    for server, one in view.blocks.items():
+        name = f"block server {server}"
+        if not one.is_up:
+            yield _silent(Code.BLOCK_SERVER_DOWN, "block server", server, one.reason, view)
+        elif one.is_full:
+            yield Problem(Code.BLOCK_DISK_FULL, server, f"{name}: disk full")
+        elif server in failures:
+            yield Problem(Code.BLOCK_SERVER_FAILING, server, f"{name}: {failures[server]}")
+        else:
+            writable += 1
+        if one.losses:
+            yield Problem(Code.BLOCKS_LOST, server, f"{name}: has lost blocks")
+        elif one.is_up and one.losses is None:
+            yield Problem(Code.BLOCKS_UNKNOWN, server, f"{name}: tells only clients whether it has lost blocks")
+    if writable < needed:
+        text = f"{counted(writable, 'block server')} can store a block, and each block needs {needed}"
+        yield Problem(Code.BLOCKS_UNWRITABLE, None, text)
+    usages = [one.usage for one in view.blocks.values() if one.usage]
+    if shortage_of(view.cluster, usages).disks or any(one.is_full for one in view.blocks.values()):
+        yield Problem(Code.BLOCK_SPACE_LOW, None, "block servers are short of room")
+        if view.snapshots():
+            yield Problem(Code.SNAPSHOTS_HOLD_SPACE, None, "snapshots hold removed files")
+
+
+def _of_scrub(view: ClusterView) -> Iterator[Problem]:
+    if view.has_client_keys and not view.records.is_complete:
+        yield Problem(Code.SCRUB_UNKNOWN, None, "the outcome of the last scrub could not be read or verified")
+    for code, key, noun, text in (
+        (Code.FILES_UNREADABLE, "lost_files", "file", "that cannot be read in full"),
+        (Code.SNAPSHOTS_DAMAGED, "damaged_snapshots", "snapshot", "that cannot be read in full"),
+        (Code.COPIES_MISSING, "short", "block", "with too few copies"),
+    ):
+        if count := (view.records.scrub or {}).get(key):
+            yield Problem(code, None, f"the last scrub found {counted(count, noun)} {text}")
+
+
+def _of_upkeep(view: ClusterView) -> Iterator[Problem]:
+    """Yield the jobs that fail or are late.  A cluster that has just started gets time to catch up."""
+    status, now = view.status, view.now
+    uptimes = [0.0] * len(status.silent()) + [one.count("uptime_s") for one in status.replicas.values()]
+    up_s = sorted(uptimes)[len(uptimes) // 2]
+    for job, record in view.records.upkeep.items():
+        every_s = period_s(view.cluster, job)
+        if record.failures:
+            remedy = f"it is tried again, or run: qunfs contents {job} DIR"
+            yield Problem(Code.UPKEEP_FAILED, None, f"{job} failed: {record.trouble}", remedy=remedy)
+        elif up_s > min(every_s, 3600) + 3 * record.took_s and now > record.late(every_s):
+            remedy = f"{record.runner} is still at it" if record.runner and now < record.due(every_s) else ""
+            yield Problem(Code.UPKEEP_LATE, None, f"no {job} has ended since {date(record.since)}", remedy=remedy)
+    if (snapshots := view.snapshots()) is not None:
+        newest_s = max((one.at_ns // 10**9 for one in snapshots if one.at_ns / 1e9 < now + 600), default=0)
+        if is_missed(view.cluster, newest_s, now, up_s):
+            since = f"since {date(newest_s)}" if newest_s else "by the schedule"
+            yield Problem(Code.SNAPSHOT_MISSED, None, f"no snapshot has been taken {since}")

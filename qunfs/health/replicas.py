@@ -1,0 +1,320 @@
+"""The replicas' status replies, and the facts that follow from them.
+
+A replica may lie.  What it says about others counts only if more replicas say so than can lie.
+"""
+
+import errno
+import os
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from qunfs.base.words import named
+from qunfs.cluster import Cluster, gate
+from qunfs.cluster.history import link_of
+from qunfs.host.mounts import MountRecord
+from qunfs.host.processes import replica_pid
+from qunfs.objects.ids import part_of_files
+from qunfs.protocol.model.errors import ahead_or_behind
+from qunfs.protocol.model.evidence import Finding, Ground, is_vouched_for, text_of
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.quorum import ThresholdQuorums, completing, mask_of, servers_of
+from qunfs.scan.replica_status import ReplicaStatus
+
+Answers = Sequence[Mapping[str, Any] | None]
+"""Each replica's answer, or None if it has not answered."""
+Row = dict[str, Any]
+
+NOT_RUNNING: Final = "not running"
+"""The state of a replica of this machine that has no process.  One elsewhere that does not answer is silent."""
+REFUSED_S: Final = DEFAULT_LIMITS.client_time_window_ns / 1e9
+"""A correct replica refuses the updates of a client whose clock is further off."""
+WORTH_TELLING_S: Final = 5.0
+"""The smallest clock skew that is reported.  A busy machine replies some seconds late."""
+STARTING: Final = "is starting, and waits until enough others have answered it"
+_NOBODY: Final = os.strerror(errno.ECONNREFUSED)
+Suspect = dict[str, Any]
+_UNLESS: Final = "; unless who tells it lies"
+_LATEST_NS: Final = 1 << 62
+_GROUNDS: Final = {ground.value: ground for ground in (Ground.WRONG_DATA, Ground.MALFORMED)}
+"""A replica can see these things of another."""
+
+CLOCK: Final = "clock"
+OTHER_RELEASE: Final = "another release"
+SEALED: Final = "sealed"
+CLOSED: Final = "not open yet"
+_OTHER: Final = "unreachable"
+_SIGNS: Final = {
+    SEALED: gate.SEALED,
+    CLOSED: gate.CLOSED,
+    "refused": os.strerror(errno.ECONNREFUSED),
+    "time-out": "no answer|timed out",
+    "wrong certificate": "certificate verify failed|shows the certificate of|certificate is not in the cluster",
+    "another cluster.toml": "alert (unknown ca|bad certificate|certificate unknown|decrypt error)",
+    OTHER_RELEASE: "speaks another protocol",
+    "unknown host": "cannot look up the name",
+    "malformed reply": "malformed message",
+}
+"""Each cause has a pattern, which matches the reason for which a connection has failed."""
+REMEDIES: Final = {
+    SEALED: "a resize is switching to other servers, or has done so",
+    CLOSED: "it is a new server of a resize, and lacks the last cluster.toml",
+    "refused": "nothing listens at that address; start the server there, or see its log",
+    "time-out": "its host is down or overloaded, its process hangs, or a firewall drops packets",
+    "wrong certificate": "if it has new keys, fetch the newest cluster.toml; else see who has its port",
+    "another cluster.toml": "bring it the newest file and run qunfs reload, unless this client was removed",
+    OTHER_RELEASE: "it, or this program, is too old for the cluster's protocol; see: qunfs upgrade DIR",
+    "unknown host": "check the name in cluster.toml, and the name service",
+}
+
+
+def cause_of(reason: str | None) -> str:
+    """Return the cause of a server's silence.  Without a reason, the connection or the question is still waiting."""
+    return next((cause for cause, sign in _SIGNS.items() if re.search(sign, reason or "no answer")), _OTHER)
+
+
+class ClusterStatus:
+    """The replies of all replicas.  ``why`` has the known reasons for which some have not answered."""
+
+    def __init__(self, cluster: Cluster, answers: Answers, why: Mapping[int, str] | None = None) -> None:
+        self.cluster, self.why = cluster, dict(why or {})
+        self.replicas = {server: ReplicaStatus(told) for server, told in enumerate(answers) if told is not None}
+        ahead = {server: one.clock_ahead_s for server, one in self.replicas.items() if one.clock_ahead_s is not None}
+        ordered = sorted(ahead.values()) or [0.0]
+        self.clock_ahead_s = (ordered[len(ordered) // 2] + ordered[(len(ordered) - 1) // 2]) / 2
+        """Most replicas' clocks are so far ahead of this machine's."""
+        self.clocks_off_s = {server: seconds - self.clock_ahead_s for server, seconds in ahead.items()}
+        self.wrong_clocks = [server for server, off in self.clocks_off_s.items() if abs(off) > REFUSED_S]
+        """These replicas refuse the updates of a client whose clock agrees with most."""
+
+    def those(self, test: Callable[[ReplicaStatus], object]) -> list[int]:
+        """Return the replicas that have answered and pass a test."""
+        return [server for server, one in self.replicas.items() if test(one)]
+
+    def is_believed(self, servers: Iterable[int]) -> bool:
+        """Return whether these are more servers than can lie."""
+        return self.cluster.quorums.exceeds_malevolent(mask_of(list(servers)))
+
+    def highest(self, claims: Mapping[int, int]) -> int:
+        """Return the highest number that more servers claim, or exceed, than can lie.  That is 0 if too few have."""
+        server = completing(self.cluster.quorums.exceeds_malevolent, sorted(claims, key=lambda one: -claims[one]))
+        return 0 if server is None else claims[server]
+
+    def silent(self) -> list[int]:
+        """Return the replicas that have not answered."""
+        return [server for server in range(self.cluster.n) if server not in self.replicas]
+
+    def cause(self, server: int) -> str | None:
+        """Return in a word or two why a replica takes no part."""
+        if server not in self.replicas:
+            return cause_of(self.why.get(server))
+        return CLOCK if server in self.wrong_clocks else None
+
+    def unreached(self, server: int) -> dict[int, str]:
+        """Return the servers that a replica cannot reach, with causes in place of its own untrusted words."""
+        told = self.replicas[server].unreached if server in self.replicas else {}
+        return {other: cause_of(told[other]) for other in range(self.cluster.n) if other in told and other != server}
+
+    def rows(self) -> list[Row]:
+        """Return the replicas as ``status --json`` has them.  This looks for their processes on this machine."""
+        rows = []
+        for server, address in enumerate(self.cluster.servers):
+            one, pid = self.replicas.get(server), replica_pid(self.cluster, server)
+            row = dict(one.values) if one else {}
+            if one and one.clock_ahead_s is not None:
+                row["clock_ahead_s"] = one.clock_ahead_s
+            row |= {"server": server, "address": f"{address.host}:{address.port}", "pid": pid}
+            if one is None and server in self.why:
+                row["reason"] = self.why[server]
+            row["cause"] = self.cause(server)
+            row["unreached"] = [{"server": other, "cause": cause} for other, cause in self.unreached(server).items()]
+            is_absent = pid is None and self.why.get(server, _NOBODY).endswith(_NOBODY)
+            row["state"] = "running" if one else NOT_RUNNING if is_absent and self.cluster.is_here(server) else "silent"
+            rows.append(row)
+        return rows
+
+
+def what_is_missing(status: ClusterStatus) -> str | None:
+    """Return what operations wait for, or None if a quorum is ready and has the right time."""
+    quorums = status.cluster.quorums
+    usable = mask_of(status.those(lambda one: one.is_ready)) & ~mask_of(status.wrong_clocks)
+    if not (needed := quorums.lacking(usable)):
+        return None
+    waiting = f"for {needed} of the replicas {', '.join(map(str, quorums.helping(usable)))}"
+    if needed == 1 or isinstance(quorums, ThresholdQuorums):
+        return waiting
+    return f"{waiting}, such as {', '.join(map(str, quorums.completion(usable)))}"
+
+
+def progress(server: int, status: ReplicaStatus) -> str:
+    """Return a line that says how far a replica is that is not ready."""
+    if status.is_starting:
+        return f"server {server} {STARTING}"
+    done, part, size = map(status.count, ("objects_learnt", "learnt_part", "synced_bytes"))
+    if part >= 1:
+        far = f"{done:,.0f} objects, {int(status.count('objects_unsettled')):,} left that clients have left half done"
+    elif done and (share := part_of_files(part * 2**64)):  # an estimate, from how far it is in the order of ids
+        digits = 0 if done / share < 10_000 else -3
+        far = f"{round(done, digits):,.0f} of about {round(done / share, digits):,.0f} objects"
+    else:
+        far = "it has just begun"
+    return f"server {server} is rebuilding: {far}" + (f", {size / 1e6:,.1f} MB" if size else "")
+
+
+def skewed_clocks(status: ClusterStatus) -> dict[int | None, str]:
+    """Describe each clock that differs from those of most replicas.  None stands for this machine."""
+    usual, found = status.clock_ahead_s, dict[int | None, str]()
+    if abs(usual) > WORTH_TELLING_S:
+        refused = "; replicas refuse what is changed from here" if abs(usual) > REFUSED_S else ""
+        found[None] = f"this machine's clock is {ahead_or_behind(-usual)} those of the replicas{refused}"
+    for server, off in status.clocks_off_s.items():
+        if abs(off) > WORTH_TELLING_S:
+            refuses = "; it refuses updates, and counts as faulty" if server in status.wrong_clocks else ""
+            found[server] = f"replica {server}'s clock is {ahead_or_behind(off)} the others'{refuses}"
+    return found
+
+
+def clock_warnings(status: ClusterStatus) -> list[str]:
+    """Return the warnings about clocks that a starting mount or server prints."""
+    told = [f"{text}: set it" for text in skewed_clocks(status).values()]
+    wrong, silent = len(status.wrong_clocks), len(status.silent())
+    if wrong and status.cluster.quorums.lacking(mask_of(list(status.replicas)) & ~mask_of(status.wrong_clocks)):
+        told.append(
+            f"{wrong} with a wrong clock and {silent} that do not answer are {wrong + silent} faults, more than "
+            f"this cluster tolerates (t={status.cluster.t}): updates wait"
+        )
+    return told
+
+
+class BrokenLink(NamedTuple):
+    """A broken link between two replicas that both answer.  It is ``confirmed`` if both ends report it."""
+
+    server: int
+    cannot_reach: int
+    cause: str
+    confirmed: bool
+
+
+def broken_links(status: ClusterStatus) -> list[BrokenLink]:
+    """Return a link for each end that tells of it.  Links to a silent replica are left out, since they are no news."""
+    causes = {
+        (server, other): cause
+        for server in status.replicas
+        for other, cause in status.unreached(server).items()
+        if other in status.replicas
+    }
+    return [BrokenLink(one, other, cause, (other, one) in causes) for (one, other), cause in causes.items()]
+
+
+def protocol_of(status: ClusterStatus) -> int:
+    """Return the cluster's protocol: that of this machine's file, or a later one that correct replicas have."""
+    return max(status.cluster.protocol, status.highest({at: one.protocol for at, one in status.replicas.items()}))
+
+
+def is_upgrading(status: ClusterStatus) -> bool:
+    """Return whether some replica could or should use a later protocol than it does."""
+    return any(one.protocol < max(one.newest_protocol, protocol_of(status)) for one in status.replicas.values())
+
+
+@dataclass(frozen=True, slots=True)
+class Older:
+    """Somebody who needs the newest cluster.toml.  ``version`` is None if nobody knows which one it has."""
+
+    who: str
+    version: int | None
+    text: str
+
+
+def newest(status: ClusterStatus) -> int:
+    """Return the newest version that certainly exists: this machine's, or one that more replicas have than can lie."""
+    told = {server: one.file_version for server, one in status.replicas.items() if one.file_version}
+    return max(status.cluster.version, status.highest(told))
+
+
+def forked(status: ClusterStatus) -> list[int]:
+    """Return the replicas whose file differs from the one with the same version in this machine's history."""
+    known = {*status.cluster.history, link_of(status.cluster)}
+    versions = {version for version, _ in known}
+    return status.those(
+        lambda one: one.file_version in versions and one.file_hash and (one.file_version, one.file_hash) not in known
+    )
+
+
+def older_here(status: ClusterStatus, records: Sequence[MountRecord]) -> list[Older]:
+    """Return this machine and its mounts if they need the newest file.  Removed clients never use it."""
+    cluster, names = status.cluster, {client.name for client in status.cluster.clients}
+    users = [("this machine", cluster.version, f"{cluster.directory} has")]
+    users += [(one.mountpoint, one.file_version, f"{one.mountpoint} uses") for one in records if one.client in names]
+    return [Older(who, has, f"{text} version {has}") for who, has, text in users if has < newest(status)]
+
+
+def older(status: ClusterStatus, records: Sequence[MountRecord]) -> list[Older]:
+    """Return the machine, mounts, replicas and clients that need the newest file."""
+    latest, forks, found = newest(status), forked(status), older_here(status, records)
+    for server, one in status.replicas.items():
+        version = one.file_version
+        if server in forks:
+            text = f"replica {server} has another version {version}, a fork: first compare with qunfs client list"
+            found.append(Older(f"replica {server}", version, text))
+        elif version is not None and version < latest:
+            found.append(Older(f"replica {server}", version, f"replica {server} uses version {version}"))
+    for client, missed in cut_off(status):
+        text = (
+            f"client {client} does not reach {named('replica', servers_of(missed))}, as if its cluster.toml were older"
+        )
+        found.append(Older(f"client {client}", None, text))
+    return found
+
+
+def cut_off(status: ClusterStatus) -> Iterator[tuple[str, int]]:
+    """Yield each connected client that misses some running replicas, with a bitmap of those."""
+    answering = mask_of(list(status.replicas))
+    for client in status.cluster.clients:
+        served = mask_of([server for server, one in status.replicas.items() if client.index in one.clients])
+        if answering & ~served and status.cluster.quorums.exceeds_malevolent(served):
+            yield client.name, answering & ~served
+
+
+def as_suspect(finding: Finding) -> Suspect:
+    """Return a finding as mounts publish it, with times in seconds since the epoch."""
+    return {
+        "server": finding.server,
+        "evidence": finding.ground.value,
+        "proof": finding.proof,
+        "count": finding.times,
+        "first": finding.first_ns / 1e9,
+        "last": finding.last_ns / 1e9,
+        "text": finding.text,
+    }
+
+
+def of_blocks(finding: Finding) -> Finding:
+    """Reword a finding against a block server, so that nobody takes it for one against the replica beside it."""
+    return finding._replace(text=f"its block server: {finding.text}")
+
+
+def hearsay(told: Sequence[Suspect], teller: str) -> list[Suspect]:
+    """Return what a client has published, but not as proof, since that client may be malevolent itself."""
+    return [{**one, "proof": False, "text": one["text"] + _UNLESS, "told_by": teller} for one in told]
+
+
+def suspects(status: ClusterStatus, records: Sequence[MountRecord], others: Sequence[Suspect] = ()) -> list[Suspect]:
+    """Return the evidence against replicas, by replica and with proof first.  This machine's mounts are believed."""
+    told = [{**suspect, "told_by": record.mountpoint} for record in records for suspect in record.suspects]
+    told += [*_told_by_replicas(status), *others]
+    return sorted(told, key=lambda suspect: (suspect["server"], not suspect["proof"]))
+
+
+def _told_by_replicas(status: ClusterStatus) -> Iterator[Suspect]:
+    stories: dict[tuple[int, Ground], dict[int, tuple[int, int, int]]] = {}
+    for teller, one in status.replicas.items():
+        for server, name, times, first, last in one.suspects:
+            if name in _GROUNDS and 0 <= server < status.cluster.n and times > 0 and 0 <= first <= last < _LATEST_NS:
+                stories.setdefault((server, _GROUNDS[name]), {})[teller] = (times, first, last)
+    for (server, ground), by_teller in stories.items():
+        proof = is_vouched_for(status.cluster.quorums, server, by_teller)
+        counts, firsts, lasts = zip(*by_teller.values(), strict=True)
+        text = text_of(ground, max(counts), (), "") + ("" if proof else _UNLESS)
+        finding = Finding(server, ground, proof, max(counts), min(firsts), max(lasts), text)
+        yield {**as_suspect(finding), "told_by": named("replica", sorted(by_teller))}

@@ -1,0 +1,104 @@
+"""Everything that is known about a cluster at one moment, as plain values."""
+
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Any, NamedTuple
+
+from qunfs.base.words import counted
+from qunfs.blocks.messages import Entered, Usage
+from qunfs.blocks.names import SEALED_BYTES_MAX
+from qunfs.cluster import Cluster
+from qunfs.health.replicas import ClusterStatus
+from qunfs.host.mounts import MountRecord
+from qunfs.snapshots.catalog import Listing, believed
+from qunfs.upkeep.notices import Notice
+from qunfs.upkeep.schedule import Record
+
+
+@dataclass
+class BlockServer:
+    """A block server's answers.  Those of protocol 13 and earlier greet another server, but tell it nothing."""
+
+    is_up: bool
+    reason: str | None = None
+    usage: Usage | None = None
+    losses: int | None = None
+    catalog: list[Entered] | None = None
+
+    @property
+    def is_full(self) -> bool:
+        """True if it has no space for another block."""
+        return self.usage is not None and self.usage.free < SEALED_BYTES_MAX
+
+
+@dataclass
+class Records:
+    """What clients have recorded in registers, which only a client can read."""
+
+    is_complete: bool = False
+    """True if the outcomes of scrubs and upkeep could be read and verified."""
+    scrub: Notice | None = None
+    gc: Notice | None = None
+    upkeep: dict[str, Record] = field(default_factory=dict)
+    mounts: list[Notice] = field(default_factory=list)
+    """The mounts of other machines."""
+    has_all_mounts: bool = False
+
+
+@dataclass
+class Probe:
+    """What went wrong in a real read and write."""
+
+    failure: str | None = None
+    block_failures: dict[int, str] = field(default_factory=dict)
+    liars: set[int] = field(default_factory=set)
+
+
+class Stage(StrEnum):
+    """The stage of a resize, as a client sees it."""
+
+    COPYING = "copying"
+    SEALED = "sealed"
+    SWITCHED = "switched"
+    """The new servers are open, and this machine lacks the file that has them alone."""
+    UNKNOWN = "unknown"
+
+
+class Resize(NamedTuple):
+    """The progress of a resize.  ``absent`` has the new servers that cannot be reached."""
+
+    stage: Stage
+    absent: list[int]
+
+
+@dataclass
+class ClusterView:
+    """The facts from which problems are derived."""
+
+    status: ClusterStatus
+    now: float
+    rows: list[dict[str, Any]] = field(default_factory=list)
+    """The replicas with their local processes, as ``status --json`` has them."""
+    blocks: dict[int, BlockServer] = field(default_factory=dict)
+    mounts: list[MountRecord] = field(default_factory=list)
+    killed_mounts: list[tuple[MountRecord, str]] = field(default_factory=list)
+    """The killed mounts of this machine, each with the command that unmounts it."""
+    has_client_keys: bool = True
+    records: Records = field(default_factory=Records)
+    resize: Resize | None = None
+    probe: Probe | None = None
+
+    @property
+    def cluster(self) -> Cluster:
+        """The cluster, with the set of servers that was asked."""
+        return self.status.cluster
+
+    def snapshots(self) -> list[Listing] | None:
+        """Return the snapshots, oldest first, or None if too few block servers have answered."""
+        catalogs = {server: one.catalog for server, one in self.blocks.items() if one.catalog is not None}
+        return believed(self.cluster.b, catalogs) if len(catalogs) >= self.cluster.n - self.cluster.t else None
+
+
+def level_of(cluster: Cluster) -> str:
+    """Format a cluster's fault level."""
+    return f"b={cluster.b}, t={cluster.t} ({counted(cluster.n, 'server')})"

@@ -1,0 +1,76 @@
+"""Made-up views: a healthy one, and one for each problem code.  Server 0 is the one that has the problem."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+from qunfs.blocks.messages import Entered, Usage
+from qunfs.health.replicas import ClusterStatus
+from qunfs.health.view import BlockServer, ClusterView, Probe, Records, Resize, Stage
+from qunfs.upkeep.schedule import Record
+
+NOW, DAY = 4_000_000_000, 86400
+FULL = Usage(0, 0, 0, 0, 1 << 40, {})
+SNAPSHOT = Entered(bytes(32), 1, False, NOW * 10**9, (NOW + DAY) * 10**9)
+
+
+def view_of(made, replicas=None, blocks=None, **fields):
+    """Return a view in which only the given answers differ from healthy ones.  None stands for no answer."""
+    healthy = {"file_version": made.version, "clock_ahead_s": 0.0, "uptime_s": DAY, "clients": [1]}
+    healthy |= {"protocol": made.protocol, "newest_protocol": made.protocol}
+    changes = [(replicas or {}).get(server, {}) for server in range(made.n)]
+    status = ClusterStatus(made, [None if change is None else healthy | change for change in changes])
+    store = BlockServer(True, None, FULL._replace(free=1 << 40), 0, [SNAPSHOT])
+    stores = {server: replace(store, **(blocks or {}).get(server, {})) for server in range(made.n)}
+    return ClusterView(status, NOW, blocks=stores, **{"records": Records(True), **fields})
+
+
+def mount(**fields):
+    healthy = {"mountpoint": "/m", "client": "client-1", "pid": 7, "file_version": 99}
+    return SimpleNamespace(**healthy | {"waiting": None, "statistics": {}, "suspects": []} | fields)
+
+
+def everywhere(**change):
+    return dict.fromkeys(range(16), change)
+
+
+CASES = {
+    "UNAVAILABLE": {"probe": Probe("a read did not finish")},
+    "NO_SPACE": {"replicas": everywhere(room="none")},
+    "BLOCKS_UNWRITABLE": {"blocks": everywhere(usage=FULL)},
+    "RESIZE_PAUSED": {"resize": Resize(Stage.SEALED, [])},
+    "REPLICA_DOWN": {"replicas": {0: None}},
+    "REPLICA_STARTING": {"replicas": {0: {"stage": "asking"}}},
+    "REPLICA_REBUILDING": {"replicas": {0: {"stage": "learning"}}},
+    "START_UNACKNOWLEDGED": {"replicas": {0: {"unnoted": True}}},
+    "DISK_FULL": {"replicas": {0: {"room": "none"}}},
+    "DATA_DAMAGED": {"replicas": {0: {"damaged_objects": 5}}},
+    "CLOCK_WRONG": {"replicas": {0: {"clock_ahead_s": 3600.0}}},
+    "LINK_BROKEN": {"replicas": {0: {"unreached": [(1, "timed out")]}}},
+    "SERVER_LIES": {"mounts": [mount(suspects=[{"server": 0, "proof": True}])]},
+    "CONFIG_OUTDATED": {"replicas": {0: {"file_version": 1}}},
+    "CONFIG_FORKED": {"replicas": {0: {"file_hash": "another"}}},
+    "BLOCK_SERVER_DOWN": {"blocks": {0: {"is_up": False}}},
+    "BLOCK_SERVER_FAILING": {"probe": Probe(None, {0: "Input/output error"})},
+    "BLOCKS_LOST": {"blocks": {0: {"losses": 1}}},
+    "BLOCK_DISK_FULL": {"blocks": {0: {"usage": FULL}}},
+    "BLOCK_SPACE_LOW": {"blocks": {0: {"usage": FULL}}},
+    "SNAPSHOTS_HOLD_SPACE": {"blocks": {0: {"usage": FULL}}},
+    "FILES_UNREADABLE": {"records": Records(True, {"lost_files": 3})},
+    "SNAPSHOTS_DAMAGED": {"records": Records(True, {"damaged_snapshots": 1})},
+    "COPIES_MISSING": {"records": Records(True, {"short": 1})},
+    "UPKEEP_FAILED": {"records": Records(True, upkeep={"gc": Record(NOW, failures=1)})},
+    "UPKEEP_LATE": {"records": Records(True, upkeep={"gc": Record(NOW - 4 * DAY)})},
+    "SNAPSHOT_MISSED": {"blocks": everywhere(catalog=[])},
+    "RESIZE_UNFINISHED": {"resize": Resize(Stage.SWITCHED, [])},
+    "BLOCKS_UNKNOWN": {"blocks": {0: {"losses": None}}},
+    "SCRUB_UNKNOWN": {"records": Records()},
+    "NO_CLIENT_KEYS": {"has_client_keys": False, "records": Records()},
+    "CLIENT_OUTDATED": {"mounts": [mount(file_version=1)]},
+    "CLIENT_CUT_OFF": {"replicas": {0: {"clients": []}}},
+    "CLOCK_SKEWED": {"replicas": {0: {"clock_ahead_s": 60.0}}},
+    "UPGRADE_UNFINISHED": {"replicas": {0: {"newest_protocol": 99}}},
+    "RESIZE_RUNNING": {"resize": Resize(Stage.COPYING, [2])},
+    "MOUNT_KILLED": {"killed_mounts": [(mount(), "qunfs umount '/part I'")]},
+    "MOUNT_WAITING": {"mounts": [mount(waiting="1 operation waiting")]},
+    "UPDATES_REFUSED": {"mounts": [mount(statistics={"updates refused": 2})]},
+}
