@@ -33,7 +33,7 @@ from qunfs.driver.client import QuClient
 from qunfs.health import guard
 from qunfs.health.collect import collect_servers, new_servers
 from qunfs.health.replicas import CLOSED, ClusterStatus, what_is_missing
-from qunfs.host import processes
+from qunfs.host import processes, units
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.passes import View
 from qunfs.protocol.model.errors import LocalError
@@ -251,7 +251,7 @@ class Resizing:
         try:
             reload_replicas(stays, 0.0, self._show)
         finally:
-            processes.stop(leaves, range(leaves.n))
+            units.retire(leaves)
 
     def _has_reached(self, step: str) -> bool:
         return (self._old.resize_directory / step).exists()

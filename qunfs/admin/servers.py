@@ -55,9 +55,13 @@ def start(
     """
 
     def launch(some: Sequence[int]) -> None:
-        if units.are_installed(loaded) and not (loaded.is_new_set and _has_old_servers(loaded)):
-            units.start(some, warn)
+        if units.can_start(loaded):
+            for server in some:
+                _give_folder_to_owner(loaded, server)
+            units.start(loaded, some, warn)
             return
+        if some and units.are_installed(loaded):
+            warn("warning: only root can give the new servers units, so they will not come back after a reboot")
         if some and is_root_visiting(loaded.directory):
             warn(f"warning: replicas run as root; the owner of {loaded.directory} will need a chown -R to run them")
         processes.start_and_wait(loaded, some, arguments, on_listening=on_listening)
@@ -70,10 +74,24 @@ def start(
     return lost
 
 
-def _has_old_servers(loaded: Cluster) -> bool:
-    """Return whether this machine is in both sets of a resize.  Its units then belong to the old one."""
-    old = loaded.sets()[0]
-    return any(old.server_directory(server).is_dir() for server in range(old.n))
+def _give_folder_to_owner(loaded: Cluster, server: int) -> None:
+    """Give the files that root has unpacked or made for a server to the user that its unit runs as."""
+    folder, owner = loaded.server_directory(server), loaded.directory.stat()
+    if not is_root_visiting(loaded.directory) or folder.parent.is_symlink():
+        return
+    if all(path.lstat().st_uid != 0 for path in folder.glob("*")):
+        return
+    give_to_owner(folder.parent)
+    # That user controls these names, so no link of either kind may lead to another file of root's.
+    top = os.open(folder.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        for _, _, names, directory in os.fwalk(folder.name, dir_fd=top):
+            for name in (*names, "."):
+                found = os.lstat(name, dir_fd=directory)
+                if found.st_uid == 0 and (name == "." or found.st_nlink == 1):
+                    os.chown(name, owner.st_uid, owner.st_gid, dir_fd=directory, follow_symlinks=False)
+    finally:
+        os.close(top)
 
 
 def has_lost_data(directory: Path, server: int) -> str:
@@ -95,9 +113,10 @@ def start_upkeep(cluster: Cluster, metrics: str | None = None) -> str | None:
     if client is None:
         return "gc and scrub need a client that may act for root; on a machine that has one: qunfs upkeep DIR"
     try:
-        if units.are_installed(cluster):
-            return units.start_upkeep()
-        _spawn_upkeep(cluster, client, "" if metrics is None else _behind_replicas(cluster, metrics))
+        if not units.are_installed(cluster):
+            _spawn_upkeep(cluster, client, "" if metrics is None else _behind_replicas(cluster, metrics))
+        elif not units.control_upkeep(cluster, "start"):
+            return f"gc and scrub have no unit; write it with: qunfs deploy systemd DIR -o {units.FOLDER} --force"
     except (OSError, LocalError) as error:
         return f"gc and scrub will not run: {error}"
     return None
@@ -105,7 +124,7 @@ def start_upkeep(cluster: Cluster, metrics: str | None = None) -> str | None:
 
 def stop_upkeep(cluster: Cluster) -> None:
     """Stop upkeep, and return when it is gone.  Raises LocalError."""
-    units.stop_upkeep(cluster)
+    units.control_upkeep(cluster, "stop")
     if (pid := upkeep_pid(cluster)) is not None:
         processes.send_signal(-pid, signal.SIGKILL)  # with its children: a run may be cut off anywhere
         processes.wait_gone([pid], processes.STOP_SECONDS_MAX)
@@ -114,7 +133,7 @@ def stop_upkeep(cluster: Cluster) -> None:
 def restart_upkeep(cluster: Cluster) -> None:
     """If upkeep runs, start it again with the options that it has.  Raises LocalError."""
     if units.are_installed(cluster):
-        units.restart_upkeep()
+        units.control_upkeep(cluster, "try-restart")
     elif words := processes.arguments_of(upkeep_pid(cluster) or 0):
         stop_upkeep(cluster)
         _spawn_upkeep(cluster, *words[-2:])

@@ -8,7 +8,7 @@ from typing import Literal
 from qunfs.admin.servers import has_lost_data, of_this_machine, start, start_upkeep, stop_upkeep
 from qunfs.block_server.supervisor import require_running
 from qunfs.cluster import Cluster, load, taken
-from qunfs.host import processes, units
+from qunfs.host import units
 from qunfs.own_types.installed import install
 from qunfs.own_types.object_type import ObjectType
 from qunfs.protocol.model.errors import LocalError
@@ -54,4 +54,4 @@ def stop_cluster(cluster: Cluster) -> None:
         cluster = load(cluster.directory)
     units.stop(cluster, range(cluster.n))
     for new in cluster.sets()[1:]:
-        processes.stop(new, range(new.n))
+        units.stop(new, range(new.n))

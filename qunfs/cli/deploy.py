@@ -1,5 +1,6 @@
 """``qunfs deploy``: write the files that other programs need to run and watch a cluster."""
 
+import re
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, Final
@@ -31,6 +32,9 @@ def deploy(
     client: ClientName = None,
     image: Annotated[str, typer.Option(metavar="NAME:TAG", help="The containers' image.")] = IMAGE,
     force: Annotated[bool, typer.Option("--force", help="Replace files that are there and differ.")] = False,
+    name: Annotated[
+        str | None, typer.Option("--name", metavar="NAME", help="For systemd: call the units qunfs-NAME-*.")
+    ] = None,
 ) -> None:
     """Write files for systemd, containers or monitoring.
 
@@ -38,8 +42,10 @@ def deploy(
     next steps are printed.
 
     systemd gets units for the servers whose keys are in DIR and, with a client's keys, for the NFS server and
-    upkeep.  They run as the owner of DIR.  compose and kubernetes run all servers and upkeep, kubernetes also an NFS
-    server; both come with a Containerfile.  monitoring is for Prometheus and Grafana, and logrotate for DIR/log.
+    upkeep.  They run as the owner of DIR.  A second cluster on a machine needs a --name, which later runs keep.
+
+    compose and kubernetes run all servers and upkeep, kubernetes also an NFS server; both come with a Containerfile.
+    monitoring is for Prometheus and Grafana, and logrotate for DIR/log.
 
     \b
     Example:
@@ -51,10 +57,14 @@ def deploy(
     from qunfs import cluster
     from qunfs.deploy import containers, machine, templates, watching
 
+    if name is not None and kind is not Kind.SYSTEMD:
+        raise typer.BadParameter("--name goes only with systemd")
+    if name is not None and not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}", name):
+        raise typer.BadParameter("--name takes 1 to 64 letters, digits, '_' or '-', with a letter or digit first")
     loaded = cluster.load(directory)
     match kind:
         case Kind.SYSTEMD:
-            made = machine.systemd(loaded, client)
+            made = machine.systemd(loaded, client, machine.unit_prefix(loaded, name, output, force))
         case Kind.COMPOSE:
             made = containers.compose(loaded, image, client)
         case Kind.KUBERNETES:

@@ -24,13 +24,13 @@ def down(directory: ClusterDirectory) -> None:
     """
     from qunfs import cluster
     from qunfs.admin.servers import stop_upkeep
-    from qunfs.host import mounts, processes, units
+    from qunfs.host import mounts, units
 
     loaded = cluster.load(directory)
     stop_upkeep(loaded)
     stopped = units.stop(loaded, range(loaded.n))
     for new in loaded.sets()[1:]:
-        say(f"{counted(len(processes.stop(new, range(new.n))), 'new replica')} stopped")
+        say(f"{counted(len(units.stop(new, range(new.n))), 'new replica')} stopped")
     killed = [str(server) for server, needed_kill in stopped.items() if needed_kill]
     say(f"{counted(len(stopped), 'replica')} stopped" + (f"; SIGKILL needed for {', '.join(killed)}" if killed else ""))
     for record in mounts.records(loaded):

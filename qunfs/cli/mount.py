@@ -1,5 +1,6 @@
 """``qunfs mount``: show a cluster's file system at a mount point."""
 
+import contextlib
 import os
 import signal
 import subprocess
@@ -91,11 +92,11 @@ def mount(
         start(request)
 
 
-def start(request: "MountRequest", *, keeps_group: bool = False) -> None:
+def start(request: "MountRequest", *, keeps_group: bool = False, table_option: str | None = None) -> None:
     """Start the process that serves the mount and wait for its word.  Raises LocalError with the reason and the log.
 
     ``keeps_group``: it stays in our process group until the mount works.  While an automounter waits for a mount,
-    the kernel lets only the automounter's group touch the mount point.
+    the kernel lets only the automounter's group touch the mount point.  ``table_option`` is recorded for mount(8).
     """
     read_end, write_end = os.pipe()
     command = [sys.executable, "-m", "qunfs.cli.main", *request.arguments(), "--report-to", str(write_end)]
@@ -119,6 +120,7 @@ def start(request: "MountRequest", *, keeps_group: bool = False) -> None:
             raise
     if reason is None:
         child.returncode = 0  # it lives on as nobody's child
+        _register(request, child.pid, table_option)
         return
     child.wait()
     if not reason:
@@ -126,6 +128,28 @@ def start(request: "MountRequest", *, keeps_group: bool = False) -> None:
 
         reason = tail_of(request.log, logged).removeprefix("qunfs: ")
     raise LocalError(f"{request.mountpoint}: not mounted: {reason} (log: {request.log})")
+
+
+def _register(request: "MountRequest", pid: int, option: str | None) -> None:
+    """Tell mount(8) and systemd about a mount that root has made.
+
+    Without an entry in mount(8)'s own table, umount(8) takes the type from statfs(2), which says "fuse", and misses
+    our helper.  systemd reads that table too: only a _netdev mount can be ordered after the network and the servers.
+    """
+    from qunfs.host import mounts, units
+
+    if in_session := units.is_root_in_session():
+        option = "_netdev"
+    if option is not None and os.geteuid() == 0:
+        command = ["mount", "--fake", "--internal-only", "--no-canonicalize", "-t", "fuse.qunfs", "-o", option]
+        source = mounts.source_at(request.mountpoint) or request.cluster.directory
+        with contextlib.suppress(OSError):  # the mount works all the same
+            subprocess.run([*command, source, request.mountpoint], capture_output=True, check=False)
+    if in_session:
+        try:
+            units.adopt_mount(request.cluster, request.mountpoint, request.contents, pid)
+        except (LocalError, OSError) as error:
+            say(f"qunfs: warning: at shutdown this mount may end before the services that use it: {error}")
 
 
 def await_word(reports: IO[str]) -> str | None:

@@ -1,8 +1,6 @@
 """``mount.qunfs``: what mount(8) runs for ``-t qunfs`` and for lines of /etc/fstab."""
 
-import contextlib
 import os
-import subprocess
 import sys
 from pathlib import Path
 from typing import Annotated, Final
@@ -86,8 +84,8 @@ def helper(
         print(f"{NAME}: {directory} on {request.mountpoint} as {request.client}; log: {request.log}")
     if not fake:
         _await_predecessor(request)
-        start(request, keeps_group=True)
-        _register(request, is_netdev="_netdev" in ",".join(options or []).split(","))
+        is_netdev = "_netdev" in ",".join(options or []).split(",")
+        start(request, keeps_group=True, table_option="_netdev" if is_netdev else "x-qunfs")
 
 
 def _sorted_out(options: list[str], sloppy: bool) -> tuple[dict[str, str], list[str]]:
@@ -118,19 +116,6 @@ def _await_predecessor(request: MountRequest) -> None:
     if ending := processes.wait_gone(ending, mounts.UNMOUNT_STEP_SECONDS):
         say(f"{NAME}: waiting for process {ending[0]} of an earlier mount to end")
         processes.wait_gone(ending, request.wait_seconds)
-
-
-def _register(request: MountRequest, is_netdev: bool) -> None:
-    """Enter the mount in mount(8)'s own table, which then makes no entry itself.
-
-    Otherwise root's umount(8) takes the type of an absolute path from statfs(2), which says "fuse",
-    and misses our helper.
-    """
-    if os.geteuid() == 0:
-        command = ["mount", "--fake", "--internal-only", "--no-canonicalize", "-t", "fuse.qunfs", "-o"]
-        command += ["_netdev" if is_netdev else "x-qunfs", str(request.cluster.directory), str(request.mountpoint)]
-        with contextlib.suppress(OSError):  # the mount works all the same
-            subprocess.run(command, capture_output=True, check=False)
 
 
 def main() -> None:

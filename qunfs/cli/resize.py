@@ -1,5 +1,6 @@
 """``qunfs resize``: move a cluster that is in use to another fault level, or to other servers."""
 
+import os
 import shlex
 import shutil
 from collections.abc import Sequence
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from qunfs.protocol.model.quorum import QuorumSystem
 
 EXIT_WAITING: Final = 3
+_RESTART_SECONDS_MAX: Final = 120.0
 
 Addresses = Sequence[tuple[str, int]] | None
 
@@ -243,6 +245,30 @@ def _tell_end(before: "Cluster", ended: "Cluster", run: "Resizing") -> None:
             say(f"snapshots may not be whole, so keep {folders}, and run: qunfs contents scrub {where} --quick")
         else:
             say(f"nothing needs the old servers any more: you may remove {folders} in the cluster's directory")
-        if units.are_installed(ended):
-            say("the units of systemd are for the old servers: generate them again (qunfs deploy) before a reboot")
-            say(f"then hand the new servers over to them: qunfs upgrade {where} --restart")
+        if units.are_installed(ended) and units.shares_machine(new):
+            _restart_under_usual_units(ended, run.client)
+            if _has_other_disks(old):
+                say(f"before you remove the old disks: qunfs deploy systemd {where} -o {units.FOLDER} --force")
+
+
+def _restart_under_usual_units(ended: "Cluster", client: str | None) -> None:
+    """Restart the new servers in turn, so that they get the unit names and metrics ports of the old ones."""
+    from qunfs.admin.rolling import Roll
+    from qunfs.admin.servers import running_here
+
+    where = shlex.quote(str(ended.directory))
+    later = f"to move the new servers to their usual units, run as root: qunfs upgrade {where} --restart"
+    running = running_here(ended)
+    if os.geteuid() != 0 or len(running) < ended.n:  # servers elsewhere first need the last cluster.toml
+        if running:
+            say(later)
+        return
+    say("restarting the new servers in turn, under their usual units")
+    try:
+        with Status() as line:
+            roll = Roll(ended, client, _RESTART_SECONDS_MAX, line.show_on_terminal, line.show_on_terminal)
+            for server in running:
+                roll.await_others(server)
+                roll.restart(server)
+    except LocalError as error:  # the resize itself is done
+        say(f"warning: {error.__cause__ or error}\n{later}")

@@ -16,7 +16,8 @@ def upkeep(directory: ClusterDirectory, client: ClientName = None, metrics: Metr
     Example:
       qunfs upkeep c
 
-    Exit codes: 0 stopped on request, 1 could not start (one line says why), 2 wrong usage.
+    Exit codes: 0 stopped on request, 1 could not start, or has become too old for the cluster (one line says why),
+    2 wrong usage.
     """
     from qunfs import cluster
     from qunfs.cluster.credentials import superuser_of

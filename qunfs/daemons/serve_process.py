@@ -114,7 +114,14 @@ def be_replica(request: ServeRequest) -> int:
     from qunfs.daemons.listening import loopback_warnings
     from qunfs.host import processes, whereabouts
 
-    loaded = processes.set_to_serve(cluster.load(request.directory), request.server)
+    loaded = cluster.load(request.directory)
+    if notifying.is_awaited() and processes.is_retired(loaded, request.server):
+        log_to_standard_error()
+        status = f"a resize has retired this machine's server {request.server}; its unit can be disabled"
+        logging.getLogger("qunfs.server").warning("%s", status)
+        notifying.tell_ready(status)  # or systemd would count the exit as a failure, and restart it for ever
+        return 0
+    loaded = processes.set_to_serve(loaded, request.server)
     loaded.data_directory(request.server)  # refuses a number that the cluster does not have
     with processes.registered(loaded, request.server):
         from qunfs.server import service
@@ -129,7 +136,7 @@ def be_replica(request: ServeRequest) -> int:
             logging.getLogger("qunfs.server").warning("%s", warning)
         if notifying.is_awaited():
             threading.Thread(target=_tell_when_ready, args=(loaded, request.server), daemon=True).start()
-        metrics = _metrics(loaded, request)
+        metrics = None if os.environ.get(processes.NO_METRICS) else _metrics(loaded, request)
         blocks = _Blocks(request, metrics.blocks.far_end if metrics else None)
 
         def on_service(started: "Service") -> None:

@@ -15,12 +15,13 @@ import threading
 import time
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import Final
 
 from qunfs import cluster
 from qunfs.block_server import priority
 from qunfs.cluster import Cluster
-from qunfs.cluster.file import has_changed, stamp_of
+from qunfs.cluster.file import ProgramTooOld, has_changed, stamp_of
 from qunfs.host import processes, whereabouts
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.notifying import tell_ready
@@ -106,12 +107,15 @@ class _Job:
 
 
 def keep(loaded: Cluster, client: str, metrics: str | None, with_replicas: bool = False) -> None:
-    """Until SIGTERM or SIGINT.  ``with_replicas``: or until this machine's replicas have ended, however that came."""
+    """Run the jobs until SIGTERM or SIGINT, or ``with_replicas`` until this machine's replicas have ended.
+
+    Raises ProgramTooOld when the cluster's protocol is raised beyond this release, so that a unit starts the new one.
+    """
     ending = {signal.SIGTERM, signal.SIGINT}
     signal.pthread_sigmask(signal.SIG_BLOCK, ending)  # children inherit this: the kernel kills them with this process
     log_to_standard_error()
     priority.lower_process()
-    whereabouts.hold(loaded.run_directory)
+    whereabouts.hold(run_directory := loaded.run_directory)
     jobs = [_Job(loaded, client, name) for name in (*JOBS, SNAPSHOT)]
     if metrics is not None:
         from qunfs.metrics import upkeep
@@ -124,19 +128,29 @@ def keep(loaded: Cluster, client: str, metrics: str | None, with_replicas: bool 
     for job in jobs:
         threading.Thread(target=job.follow, name=job.name, daemon=True).start()
     while signal.sigtimedwait(ending, _TICK_S) is None:
+        loaded = _refreshed(loaded, run_directory)
         is_low = is_low or priority.lower_session()
         if not with_replicas or _has_replicas(loaded):
             seen = time.monotonic()
-        elif time.monotonic() - seen > _ALONE_MAX_S or not whereabouts.now(loaded.run_directory).exists():
+        elif time.monotonic() - seen > _ALONE_MAX_S or not whereabouts.now(run_directory).exists():
             break
     log.info("upkeep stops")
 
 
+def _refreshed(loaded: Cluster, run_directory: Path) -> Cluster:
+    """Return the cluster as its file has it now, or as it was if that cannot be read.  Raises ProgramTooOld."""
+    try:
+        loaded = replace(loaded, directory=whereabouts.now(run_directory).parent)
+        return cluster.load(loaded.directory) if has_changed(loaded) else loaded
+    except ProgramTooOld:
+        raise
+    except (OSError, LocalError):  # it may be half copied
+        return loaded
+
+
 def _has_replicas(loaded: Cluster) -> bool:
-    with suppress(OSError, LocalError):
-        here = replace(loaded, directory=whereabouts.now(loaded.run_directory).parent)
-        sets = (cluster.load(here.directory) if has_changed(here) else here).sets()  # A resize brings other servers.
-        return any(processes.replica_pid(one, server) is not None for one in sets for server in range(one.n))
+    with suppress(OSError):
+        return any(processes.replica_pid(one, server) is not None for one in loaded.sets() for server in range(one.n))
     return True
 
 

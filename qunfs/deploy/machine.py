@@ -12,6 +12,7 @@ from typing import Final
 from qunfs.cluster import Cluster
 from qunfs.deploy.templates import Deployment, filled, plain
 from qunfs.host.processes import followed, log_directory
+from qunfs.host.units import DEFAULT_PREFIX, directory_in, linked_disks, mount_unit, prefix_in, servers_with_keys
 from qunfs.protocol.model.errors import LocalError
 from qunfs.upkeep.schedule import keeper_here
 
@@ -19,35 +20,47 @@ FSTAB: Final = Path("/etc/fstab")
 _TIMERS: Final = {"gc": "*-*-* 02:00", "scrub": "Sun *-*-* 04:00"}
 
 
-def systemd(cluster: Cluster, client: str | None) -> Deployment:
-    """Units for those whose keys are here.  Raises LocalError."""
-    cluster = next((one for one in cluster.sets() if _servers_with_keys(one)), cluster)
-    servers = _servers_with_keys(cluster)
+def unit_prefix(cluster: Cluster, name: str | None, folder: Path, force: bool) -> str:
+    """Return how the names of new units in a folder begin.  Without ``name``, existing units keep theirs.
+
+    Raises LocalError if the cluster would get two sets of units, or without ``force`` those of another cluster.
+    """
+    present = prefix_in(folder, cluster)
+    prefix = (present or DEFAULT_PREFIX) if name is None else f"{DEFAULT_PREFIX}-{name}"
+    if present not in (None, prefix):
+        raise LocalError(f"{folder}: this cluster has the units {present}-*; disable and remove them, or omit --name")
+    for kind in () if force else ("server@", "upkeep", "nfs"):
+        unit = folder / f"{prefix}-{kind}.service"
+        if (other := directory_in(unit)) not in (None, cluster.directory.resolve()):
+            raise LocalError(f"{unit}: is for {other}; give this cluster its own --name, or replace it with --force")
+    return prefix
+
+
+def systemd(cluster: Cluster, client: str | None, prefix: str = DEFAULT_PREFIX) -> Deployment:
+    """Return units for the servers and the client whose keys are here.  Raises LocalError."""
+    cluster = next((one for one in cluster.sets() if servers_with_keys(one)), cluster)
+    servers = servers_with_keys(cluster)
     name = cluster.client(client).name
     keeper = keeper_here(cluster, name) if cluster.replicates_contents else None
-    values = _values(cluster, servers, name) | {"upkeep": " qunfs-upkeep.service" if keeper else ""}
+    values = _values(cluster, servers, name, prefix) | {"upkeep": f" {prefix}-upkeep.service" if keeper else ""}
     files, steps = {}, ["with these in /etc/systemd/system: systemctl daemon-reload"]
     if servers:
         own = {"mounts": _mounts(cluster), "label": cluster.label(0).removesuffix("0") + "%i"}
-        files["qunfs-server@.service"] = filled("systemd/qunfs-server@.service", **own, **values)
-        steps.append("systemctl enable --now " + " ".join(f"qunfs-server@{server}" for server in servers))
+        files[f"{prefix}-server@.service"] = filled("systemd/qunfs-server@.service", **own, **values)
+        steps.append("systemctl enable --now " + " ".join(f"{prefix}-server@{server}" for server in servers))
     if client is not None or cluster.client_directory(name).is_dir():
         cluster.client_tls(name)
-        files["qunfs-nfs.service"] = filled("systemd/qunfs-nfs.service", **values)
-        steps.append("to serve NFS: systemctl enable --now qunfs-nfs")
+        files[f"{prefix}-nfs.service"] = filled("systemd/qunfs-nfs.service", **values)
+        steps.append(f"to serve NFS: systemctl enable --now {prefix}-nfs")
         if cluster.replicates_contents:
             files |= _timers(values)
     if keeper:
-        files["qunfs-upkeep.service"] = filled("systemd/qunfs-upkeep.service", keeper=keeper, **values)
+        files[f"{prefix}-upkeep.service"] = filled("systemd/qunfs-upkeep.service", keeper=keeper, **values)
         if not servers:
-            steps.append("gc and scrub start with it, or alone: systemctl enable --now qunfs-upkeep")
+            steps.append(f"gc and scrub start with it, or alone: systemctl enable --now {prefix}-upkeep")
     if not files:
         raise LocalError(f"{cluster.directory}: no server's or client's keys are here; bring them with: qunfs bundle")
     return Deployment(files, steps)
-
-
-def _servers_with_keys(cluster: Cluster) -> list[int]:
-    return [server for server in range(cluster.n) if cluster.server_directory(server).is_dir()]
 
 
 def logrotate(cluster: Cluster) -> Deployment:
@@ -60,11 +73,11 @@ def logrotate(cluster: Cluster) -> Deployment:
 
 def _timers(values: dict[str, str]) -> dict[str, str]:
     """Runs at set hours, or by hand.  Upkeep needs none, but set-up scripts for earlier releases enable them."""
-    files = {}
+    files, prefix = {}, values["prefix"]
     for job, when in _TIMERS.items():
         options = f"{job.upper()}_OPTIONS"
-        files[f"qunfs-{job}.service"] = filled("systemd/upkeep.service", job=job, options=options, **values)
-        files[f"qunfs-{job}.timer"] = filled("systemd/upkeep.timer", job=job, when=when)
+        files[f"{prefix}-{job}.service"] = filled("systemd/upkeep.service", job=job, options=options, **values)
+        files[f"{prefix}-{job}.timer"] = filled("systemd/upkeep.timer", job=job, when=when, prefix=prefix)
     return files
 
 
@@ -77,30 +90,27 @@ def _mounts(cluster: Cluster) -> str:
             match fields:
                 case [source, where, b"qunfs" | b"fuse.qunfs", *_] if source.startswith(b"/"):
                     if followed(Path(os.fsdecode(source))) == followed(cluster.directory):
-                        units.append(_mount_unit(followed(Path(os.fsdecode(where)))))
+                        units.append(mount_unit(followed(Path(os.fsdecode(where)))))
     return " ".join(units)
 
 
-def _mount_unit(where: Path) -> str:
-    """As systemd-escape --path has it."""
-    escaped = re.sub(rb"^\.|[^\w:./]", lambda odd: b"\\x%02x" % odd[0][0], bytes(where).strip(b"/"))
-    return (escaped or b"/").replace(b"/", b"-").decode() + ".mount"
-
-
-def _values(cluster: Cluster, servers: list[int], client: str) -> dict[str, str]:
+def _values(cluster: Cluster, servers: list[int], client: str, prefix: str) -> dict[str, str]:
     directory, contents = cluster.directory.resolve(), followed(cluster.contents_directory(client))
-    kinds = (cluster.server_directory, cluster.data_directory, cluster.blocks_directory)
-    disks = [kind(server).resolve() for server in servers for kind in kinds if kind(server).is_symlink()]
+    disks = [disk for server in servers for disk in linked_disks(cluster, server)]
     needed = (directory, contents, *disks, Path(sys.executable), Path(__file__))
     needs_tmp = any(path.is_relative_to(tmp) for path in needed for tmp in ("/tmp", "/var/tmp"))  # noqa: S108
     return {
         "directory": plain(directory),
+        "prefix": prefix,
         "client": client,
         "contents": plain(contents),
         "other_disks": "".join(f' "{plain(disk)}"' for disk in disks),
+        "writable_disks": "".join(f' "-{plain(disk)}"' for disk in disks),  # after a resize they may be gone
         "program": _program(),
-        "local_servers": "".join(f" qunfs-server@{server}.service" for server in servers),
-        "sandbox": filled("systemd/sandbox.part", user=_owner(directory)[0], private_tmp="no" if needs_tmp else "yes"),
+        "local_servers": "".join(f" {prefix}-server@{server}.service" for server in servers),
+        "sandbox": filled(
+            "systemd/sandbox.part", prefix=prefix, user=_owner(directory)[0], private_tmp="no" if needs_tmp else "yes"
+        ),
     }
 
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from qunfs.host.units import plain as plain
 from qunfs.protocol.model.errors import LocalError
 
 FOLDER: Final = Path(__file__).parent
@@ -22,13 +23,6 @@ def filled(template: str, /, **values: object) -> str:
     """The text of a template."""
     text = (FOLDER / template).read_text("utf-8")
     return re.sub(r"@([A-Z_]+)@", lambda found: str(values[found[1].lower()]).rstrip("\n"), text)
-
-
-def plain(path: Path) -> str:
-    """A path that means itself between the quotes of systemd, YAML and logrotate.  Raises LocalError for others."""
-    if odd := re.search(r"[^\w/ .+,=@~()-]", str(path)):
-        raise LocalError(f"{str(path)!r}: {odd[0]!r} cannot stand in these files; move it to a path without")
-    return str(path)
 
 
 def write(files: dict[str, str], folder: Path, force: bool) -> None:

@@ -45,6 +45,9 @@ LISTENING: Final = "0A"
 SERVER_SET: Final = "QUNFS_SERVER_SET"
 """This environment variable is behind --set.  It tells a replica to which set of a resize it belongs."""
 
+NO_METRICS: Final = "QUNFS_NO_METRICS"
+"""This environment variable makes a replica ignore --metrics."""
+
 SERVE: Final = "qunfs.cli.main serve"
 """The module that runs a replica, and its first argument."""
 
@@ -71,6 +74,16 @@ def variable_of(pid: int, name: str) -> str | None:
             if entry.startswith(prefix := os.fsencode(f"{name}=")):
                 return os.fsdecode(entry.removeprefix(prefix))
     return None
+
+
+def children_of(pid: int) -> list[int]:
+    """Return the child processes of a process."""
+    found = []
+    for name in filter(str.isdecimal, os.listdir("/proc")):
+        with contextlib.suppress(OSError):
+            if b"\nPPid:\t%d\n" % pid in Path("/proc", name, "status").read_bytes():
+                found.append(int(name))
+    return found
 
 
 def canonical(path: str | Path, start: str | Path = ".") -> Path:
@@ -178,6 +191,17 @@ def set_to_serve(cluster: "Cluster", server: int) -> "Cluster":
     if (given := os.environ.get(SERVER_SET, "")).isdecimal():
         return cluster.require_set(int(given))
     return next((one for one in cluster.sets() if server < one.n and one.server_directory(server).is_dir()), cluster)
+
+
+def is_retired(cluster: "Cluster", server: int) -> bool:
+    """Return whether a resize has removed the server that this process is to run."""
+    if (given := os.environ.get(SERVER_SET, "")).isdecimal():
+        return int(given) < cluster.version and all(one.server_set != int(given) for one in cluster.sets())
+    if any(server < one.n and os.path.lexists(one.server_directory(server)) for one in cluster.sets()):
+        return False
+    # A missing folder alone proves nothing, since its disk may not be mounted yet.
+    was_here = any(path.name.rpartition(".")[2] == str(server) for path in cluster.directory.glob("servers/*"))
+    return was_here or (cluster.server_set > 1 and server >= cluster.n)
 
 
 def log_directory(cluster: "Cluster") -> Path:

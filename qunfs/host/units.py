@@ -1,80 +1,265 @@
-"""Servers that have a unit are started and stopped by systemd.
+"""Start, stop and order a cluster's processes through systemd.
 
-Beside its unit a server would run as another user, without its sandbox and options.  And systemd would start one that
-has failed again while its data is being moved.
+A server that has a unit must be started through it.  Otherwise it would run as another user, without its sandbox and
+options, and systemd might restart it while its data is being moved.
+
+Server I normally runs as ``qunfs-server@I``.  On a machine that is in both sets of a resize, the old servers have those
+names, so new server I of set N runs as ``qunfs-server@N.I`` until its first restart after the resize.  Drop-in files
+tie each instance to its set, so a reboot at any point starts the right servers.  The template is never changed: it may
+have been edited, or written by an earlier release.
 """
 
 import logging
 import os
+import re
 import subprocess
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.paths import creating, replacing
 from qunfs.cluster import Cluster
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 
 log = logging.getLogger(__name__)
 
-_UNIT: Final = Path("/etc/systemd/system/qunfs-server@.service")
-_UPKEEP: Final = _UNIT.with_name("qunfs-upkeep.service")
+FOLDER: Final = Path("/etc/systemd/system")
+DEFAULT_PREFIX: Final = "qunfs"
 _BOOTED: Final = Path("/run/systemd/system")
 """This directory exists while systemd runs the machine (sd_booted(3))."""
+_TRANSIENT: Final = Path("/run/systemd/transient")
+_DROP_IN: Final = "resize.conf"
+
+
+# Names
+
+
+def prefix_in(folder: Path, cluster: Cluster) -> str | None:
+    """Return how the names of the cluster's units in a folder begin: "qunfs" or "qunfs-NAME".  None if it has none."""
+    for suffix in ("-server@.service", "-upkeep.service", "-nfs.service"):
+        for unit in sorted(folder.glob(f"{DEFAULT_PREFIX}*{suffix}")):
+            if directory_in(unit) == cluster.directory.resolve():
+                return unit.name.removesuffix(suffix)
+    return None
+
+
+def directory_in(unit: Path) -> Path | None:
+    """Return the cluster directory that a unit file from "qunfs deploy" names."""
+    with suppress(OSError):
+        if found := re.search(rb' (?:serve|upkeep|nfs) "([^"]+)" ', unit.read_bytes()):
+            return Path(os.fsdecode(found[1]))
+    return None
 
 
 def are_installed(cluster: Cluster) -> bool:
-    """Return whether systemd has the unit that "qunfs deploy" writes, for this very directory."""
-    try:
-        return _BOOTED.is_dir() and os.fsencode(f' serve "{cluster.directory.resolve()}" ') in _UNIT.read_bytes()
-    except OSError:
-        return False
+    """Return whether systemd runs this machine and has a server unit for this very directory."""
+    return _BOOTED.is_dir() and directory_in(_template(cluster)) == cluster.directory.resolve()
 
 
-def start(servers: Sequence[int], warn: Callable[[str], None] = log.warning) -> None:
-    """Have systemd start servers, and return when they listen.  Raises LocalError."""
-    if servers:
-        warn(f"systemd starts {' '.join(_names(servers))}; only the SERVE_OPTIONS in /etc/default/qunfs apply")
-        _systemctl("start", _names(servers))
+def shares_machine(cluster: Cluster) -> bool:
+    """Return whether these are the new servers of a resize, and this machine has old ones too."""
+    return cluster.is_new_set and bool(servers_with_keys(cluster.sets()[0]))
+
+
+def servers_with_keys(cluster: Cluster) -> list[int]:
+    """Return the servers whose folders are on this machine."""
+    return [server for server in range(cluster.n) if cluster.server_directory(server).is_dir()]
+
+
+def linked_disks(cluster: Cluster, server: int) -> list[Path]:
+    """Return the targets of those folders of a server that are symbolic links."""
+    folders = (cluster.server_directory(server), cluster.data_directory(server), cluster.blocks_directory(server))
+    return [folder.resolve() for folder in folders if folder.is_symlink()]
+
+
+def mount_unit(mountpoint: Path) -> str:
+    """Return the name of a mount's unit, as ``systemd-escape --path`` does."""
+    escaped = re.sub(rb"^\.|[^\w:./]", lambda odd: b"\\x%02x" % odd[0][0], bytes(mountpoint).strip(b"/"))
+    return (escaped or b"/").replace(b"/", b"-").decode() + ".mount"
+
+
+def plain(path: Path) -> str:
+    """Return a path that needs no escapes between the quotes of systemd, YAML and logrotate, or raise LocalError."""
+    if odd := re.search(r"[^\w/ .+,=@~()-]", str(path)):
+        raise LocalError(f"{str(path)!r}: {odd[0]!r} cannot stand in these files; move it to a path without")
+    return str(path)
+
+
+def _prefix(cluster: Cluster) -> str:
+    return prefix_in(FOLDER, cluster) or DEFAULT_PREFIX
+
+
+def _template(cluster: Cluster) -> Path:
+    return FOLDER / f"{_instance(cluster, '')}.service"
+
+
+def _instance(cluster: Cluster, name: int | str) -> str:
+    return f"{_prefix(cluster)}-server@{name}"
+
+
+def _unit_of(cluster: Cluster, server: int) -> str:
+    labelled = _instance(cluster, cluster.label(server))
+    return labelled if shares_machine(cluster) or _drop_in(labelled).exists() else _instance(cluster, server)
+
+
+def _drop_in(unit: str) -> Path:
+    return FOLDER / f"{unit}.service.d" / _DROP_IN
+
+
+def _scope(cluster: Cluster, pid: int | str) -> str:
+    return f"qunfs-mount-{cluster.identity.hex()[:8]}-{pid}.scope"
+
+
+# Servers
+
+
+def can_start(cluster: Cluster) -> bool:
+    """Return whether these servers have units, or this process may add them."""
+    return are_installed(cluster) and (os.geteuid() == 0 or not shares_machine(cluster))
+
+
+def start(cluster: Cluster, servers: Sequence[int], warn: Callable[[str], None] = log.warning) -> None:
+    """Have systemd start servers that do not run, and return when they listen.  Raises LocalError."""
+    if not servers:
+        return
+    if os.geteuid() == 0:
+        _remove(_retired(cluster))
+        if cluster.server_set > 1:
+            _install(cluster, servers)
+    names = [_unit_of(cluster, server) for server in servers]
+    warn(f"systemd starts {' '.join(names)}; only the SERVE_OPTIONS in /etc/default/{_prefix(cluster)} apply")
+    systemctl("start", *names)
 
 
 def stop(cluster: Cluster, servers: Sequence[int]) -> dict[int, bool]:
     """Stop servers as :func:`qunfs.host.processes.stop` does, whether they have units or not."""
     running = []
-    if are_installed(cluster):
+    if can_start(cluster):
         running = [server for server in servers if processes.replica_pid(cluster, server) is not None]
-        _systemctl("stop", _names(servers))
+        systemctl("stop", *(_unit_of(cluster, server) for server in servers))
     return dict.fromkeys(running, False) | processes.stop(cluster, servers)
 
 
-def start_upkeep() -> str | None:
-    """Start the unit of upkeep.  If there is none, return a line that says what to do.  Raises LocalError."""
-    if not _UPKEEP.exists():
-        return f"gc and scrub have no unit; write it with: qunfs deploy systemd DIR -o {_UNIT.parent} --force"
-    _systemctl("start", [_UPKEEP.stem])
-    return None
+def retire(leaving: Cluster) -> None:
+    """Stop the set of servers that a resize leaves behind, and disable their units.  Raises LocalError."""
+    processes.stop(leaving, range(leaving.n))
+    if are_installed(leaving) and os.geteuid() == 0:
+        _remove([_unit_of(leaving, server) for server in servers_with_keys(leaving)])
 
 
-def restart_upkeep() -> None:
-    """Restart upkeep if it has a unit and runs.  Raises LocalError."""
-    if _UPKEEP.exists():
-        _systemctl("try-restart", [_UPKEEP.stem])
+def _install(cluster: Cluster, servers: Sequence[int]) -> None:
+    """Configure and enable the units of servers that came with a resize, which the template may not know."""
+    if shares_machine(cluster):
+        old = cluster.sets()[0]
+        for server in servers_with_keys(old):
+            _configure(_unit_of(old, server), old, server)
+    before = [_unit_of(cluster, server) for server in servers]
+    names = before if cluster.resize is not None else [_instance(cluster, server) for server in servers]
+    for name, server in zip(names, servers, strict=True):
+        _configure(name, cluster, server)
+    systemctl("enable", *names)  # this also loads the drop-ins
+    _remove([name for name in before if name not in names])
 
 
-def stop_upkeep(cluster: Cluster) -> None:
-    """Stop upkeep if it has a unit.  Raises LocalError."""
-    if are_installed(cluster) and _UPKEEP.exists():
-        _systemctl("stop", [_UPKEEP.stem])
+def _configure(unit: str, cluster: Cluster, server: int) -> None:
+    disks = linked_disks(cluster, server)
+    folders = (cluster.data_directory(server).resolve(), cluster.blocks_directory(server).resolve())
+    clients = [f"{_prefix(cluster)}-nfs.service", *(path.name for path in _TRANSIENT.glob(_scope(cluster, "*")))]
+    lines = ["# qunfs rewrites this file.", "[Unit]", f"Before={' '.join(clients)}"]
+    lines += [f'RequiresMountsFor="{plain(folder)}"' for folder in folders]
+    lines += ["[Service]", *(f'ReadWritePaths="-{plain(disk)}"' for disk in disks)]
+    if cluster.resize is not None:
+        lines.append(f"Environment={processes.SERVER_SET}={cluster.server_set}")
+    if unit != _instance(cluster, server):
+        template = _template(cluster).read_text("utf-8").replace("\\\n", " ")
+        command = re.findall(r"^\s*ExecStart\s*=(.*)", template, re.MULTILINE)[-1].replace("%i", str(server))
+        # SERVE_OPTIONS may name a port for metrics, which an old server holds.
+        lines += [f"Environment={processes.NO_METRICS}=1", "ExecStart=", f"ExecStart={command}"]
+    path = _drop_in(unit)
+    try:
+        path.parent.mkdir(exist_ok=True)
+        with replacing(path) as draft, creating(draft, 0o644) as file:
+            file.write("\n".join([*lines, ""]).encode())
+    except OSError as error:
+        raise LocalError(f"cannot write {path} ({error.strerror}); make {FOLDER} writable and try again") from error
 
 
-def _names(servers: Sequence[int]) -> list[str]:
-    return [f"qunfs-server@{server}" for server in servers]
+def _retired(cluster: Cluster) -> list[str]:
+    """Return the units that are tied to a set which the cluster no longer has."""
+    sets, found = {one.server_set for one in cluster.sets()}, []
+    for path in FOLDER.glob(f"{_instance(cluster, '*')}.service.d/{_DROP_IN}"):
+        tied = re.search(rf"{processes.SERVER_SET}=(\d+)", path.read_text("utf-8"))
+        if tied and int(tied[1]) not in sets:
+            found.append(path.parent.name.removesuffix(".service.d"))
+    return found
 
 
-def _systemctl(verb: str, names: Sequence[str]) -> None:
-    command = ["systemctl", verb, *names]
-    done = subprocess.run(command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, errors="replace", check=False)
+def _remove(names: Sequence[str]) -> None:
+    if not names:
+        return
+    systemctl("disable", "--now", "--no-reload", *names)
+    for path in map(_drop_in, names):
+        path.unlink(missing_ok=True)
+        with suppress(OSError):  # the operator's own drop-ins stay
+            path.parent.rmdir()
+    systemctl("daemon-reload")
+
+
+# Upkeep
+
+
+def control_upkeep(cluster: Cluster, verb: str) -> bool:
+    """Apply a verb of systemctl to the cluster's upkeep unit, and return whether there is one.  Raises LocalError."""
+    unit = FOLDER / f"{_prefix(cluster)}-upkeep.service"
+    if exists := are_installed(cluster) and unit.exists():
+        systemctl(verb, unit.stem)
+    return exists
+
+
+# Mounts
+
+
+def is_root_in_session() -> bool:
+    """Return whether this is root in a login session, whose processes systemd ends first at shutdown."""
+    if os.geteuid() == 0 and _BOOTED.is_dir():
+        with suppress(OSError):
+            return bool(re.search(rb":/user\.slice/.*\.scope$", Path("/proc/self/cgroup").read_bytes(), re.MULTILINE))
+    return False
+
+
+def adopt_mount(cluster: Cluster, mountpoint: Path, contents: Path, pid: int) -> None:
+    """Move the processes of a mount from the login session to a scope unit.  Raises LocalError.
+
+    At shutdown the scope stops after the unmount, and before the network, its disks and this machine's servers.
+    """
+    after = {"network.target", "network-online.target"}
+    for one in cluster.sets() if are_installed(cluster) else ():
+        for server in servers_with_keys(one):
+            after |= {f"{_unit_of(one, server)}.service", f"{_instance(one, server)}.service"}
+    for folder in map(processes.followed, (cluster.directory, contents)):
+        after |= {mount_unit(path) for path in (folder, *folder.parents) if os.path.ismount(path)}
+    pids = [pid, *processes.children_of(pid)]
+    properties: list[list[object]] = [
+        ["PIDs", "au", len(pids), *pids],
+        ["Before", "as", 1, mount_unit(mountpoint)],
+        ["After", "as", len(after), *after],
+        ["CollectMode", "s", "inactive-or-failed"],
+    ]
+    manager = ["org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager"]
+    method = ["StartTransientUnit", "ssa(sv)a(sa(sv))", _scope(cluster, pid), "fail", str(len(properties))]
+    _run("busctl", "call", "--", *manager, *method, *(str(word) for one in properties for word in one), "0")
+
+
+def systemctl(verb: str, *arguments: str) -> None:
+    """Run systemctl.  Raises LocalError."""
+    _run("systemctl", verb, *arguments)
+
+
+def _run(*command: str) -> None:
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, errors="replace", check=False)
     if done.returncode != 0:
         why = done.stderr.strip().partition("\n")[0].removesuffix(".") or "it failed"
         remedy = "see: journalctl -u 'qunfs-*'" if os.geteuid() == 0 else "run this as root"
-        raise LocalError(f"systemctl {verb}: {why}; {remedy}")
+        raise LocalError(f"{' '.join(command[:2])}: {why}; {remedy}")

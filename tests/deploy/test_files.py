@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import typer
 import yaml
 
 from qunfs import cluster
@@ -47,7 +48,7 @@ def test_systemd_accepts_the_units_and_finds_them_confined(made: Path, tmp_path:
     assert len(units) == 7
     assert [unit.name for unit in units if "Families=AF_NETLINK" in unit.read_text()] == ["qunfs-nfs.service"]
     nfs, server = (tmp_path / "units" / name for name in ("qunfs-nfs.service", "qunfs-server@.service"))
-    assert f'ReadWritePaths="{made}" "{tmp_path}/disk"\n' in server.read_text()
+    assert f'ReadWritePaths="{made}" "-{tmp_path}/disk"\n' in server.read_text()
     assert all("Wants=network-online.target qunfs-upkeep.service\n" in unit.read_text() for unit in (nfs, server))
     assert "qunfs-" not in tool("systemd-analyze", "verify", "--man=no", *units)
     tool("systemd-analyze", "security", "--offline=yes", "--threshold=30", *(tmp_path / "units").glob("*.service"))
@@ -73,6 +74,29 @@ def test_network_disks_come_before_the_units_and_the_clusters_mounts_after_them(
     (units / "boot.target").write_text(f"[Unit]\nWants={wanted}\n")
     monkeypatch.setenv("SYSTEMD_UNIT_PATH", f"{units}:")
     assert not re.search("cycle|qunfs-", tool("systemd-analyze", "verify", "--man=no", "boot.target"))
+
+
+def test_a_second_cluster_needs_a_name_and_keeps_it(made: Path, tmp_path: Path) -> None:
+    units, second = tmp_path / "units", cluster.create(tmp_path / "second", b=0, contents="replicated").directory
+    deploy(Kind.SYSTEMD, made, units)
+    first = {path: path.read_text() for path in units.iterdir()}
+    with pytest.raises(LocalError, match="its own --name"):
+        deploy(Kind.SYSTEMD, second, units)
+    deploy(Kind.SYSTEMD, second, units, name="two")
+    deploy(Kind.SYSTEMD, second, units, force=True)
+    with pytest.raises(LocalError, match="has the units qunfs-two-"):
+        deploy(Kind.SYSTEMD, second, units, force=True, name="three")
+    assert {path: path.read_text() for path in first} == first
+    added = set(units.iterdir()) - set(first)
+    assert {path.name for path in added} == {path.name.replace("qunfs", "qunfs-two") for path in first}
+    for path in added:
+        assert not re.search(r"qunfs-[\w@]+\.service|default/qunfs\n", path.read_text())
+
+
+@pytest.mark.parametrize(("kind", "name"), [(Kind.COMPOSE, "a"), *((Kind.SYSTEMD, one) for one in ("", "a/b", "a@"))])
+def test_an_unusable_name_is_refused(tmp_path: Path, kind: Kind, name: str) -> None:
+    with pytest.raises(typer.BadParameter, match="--name"):
+        deploy(kind, tmp_path, tmp_path, name=name)
 
 
 def test_an_edited_file_is_replaced_only_by_force(made: Path, tmp_path: Path) -> None:
