@@ -15,7 +15,9 @@ from tests.support.namespaces import with_own_mounts
 
 PATIENCE_S = 240
 GUIDES = Path(__file__).parents[2] / "docs/guides"
-_PATH = f"{Path(__file__).with_name('stand_ins')}:{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin"
+HOST_PROGRAMS = Path(__file__).with_name("host")
+_STAND_INS = Path(__file__).with_name("stand_ins")
+_PATH = f"{_STAND_INS}:{HOST_PROGRAMS}:{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin"
 _ENVIRONMENT = {**os.environ, "PATH": _PATH}
 _PRIVATE = ("--net", "--pid", "--fork", "--kill-child", "--mount-proc")
 _FIRST = """

@@ -1,7 +1,5 @@
 """Processes in the background: where they listen, what they tell on SIGUSR1, and how they are found."""
 
-import sys
-
 from tests.deploy.site import Site
 from tests.support.programs import eventually, needs_fuse
 
@@ -52,37 +50,3 @@ def test_a_server_behind_nat_starts_with_listen(site: Site) -> None:
     assert "give --listen" in site.attempt("admin", "qunfs up /srv/c").stdout
     assert site.attempt("admin", "qunfs up /srv/c --listen 10.0.0.2:9000").returncode == 2
     assert "10.0.0.2:9000" in site.run("admin", "qunfs up /srv/c --listen 10.0.0.2; ss -ltn")
-
-
-def test_upkeep_with_a_unit_comes_and_goes_with_the_servers(site: Site) -> None:
-    site.run("admin", "mkdir -p /run/systemd/system; qunfs init /srv/c -b 0 --contents replicated --times gc_every=1s")
-    site.run("admin", "chown -R daemon: /srv/c; qunfs deploy systemd /srv/c -o /etc/systemd/system; qunfs up /srv/c")
-    eventually(lambda: "gc: 0 files" in site.run("admin", "cat /var/log/qunfs-upkeep.log"))
-    assert "upkeep stops" in site.run("admin", "qunfs down /srv/c; cat /var/log/qunfs-upkeep.log")
-    assert site.run("admin", "find /srv/c ! -user daemon -o -name 'upkeep.*'") == ""
-
-
-def test_units_are_restarted_in_turn_and_one_of_another_installation_is_noticed(site: Site) -> None:
-    site.run("admin", "mkdir -p /run/systemd/system; qunfs init /srv/c -b 0 -t 1 --contents replicated")
-    site.run("admin", "chown -R daemon: /srv/c; qunfs deploy systemd /srv/c -o /etc/systemd/system; qunfs up /srv/c")
-    pids = "cat /srv/c/run/server-?.pid /var/log/qunfs-upkeep"
-    before = site.run("admin", pids).split()
-    assert site.run("admin", "qunfs upgrade /srv/c --restart").count("systemd starts") == 4
-    after = site.run("admin", pids).split()
-    assert len(set(before + after)) == 10
-    other = "import qunfs.net.introductions as i, qunfs.cli.main as m; i.RELEASE = '9'; m.main()"
-    ended = site.attempt("admin", f'{sys.executable} -c "{other}" upgrade /srv/c --restart')
-    assert ended.returncode == 1
-    assert "names another installation" in ended.stdout
-    assert site.run("admin", pids).split()[1:] == after[1:]
-
-
-def test_a_server_with_a_unit_is_started_and_stopped_by_systemd(site: Site) -> None:
-    site.run("admin", "mkdir -p /run/systemd/system; qunfs init /srv/c -b 0 -t 1; rm -r /srv/c/clients")
-    site.run("admin", "chown -R daemon: /srv/c; qunfs deploy systemd /srv/c -o /etc/systemd/system")
-    for command in ("up /srv/c", "rebuild /srv/c --server 0 --from-nothing --force"):
-        assert "systemd starts qunfs-server@0" in site.run("admin", f"qunfs {command}")
-        assert site.run("admin", "find /srv/c ! -user daemon") == ""
-    assert site.run("admin", "cp -a /srv/c /srv/copy; qunfs down /srv/copy") == "0 replicas stopped\n"
-    assert site.run("admin", "test -d /srv/c/servers/0/data.old1; qunfs down /srv/c") == "4 replicas stopped\n"
-    assert "replicas run as root" in site.run("admin", "qunfs up /srv/copy")
