@@ -253,8 +253,8 @@ def _tell_end(before: "Cluster", ended: "Cluster", run: "Resizing") -> None:
 
 def _restart_under_usual_units(ended: "Cluster", client: str | None) -> None:
     """Restart the new servers in turn, so that they get the unit names and metrics ports of the old ones."""
-    from qunfs.admin.rolling import Roll
     from qunfs.admin.servers import running_here
+    from qunfs.admin.upgrade import Roll
 
     where = shlex.quote(str(ended.directory))
     later = f"to move the new servers to their usual units, run as root: qunfs upgrade {where} --restart"
