@@ -10,6 +10,7 @@ from qunfs.base.words import named
 from qunfs.driver.client import QuClient
 from qunfs.fsck.ending import end_removed
 from qunfs.fsck.tidying import tidy
+from qunfs.health.asking import answers_of
 from qunfs.health.replicas import cause_of
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.messages import Chore
@@ -18,19 +19,19 @@ from qunfs.scan.census import list_namespace
 from qunfs.scan.replica_status import HELD, ReplicaStatus
 
 BURIAL_PASSES: Final = 3
-"""Replicas close an object in one pass, and hear in the next that a quorum has.  In the third, late ones follow."""
+"""A tombstone takes one pass to close the object, one to learn that a quorum has, and one for late replicas."""
 _ASK_EVERY_S: Final = 0.1
 _ANSWER_S: Final = 2.0
-_PATIENCE_S_MIN: Final = 5.0
-"""This is longer than a replica's pause between two rewrites."""
-_STILL_AT_IT: Final = "takes longer than --wait allows, and goes on by itself"
+_TIMEOUT_S_MIN: Final = 5.0
+"""The shortest timeout.  It must exceed a replica's pause between two rewrites."""
+_TIMED_OUT: Final = "takes longer than --wait allows, and goes on by itself"
 
 
 async def compact_all(core: QuClient, wait_s: float, show: Callable[[str], None]) -> dict[str, Any]:
-    """Compact all replicas, and return the outcome as ``qunfs compact --json`` has it."""
+    """Compact all replicas, and return the report for ``qunfs compact --json``."""
     chores = Chores(core, wait_s, show)
     await chores.look()
-    before = list(map(_held, chores.told))
+    before = chores.usage()
     listing = await list_namespace(core, core.cluster.quorums, show)
     ended = await end_removed(core, core.index, listing, show)
     await tidy(core, listing, show)
@@ -40,11 +41,11 @@ async def compact_all(core: QuClient, wait_s: float, show: Callable[[str], None]
         {
             "server": server,
             **after,
-            "objects_buried": _more("tombstones", after, before[server]),
-            "bytes_freed": _more("bytes_on_disk", before[server], after),
+            "objects_buried": _excess("tombstones", after, before[server]),
+            "bytes_freed": _excess("bytes_on_disk", before[server], after),
             "left": chores.left.get(server),
         }
-        for server, after in enumerate(map(_held, chores.told))
+        for server, after in enumerate(chores.usage())
     ]
     return {
         "replicas": rows,
@@ -55,147 +56,142 @@ async def compact_all(core: QuClient, wait_s: float, show: Callable[[str], None]
     }
 
 
-def _held(told: dict[str, Any] | None) -> dict[str, int]:
-    values = ReplicaStatus(told or {}).values
-    return {key: int(values[key]) for key in HELD if key in values}
-
-
-def _more(key: str, one: dict[str, int], other: dict[str, int]) -> int:
+def _excess(key: str, one: dict[str, int], other: dict[str, int]) -> int:
     return max(0, one[key] - other[key]) if key in one and key in other else 0
 
 
-class _Left(Exception):
-    """This says why a replica is not waited for any more."""
+class _Skipped(Exception):
+    """The reason for giving up on a replica."""
 
 
 class Chores:
-    """This is one run through all chores.  A replica that fails at one is left out of the rest."""
+    """Run maintenance tasks on the replicas.  A replica that fails one task is skipped for the rest."""
 
     def __init__(self, core: QuClient, wait_s: float, show: Callable[[str], None]) -> None:
-        self._core, self._wait_s, self._show = core, max(wait_s, _PATIENCE_S_MIN), show
+        self._core, self._wait_s, self._show = core, max(wait_s, _TIMEOUT_S_MIN), show
         self.left: dict[int, str] = {}
-        """This maps each replica that has not done everything to the reason."""
-        self.told: list[dict[str, Any] | None] = [None] * core.cluster.n
-        """This has each replica's last status."""
+        """The reason why each skipped replica did not finish."""
+        self.statuses: dict[int, ReplicaStatus] = {}
+
+    def usage(self) -> list[dict[str, int]]:
+        """Return the object and byte counts that each replica reported last."""
+        values = [self.statuses.get(server, ReplicaStatus({})).values for server in range(self._core.cluster.n)]
+        return [{key: int(one[key]) for key in HELD if key in one} for one in values]
 
     async def look(self) -> None:
-        """Ask all replicas for their status."""
-
-        async def one(server: int) -> None:
-            self.told[server] = await self._core.server_status(server, _ANSWER_S) or self.told[server]
-            if self.told[server] is None:
+        """Refresh the statuses, except of replicas that have been silent from the start."""
+        servers = {*self.statuses, *self._taking_part()}
+        for server, answer in enumerate(await answers_of(self._core, servers, _ANSWER_S)):
+            if answer:
+                self.statuses[server] = ReplicaStatus(answer)
+            elif server not in self.statuses:
                 self.left.setdefault(server, self._silence(server))
 
-        async with trio.open_nursery() as nursery:
-            for server in range(len(self.told)):
-                if self.told[server] is not None or server not in self.left:
-                    nursery.start_soon(one, server)
-
     async def bury(self) -> None:
-        """Have all replicas bury what may be buried."""
+        """Replace removed objects with tombstones, where they are old enough."""
         for number in range(1, BURIAL_PASSES + 1):
             await self._together(Chore.BURY, f"burying, pass {number} of at most {BURIAL_PASSES}")
-            if not any(ReplicaStatus(self.told[server] or {}).count("dead_objects") for server in self._taking_part()):
+            if not any(self.statuses[server].count("dead_objects") for server in self._taking_part()):
                 return
 
     async def rest(self) -> None:
-        """Have all replicas put to rest what is not being changed."""
+        """Prune the old versions of idle objects."""
         await self._together(Chore.REST, "putting objects to rest")
 
     async def rewrite(self) -> None:
-        """Have one replica after the other rewrite its database."""
+        """Rewrite the databases, one replica at a time.  Progress restarts the timeout."""
         for server in self._taking_part():
-            with trio.move_on_after(self._wait_s) as patience:
-                await self._rewrite(server, patience)
-            if patience.cancelled_caught:
-                self.left[server] = _STILL_AT_IT
+            with trio.move_on_after(self._wait_s) as timeout:
+                await self._rewrite(server, timeout)
+            if timeout.cancelled_caught:
+                self.left[server] = _TIMED_OUT
 
-    async def _rewrite(self, server: int, patience: trio.CancelScope) -> None:
+    async def _rewrite(self, server: int, timeout: trio.CancelScope) -> None:
         reached = -1
 
-        def on_told(told: ReplicaStatus) -> None:
+        def on_status(status: ReplicaStatus) -> None:
             nonlocal reached
-            percent = told.rewrite_percent or 0
+            percent = status.rewrite_percent or 0
             if percent > reached:
-                reached, patience.deadline = percent, trio.current_time() + self._wait_s
+                reached, timeout.deadline = percent, trio.current_time() + self._wait_s
             self._show(f"replica {server} rewrites its database: {reached}%")
 
-        await self._follow(server, Chore.REWRITE, on_told)
+        await self._follow(server, Chore.REWRITE, on_status)
 
     async def _together(self, chore: Chore, doing: str) -> None:
-        """Have all replicas do a chore.  Requests wait behind each, so only one more is at it than may lie.
+        """Run a task on all replicas, b+1 at a time: it delays requests, and b replicas may never finish.
 
-        When only as many are busy as may lie, they get as long again as it has taken so far, plus the wait.
+        Once all the remaining replicas could be lying, they get the elapsed time again, plus the timeout.
         """
-        busy, at_it, began = set(self._taking_part()), list[int](), trio.current_time()
+        busy, running, began = set(self._taking_part()), list[int](), trio.current_time()
 
-        def on_told(_: ReplicaStatus) -> None:
+        def on_status(_: ReplicaStatus) -> None:
             self._show(f"{doing}: waiting for {named('replica', sorted(busy))}")
             if nursery.cancel_scope.deadline == math.inf and not quorums.exceeds_malevolent(mask_of(list(busy))):
                 nursery.cancel_scope.deadline = 2 * trio.current_time() - began + self._wait_s
 
         async def one(server: int) -> None:
-            await self._follow(server, chore, on_told)
+            await self._follow(server, chore, on_status)
             busy.remove(server)
-            at_it.remove(server)
+            running.remove(server)
 
         quorums = self._core.cluster.quorums
         async with trio.open_nursery() as nursery:
             for server in sorted(busy):
-                while quorums.exceeds_malevolent(mask_of(at_it)):  # noqa: ASYNC110 - their ends are polled too
+                while quorums.exceeds_malevolent(mask_of(running)):  # noqa: ASYNC110 - their ends are polled too
                     await trio.sleep(_ASK_EVERY_S)
-                at_it.append(server)
+                running.append(server)
                 nursery.start_soon(one, server)
-        self.left.update(dict.fromkeys(busy, _STILL_AT_IT))
+        self.left.update(dict.fromkeys(busy, _TIMED_OUT))
 
-    async def _follow(self, server: int, chore: Chore, on_told: Callable[[ReplicaStatus], None]) -> None:
-        """Ask a replica for a chore, and return when that is done or the replica is left out."""
+    async def _follow(self, server: int, chore: Chore, on_status: Callable[[ReplicaStatus], None]) -> None:
+        """Start a task on a replica, and poll until it is done or the replica has to be skipped."""
         try:
-            first = told = await self._begin(server, chore)
-            while not _is_done(chore, first, told):
-                _require_able(chore, told)
-                on_told(told)
+            first = status = await self._begin(server, chore)
+            while not _is_done(chore, first, status):
+                _require_able(chore, status)
+                on_status(status)
                 await trio.sleep(_ASK_EVERY_S)
-                before, told = told, await self._ask(server, Chore.NONE)
-                if told.count("uptime_s") < before.count("uptime_s"):
-                    raise _Left("has started again meanwhile")
-            if chore is Chore.REWRITE and told.count("rewrites") <= first.count("rewrites"):
-                raise _Left(f"has not rewritten its database: {told.rewrite_failure}")
-        except _Left as why:
+                before, status = status, await self._ask(server, Chore.NONE)
+                if status.count("uptime_s") < before.count("uptime_s"):
+                    raise _Skipped("has started again meanwhile")
+            if chore is Chore.REWRITE and status.count("rewrites") <= first.count("rewrites"):
+                raise _Skipped(f"has not rewritten its database: {status.rewrite_failure}")
+        except _Skipped as why:
             self.left[server] = str(why)
 
     async def _begin(self, server: int, chore: Chore) -> ReplicaStatus:
-        until = trio.current_time() + _PATIENCE_S_MIN / 2
-        while (told := await self._ask(server, chore)).count("chore") != chore:
+        until = trio.current_time() + _TIMEOUT_S_MIN / 2
+        while (status := await self._ask(server, chore)).count("chore") != chore:
             if trio.current_time() > until:
-                raise _Left("ignores this client; check that it has the newest cluster.toml")
+                raise _Skipped("ignores this client; check that it has the newest cluster.toml")
             await trio.sleep(_ASK_EVERY_S)
-        return told
+        return status
 
     async def _ask(self, server: int, chore: Chore) -> ReplicaStatus:
         until = trio.current_time() + self._wait_s / 2
-        while (told := await self._core.server_status(server, _ANSWER_S, chore)) is None:
+        while (status := await self._core.server_status(server, _ANSWER_S, chore)) is None:
             if server in self._core.why_unreached() or trio.current_time() > until:
-                raise _Left(self._silence(server))
-        self.told[server] = told
-        return ReplicaStatus(told)
+                raise _Skipped(self._silence(server))
+        self.statuses[server] = ReplicaStatus(status)
+        return self.statuses[server]
 
     def _taking_part(self) -> list[int]:
-        return [server for server in range(len(self.told)) if server not in self.left]
+        return [server for server in range(self._core.cluster.n) if server not in self.left]
 
     def _silence(self, server: int) -> str:
         return f"does not answer ({cause_of(self._core.why_unreached().get(server))})"
 
 
-def _is_done(chore: Chore, first: ReplicaStatus, told: ReplicaStatus) -> bool:
+def _is_done(chore: Chore, first: ReplicaStatus, status: ReplicaStatus) -> bool:
     if chore is Chore.BURY:
-        return told.count("burial_passes") > first.count("burial_passes")
-    return not told.count("sweep_hurried") if chore is Chore.REST else told.rewrite_percent is None
+        return status.count("burial_passes") > first.count("burial_passes")
+    return not status.count("sweep_hurried") if chore is Chore.REST else status.rewrite_percent is None
 
 
-def _require_able(chore: Chore, told: ReplicaStatus) -> None:
-    """Raises _Left for a replica that puts its chores off."""
-    if not told.is_ready:
-        raise _Left("is rebuilding" if told.is_rebuilding else "is starting")
-    if told.room is Room.NONE if chore is Chore.BURY else told.is_full:  # burial frees pages within the file
-        raise _Left("has too little free space on its disk; free some there")
+def _require_able(chore: Chore, status: ReplicaStatus) -> None:
+    """Raise _Skipped if the replica would postpone the task."""
+    if not status.is_ready:
+        raise _Skipped("is rebuilding" if status.is_rebuilding else "is starting")
+    if status.room is Room.NONE if chore is Chore.BURY else status.is_full:  # burial frees pages within the file
+        raise _Skipped("has too little free space on its disk; free some there")

@@ -25,18 +25,18 @@ from qunfs.protocol.model.packing import pack
 
 
 class Sight(NamedTuple):
-    """A sight has what the replicas say of an object.  Each of them may lie."""
+    """The replicas' unverified reports on one object, by server."""
 
     obj: int
     histories: dict[int, ReplicaHistory]
     answers: dict[int, bytes]
-    """These are the object's attributes at each replica's newest version.  They are empty outside the namespace."""
+    """The attributes at each replica's newest version; empty for an object outside the namespace."""
     silent: dict[int, str]
-    """This says why each of the other replicas has shown no history."""
+    """The reason why each remaining replica returned no history."""
 
 
 async def look_at(core: QuClient, client: Client, target: int | bytes) -> Sight:
-    """Look at an object that is given by id or by path.  Raises LocalError."""
+    """Collect the replicas' reports on an object, given by id or by path.  Raises LocalError."""
     asker = _Asker(core, client)
     obj = target if isinstance(target, int) else await asker.resolve(target)
     results = await asker.ask(obj, "attr.getattr" if is_valid(obj) else None)
@@ -50,7 +50,7 @@ async def look_at(core: QuClient, client: Client, target: int | bytes) -> Sight:
 
 
 class _Asker:
-    """An asker waits for a silent replica only once, however long the path is."""
+    """Query replicas directly.  A silent one is dropped, so that it costs one timeout for the whole path."""
 
     def __init__(self, core: QuClient, client: Client) -> None:
         self._core, self._credentials = core, credentials_of(client)
@@ -83,7 +83,7 @@ class _Asker:
         return obj
 
     def _bound(self, path: str, results: dict[int, QueryResult]) -> int:
-        """Return the object that most replicas have under a name, if they are more than can lie."""
+        """Return the most common result of a lookup, provided that at least one correct replica reports it."""
         votes: defaultdict[int | str, int] = defaultdict(int)
         for server, result in results.items():
             votes[_found_in(result.answer)] |= 1 << server
@@ -96,7 +96,7 @@ class _Asker:
 
 
 def _without_leases(result: QueryResult) -> QueryResult:
-    """Return the method's own answer, whatever a holder may have queued."""
+    """Strip the leases from an answer, ignoring any updates that their holders have queued."""
     if result.code is not Code.DELEGATED or len(result.answer) < 2:
         return result
     return result._replace(answer=split_leases(result.answer)[2])

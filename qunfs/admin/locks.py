@@ -1,4 +1,4 @@
-"""This module lists locks and their waiters, and breaks locks.  There is no index, so it reads all files."""
+"""List file locks and their waiters, and break locks.  Locks have no index, so listing visits every file."""
 
 import os
 from collections.abc import Callable, Iterator, Mapping
@@ -7,7 +7,7 @@ from typing import Any, Final
 import trio
 
 from qunfs.locks.claims import Claim, Claims
-from qunfs.locks.ranges import END, Kind, Span
+from qunfs.locks.ranges import END, Kind
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, ftype3, nfsstat3
 from qunfs.objects.ids import ROOT, is_directory
@@ -15,17 +15,18 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
 
 ANSWER_S: Final = 3.0
-"""A holder may take so long to say what it holds."""
+"""The timeout for a holder to report its exact locks."""
 _LOOK_AGAIN_S: Final = 0.1
 _PAGE_BYTES: Final = 256 * 1024
 _FILES_TOGETHER: Final = 256
 _AT_ONCE: Final = 16
+_KINDS: Final = {Kind.RECORD: "fcntl", Kind.FLOCK: "flock"}
 
 Row = dict[str, Any]
 
 
 class Locks:
-    """``clients`` maps the clients' numbers to their names.  Methods raise LocalError."""
+    """The locks of a file system.  ``clients`` maps client numbers to names.  Methods raise LocalError."""
 
     def __init__(
         self, service: MetadataService, claims: Claims, clients: Mapping[int, str], on_progress: Callable[[str], None]
@@ -33,7 +34,7 @@ class Locks:
         self._service, self._claims, self._clients, self._on_progress = service, claims, clients, on_progress
         self._files = 0
         self._claimed: dict[int, bytes] = {}
-        """This maps each file that has claims to one of its paths."""
+        """One path for each file that has claims."""
 
     async def below(self, path: bytes) -> list[Row]:
         """Return the locks and waiters of a file, or of all files in a tree."""
@@ -58,7 +59,7 @@ class Locks:
         return sorted(rows, key=lambda row: (row["path"], row["state"], row["start"], row["holder"], row["pid"] or 0))
 
     async def break_all(self, path: bytes) -> list[Row]:
-        """Take a file's locks from their holders, and return those locks."""
+        """Revoke all locks on a file, and return them."""
         obj, path = await self._resolve(path)
         if is_directory(obj):
             raise LocalError(f"{os.fsdecode(path) or '/'} is a directory: give --break the path of a locked file")
@@ -94,10 +95,7 @@ class Locks:
             cookie = page.entries[-1].cookie
 
     async def _asked(self, obj: int) -> list[tuple[Claim, bool]]:
-        """Ask a file's claims, and return each with whether its holder has answered.
-
-        Until it has, a claim may be larger than its locks.
-        """
+        """Ask holders to narrow their claims to their real locks.  Return each claim and whether it was answered."""
         (view,) = await self._claims.look_at([obj], SUPERUSER)
         asked = [(await self._claims.ask(obj, claim, SUPERUSER)).named(claim.name) for claim in view.claims]
         numbers = {claim.name: claim.asked for claim in asked if claim is not None}
@@ -117,7 +115,7 @@ class Locks:
                     "path": os.fsdecode(path),
                     "inode": obj,
                     "state": state,
-                    "kind": _kind(span),
+                    "kind": _KINDS.get(Kind(span.kind), "both"),
                     "exclusive": span.exclusive,
                     "start": span.start,
                     "end": None if span.end == END else span.end,
@@ -127,7 +125,3 @@ class Locks:
                     "holder": claim.label,
                     "answers": answers,
                 }
-
-
-def _kind(span: Span) -> str:
-    return {Kind.RECORD: "fcntl", Kind.FLOCK: "flock"}.get(Kind(span.kind), "both")

@@ -25,7 +25,7 @@ _SOURCE: Final = "qunfs:"
 
 
 def mount_of(path: Path, remedy: str) -> tuple[Path, Path]:
-    """Return the mount point, and the path from there.  Raises LocalError."""
+    """Split a path into its mount point and the path within the mount.  Raises LocalError."""
     left, here, links = list(absolute(path).parts), Path("/"), 0
     while left and links < processes.LINKS_MAX:
         here = Path(os.path.normpath(here / left.pop(0)))
@@ -56,41 +56,34 @@ def cluster_of(mountpoint: Path) -> tuple["Cluster", str]:
 
 
 def trace_address(mountpoint: Path, pid: int) -> str:
-    """Return the address at which a mount takes tracers.
-
-    It is an abstract Unix socket, which leaves no file behind.
-    """
+    """Return the abstract Unix socket on which a mount accepts ``qunfs trace``."""
     return f"\0qunfs-trace-{pid}-{mounts.device_at(mountpoint)}"
 
 
 def source_naming(contents: Path) -> str:
-    """Return a device name for the mount table that tells the contents folder, even after the mount was killed."""
+    """Encode the contents folder as a mount source, which stays in the mount table if the mount is killed."""
     return _SOURCE + quote(os.fsencode(contents))
 
 
 def folder_named_at(mountpoint: Path) -> Path | None:
-    """Return the contents folder that the mount table has for a mount point."""
-    source = mounts.source_at(followed(mountpoint))
-    if source is not None and os.path.isabs(source):
-        return _folder_on_record(Path(source), followed(mountpoint))
-    if source is None or not source.startswith(_SOURCE):
+    """Return a mount's contents folder.  Its source names either that folder or the cluster's directory."""
+    mountpoint = followed(mountpoint)
+    source = mounts.source_at(mountpoint) or ""
+    if source.startswith(_SOURCE):
+        return Path(os.fsdecode(unquote_to_bytes(source.removeprefix(_SOURCE))))
+    if not os.path.isabs(source):
         return None
-    return Path(os.fsdecode(unquote_to_bytes(source.removeprefix(_SOURCE))))
-
-
-def _folder_on_record(directory: Path, mountpoint: Path) -> Path | None:
-    """Return a mount's contents folder from its record, for a mount table that names only the cluster's directory."""
     from qunfs import cluster
 
     try:
-        running, killed = mounts.running_and_abandoned(cluster.load(directory))
-    except LocalError:  # no reason not to unmount
+        running, killed = mounts.running_and_abandoned(cluster.load(Path(source)))
+    except LocalError:  # A broken cluster file must not prevent unmounting.
         return None
     return next((Path(record.contents) for record in running + killed if record.mountpoint == str(mountpoint)), None)
 
 
 def left_in(folder: Path) -> str | None:
-    """Return what to tell the user of a folder that no mount uses, or None if nothing is left there."""
+    """Return a warning if a folder that no mount is using holds unsent updates."""
     from qunfs.vfs.journal import NAME, JournalFile
 
     if not os.path.isfile(folder / NAME):
@@ -105,7 +98,7 @@ def left_in(folder: Path) -> str | None:
 
 
 def last_words(folder: Path) -> str | None:
-    """Return what to tell whoever has just ended the mount of a folder, or None if nothing was left or refused."""
+    """Return a warning if the mount that has just ended left updates unsent or had some refused."""
     from qunfs.vfs.write_errors import take_refused
 
     left = left_in(folder)
@@ -131,7 +124,7 @@ def hand_over(folder: Path, loaded: "Cluster") -> Path:
     from qunfs.vfs.folder import ContentStore, FolderInUse
 
     is_link, folder = folder.is_symlink(), followed(folder)
-    if is_link:  # what cp -a makes of a folder that is kept on another disk
+    if is_link:  # cp -a copies only the link to a folder on another disk.
         raise LocalError(f"that is a link to {folder}, and no copy: make one (cp -aL), or name that folder itself")
     if not (folder / "store").is_file():
         raise LocalError(f"{folder} is no contents folder: name one, such as OLD/clients/NAME/contents")

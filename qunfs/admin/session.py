@@ -21,11 +21,7 @@ from qunfs.scan.census import PATIENCE_S
 from qunfs.scan.walk import SUPERUSER
 
 OBJECTS_KEPT: Final = 16_384
-"""The client remembers so many objects, at some 3 KiB each.
-
-That is more than are under way at a time, and a scan does not soon come back to one.
-"""
-
+"""The size of the object cache, at about 3 KiB each.  It only has to hold what a scan has in flight."""
 
 T = TypeVar("T")
 
@@ -38,16 +34,11 @@ def run_as(
     work: Callable[[QuClient, MetadataService], Awaitable[T]],
     view: View = View.REPLICAS,
 ) -> T | None:
-    """Run work as a client and return its result, or None if somebody has interrupted it.
+    """Run work as root through a new client, and return its result, or None after SIGINT or SIGTERM.
 
-    Raises QunfsError, possibly in a group.  It does so too if there is no quorum for longer than ``wait`` seconds.
+    Raises QunfsError, possibly in a group, if the work fails or there is no quorum for ``wait`` seconds.
     """
-    patience_s = max(wait, 2 * PATIENCE_S)
-
-    async def give_up_later(core: QuClient) -> None:
-        while core.waiting(patience_s) is None or core.is_waiting_for_holder():  # noqa: ASYNC110 - there is no event
-            await trio.sleep(0.5)
-        raise no_quorum(core, patience_s)
+    timeout_s = max(wait, 2 * PATIENCE_S)
 
     async def run() -> T | None:
         result: T | None = None
@@ -56,7 +47,7 @@ def run_as(
             nursery.start_soon(cancel_on_signal, nursery.cancel_scope, signal.SIGINT, signal.SIGTERM)
             service = MetadataService(core, loaded.n, secrets.randbits)
             await read_root(core, service, SUPERUSER, wait, on_progress)
-            nursery.start_soon(give_up_later, core)
+            nursery.start_soon(_fail_when, lambda: core.waiting(timeout_s) is not None, core, timeout_s)
             result = await work(core, service)
             nursery.cancel_scope.cancel()
         return result
@@ -68,16 +59,14 @@ def run_as(
 async def read_root(
     core: QuClient, service: MetadataService, who: Credentials, seconds: float, show: Callable[[str], None]
 ) -> nfsstat3:
-    """Read the root's attributes, and show meanwhile what that waits for.  Raises LocalError after so many seconds."""
+    """Read the root's attributes, showing the reason for any delay.  Raises LocalError after ``seconds``."""
 
     async def give_up() -> None:
         with trio.move_on_after(seconds):
             while True:
                 await trio.sleep(2.0)
                 show(core.waiting() or "waiting for the replicas' answers")
-        while core.is_waiting_for_holder():  # noqa: ASYNC110 - there is no event
-            await trio.sleep(0.5)
-        raise no_quorum(core, seconds)
+        await _fail_when(lambda: True, core, seconds)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(give_up)
@@ -87,14 +76,16 @@ async def read_root(
             nursery.cancel_scope.cancel()
 
 
-def no_quorum(core: QuClient, seconds: float) -> LocalError:
-    """Return an error that says what operations wait for, and what to do."""
+async def _fail_when(is_overdue: Callable[[], bool], core: QuClient, seconds: float) -> None:
+    """Raise LocalError once operations are overdue.  Waiting for a lease holder does not count."""
+    while not is_overdue() or core.is_waiting_for_holder():  # noqa: ASYNC110 - there is no event
+        await trio.sleep(0.5)
     reason = core.waiting(0.0) or "no answer from the replicas"
-    return LocalError(f"{reason}, after {seconds:.0f} s; {ways_out(core.cluster.directory)}")
+    raise LocalError(f"{reason}, after {seconds:.0f} s; {ways_out(core.cluster.directory)}")
 
 
 async def cancel_on_signal(scope: trio.CancelScope, *numbers: signal.Signals) -> signal.Signals:
-    """Cancel a scope when one of the signals comes, and return that signal."""
+    """Cancel a scope when one of the signals arrives, and return that signal."""
     with trio.open_signal_receiver(*numbers) as signals:
         number = await anext(signals)
     scope.cancel()
