@@ -5,8 +5,8 @@ by a query, so it copies only what is established.  When the old servers are sea
 ones have every acknowledged update, and no half of one.
 """
 
+from array import array
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
 from typing import Any, Final, NamedTuple, Protocol
 
 import msgpack
@@ -89,13 +89,11 @@ class ObjectMover:
             return reply.news if isinstance(reply, NewsReply) else None
 
         await self.listener.listen(ask, patience_s, rests)
-        total, doubted = sum(1 for _ in self._doubted()) if rests else 0, self._doubted()
-        pace, done, changed = Pace(rests), 0, 0
-        while batch := list(islice(doubted, _BATCH)):
-            self._show(f"{done:,} of {total:,} objects copied" if total else f"{done:,} more objects copied")
+        doubted, pace, changed = array("Q", self._doubted()), Pace(rests), 0
+        for done in range(0, len(doubted), _BATCH):
+            self._show(f"{done:,} of {len(doubted):,} objects copied")
             await pace.step()
-            changed += await self._copy(old, batch)
-            done += len(batch)
+            changed += await self._copy(old, doubted[done : done + _BATCH])
         return changed
 
     async def has_all_arrived(self) -> bool:

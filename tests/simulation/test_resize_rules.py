@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import replace
 from random import Random
 from typing import Any, Final
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -139,8 +140,8 @@ class Scene:
         self.new.now = self.old.now
         trio.run(step, self.way, *arguments, clock=MockClock(autojump_threshold=0))
 
-    def one_pass(self, patience_s: float = 0.5) -> None:
-        self._run(self.mover.one_pass, patience_s)
+    def one_pass(self, patience_s: float = 0.5, rests: float = 0.0) -> None:
+        self._run(self.mover.one_pass, patience_s, rests)
 
     def finish(self) -> None:
         self._run(self.mover.finish)
@@ -208,6 +209,15 @@ def test_an_object_is_read_if_more_servers_list_it_than_can_lie(scene: Scene, li
     scene.way.tale = lambda server, news: news if server < listers else _without(news, A)
     scene.one_pass()
     assert scene.way.reads == reads
+
+
+def test_a_pass_reads_its_list_once_and_shows_the_total(scene: Scene) -> None:
+    shown: list[str] = []
+    scene.mover = ObjectMover(scene.old.quorums, Way(scene.new), scene.notes, shown.append)
+    scene.user.do(writing([A, B], b"one"))
+    with patch.object(scene.notes, "listers", wraps=scene.notes.listers) as listers:
+        scene.one_pass(rests=1.0)
+    assert (listers.call_count, shown[-1], scene.way.reads) == (1, "0 of 2 objects copied", [A, B])
 
 
 def test_a_server_that_may_lack_objects_tells_no_news(scene: Scene) -> None:
