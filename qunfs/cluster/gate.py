@@ -5,6 +5,7 @@ a new one.  A note beside the server's keys records that, so it outlasts a resta
 """
 
 import os
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -23,6 +24,7 @@ class Gate:
 
     def __init__(self, cluster: Cluster, server: int) -> None:
         self._cluster, self._server = cluster, server
+        self._remove_cancelled_seals()
         self.admitted = self._callers()
         """These clients may use the server, by their numbers."""
 
@@ -54,6 +56,15 @@ class Gate:
         elif resize is not None:
             callers = (*(() if self._note().exists() else (*callers, resize.copy)), resize.seal)
         return {client.index: client for client in callers}
+
+    def _remove_cancelled_seals(self) -> None:
+        """Delete the notes of cancelled resizes.  ``opened-for-N`` stays, as the proof that a cancel is too late."""
+        resize = self._cluster.resize
+        current = self._cluster.version if resize is None else resize.new.number
+        for note in self._cluster.server_directory(self._server).glob("sealed-for-*"):
+            with suppress(OSError, ValueError):
+                if int(note.name.removeprefix("sealed-for-")) < current:
+                    note.unlink()
 
     def _note(self) -> Path:
         assert self._cluster.resize is not None

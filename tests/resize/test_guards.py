@@ -131,6 +131,18 @@ def test_the_seal_of_a_cancelled_resize_does_not_count_for_the_next(sets):
     assert welcome(Gate(again, 0), again) == {"client-1", "copy", "seal"}
 
 
+def test_a_seal_is_deleted_only_once_its_resize_is_cancelled(tmp_path):
+    before = cluster.create(tmp_path / "c", b=0)
+    old = resizing.begin(before.directory, threshold(0))
+    Gate(old, 0).let_in(peer(old, "seal"))
+    (note,) = old.server_directory(0).glob("sealed-for-*")
+    for version in (before, old):
+        Gate(version, 0)
+        assert note.exists()
+    Gate(resizing.end(old.directory, switch=False), 0)
+    assert not note.exists()
+
+
 @contextmanager
 def block_service(one, directory):
     with closing(BlockStore(directory, one.identity, False)) as store:
