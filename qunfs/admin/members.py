@@ -122,10 +122,12 @@ def _require_data_of_stopped(loaded: Cluster, server: int) -> None:
             return  # It has never run.
         empty = set()  # qunfs init has left these folders, and the servers run elsewhere.
     unsure = sorted(empty.union(one.index for one in loaded.servers if one.replacement) - {server})
+    where = shlex.quote(str(loaded.directory))
     if len(unsure) >= loaded.t:
-        where = shlex.quote(str(loaded.directory))
         raise LocalError(
             f"a new server {server} could not be rebuilt: {named('server', unsure)} may have no data. After a "
             f"replacement, run: qunfs up {where} && qunfs rebuild {where} --server {unsure[0]}; if more disks are lost "
             "than t, bring the data back"
         )
+    if loaded.replicates_contents:
+        raise LocalError(f"no server answers, so the others may lack blocks; give --force, or first: qunfs up {where}")

@@ -405,7 +405,8 @@ class Readiness:
         if behind:  # These servers cannot tell yet which clients lack the file.
             yield f"bring {file} to all machines with clients"
         for age, status in (("old", self.old), ("new", self.new)):
-            yield from (f"see to {age} {one}" for one in self._faults[age] if one.server in status.replicas)
+            faults = [one for one in self._faults[age] if one.server in status.replicas]
+            yield from (f"see to {age} {one}" + (f"; {one.remedy}" if age == "old" else "") for one in faults)
         if lacking := self.new.those(lambda one: self._types() - set(one.types)):
             yield f"give new {named('server', lacking)} the types {', '.join(sorted(self._types()))}, and restart"
 

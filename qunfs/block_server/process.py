@@ -64,7 +64,7 @@ def run(
 def _open(cluster: Cluster, server: int, durable: bool) -> BlockStore:
     """Open the store.  An empty folder is a loss if this server, or the one that it replaces, has had another."""
     directory = cluster.blocks_directory(server)
-    witness = directory.with_name("blocks.made")
+    witness = cluster.blocks_marker(server)
     is_new = not (directory / folder.FILE_NAME).exists()
     store = BlockStore(directory, cluster.identity, durable)
     if is_new and (witness.exists() or cluster.servers[server].replacement):

@@ -14,7 +14,7 @@ __getattr__ = attributes_of(__name__)
 
 COLUMNS: Final = 80
 _GAP: Final = "  "
-_CLAUSE: Final = re.compile(r" qunfs .*|.+?(?:[:;](?= )|$)")
+_CLAUSE: Final = re.compile(r" qunfs .*|.+?(?:[:;](?= )|(?= \(its )|$)")
 
 
 def width() -> int:

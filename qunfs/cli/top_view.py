@@ -1,7 +1,6 @@
 """The pictures of ``qunfs top``: the differences between two looks at the counters."""
 
 import contextlib
-import functools
 import itertools
 import os
 import signal
@@ -116,7 +115,10 @@ async def _cancel_at_q(scope: trio.CancelScope) -> None:
 
 async def _show(core: QuClient, delay_s: float, iterations: int | None, show: Callable[[str], None]) -> None:
     client = next(one.name for one in core.cluster.clients if one.index == core.index)
-    collect_view = functools.partial(trio.to_thread.run_sync, collect, core.cluster, client, abandon_on_cancel=True)
+
+    async def collect_view() -> ClusterView:
+        return await trio.to_thread.run_sync(collect, core.cluster, client, abandon_on_cancel=True)
+
     view, before = await collect_view(), await _look(core)
     for _ in itertools.islice(itertools.count(), iterations):
         await trio.sleep_until(before.at + delay_s)

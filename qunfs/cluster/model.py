@@ -268,6 +268,10 @@ class Cluster:
         """The store of a block server; it may be a mount point or a link to another disk."""
         return self.server_directory(server) / "blocks"
 
+    def blocks_marker(self, server: int) -> Path:
+        """Return the file that shows that a server has had blocks, so that an empty store is a loss."""
+        return self.blocks_directory(server).with_name("blocks.made")
+
     def local_blocks_directory(self, server: int) -> Path | None:
         """Where a block server listens for those on its machine, None when it does not."""
         own = self.local_directory(server)

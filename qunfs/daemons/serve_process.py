@@ -130,7 +130,9 @@ def be_replica(request: ServeRequest) -> int:
         loaded = taken.checked(loaded).require_set(loaded.server_set)
         whereabouts.hold(loaded.run_directory)
         if not empty_start.has_data(loaded, request.server):
-            empty_start.require_may_start_empty(loaded, [request.server])
+            has_lost_data = empty_start.require_may_start_empty(loaded, [request.server])
+            if has_lost_data and loaded.replicates_contents:
+                loaded.blocks_marker(request.server).touch()  # It may have been on the same disk.
         _load_types(loaded, request.server)
         for warning in loopback_warnings(loaded, [request.server]):
             logging.getLogger("qunfs.server").warning("%s", warning)

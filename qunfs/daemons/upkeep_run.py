@@ -107,9 +107,12 @@ def look(loaded: Cluster, client: str, job: str) -> Record:
 
 def _has_losses(loaded: Cluster, client: str) -> bool:
     """Return whether a scrub is urgent.  Repeating one by hand that found losses makes them show in the metrics."""
-    codes = {problem.code for problem in problems(health.collect(loaded, client, SILENT_S))}
+    view = health.collect(loaded, client, SILENT_S)
+    codes = {problem.code for problem in problems(view)}
+    if Code.BLOCKS_LOST in codes or view.records.is_scrub_unverified:
+        return True
     found_by_scrub = codes & {Code.FILES_UNREADABLE, Code.SNAPSHOTS_DAMAGED, Code.COPIES_MISSING}
-    return Code.BLOCKS_LOST in codes or bool(found_by_scrub and Code.UPKEEP_FAILED not in codes)
+    return bool(found_by_scrub) and Code.UPKEEP_FAILED not in codes
 
 
 def _look_at_snapshots(loaded: Cluster, client: str, every_s: float) -> Record:

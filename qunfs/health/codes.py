@@ -59,6 +59,7 @@ class Code(Enum):
     FILES_UNREADABLE = WARNING, NONE, "restore or remove what this lists, then repeat it: qunfs contents scrub DIR"
     SNAPSHOTS_DAMAGED = WARNING, NONE, "take a new snapshot; this names the damaged ones: qunfs contents scrub DIR"
     COPIES_MISSING = WARNING, NONE, "when the block servers work, run: qunfs contents scrub DIR --quick"
+    BLOCK_SERVER_ACCUSED = WARNING, NONE, "if a scrub by a client that you trust agrees: qunfs server replace DIR I"
     UPKEEP_FAILED = WARNING, NONE, "see the log of upkeep"
     UPKEEP_LATE = WARNING, NONE, "see its log, or start: qunfs upkeep DIR"
     SNAPSHOT_MISSED = WARNING, NONE, "see the log of upkeep, or start: qunfs upkeep DIR"

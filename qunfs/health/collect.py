@@ -18,6 +18,7 @@ from qunfs.health.view import BlockServer, ClusterView, Probe, Records, Resize, 
 from qunfs.host import mounts
 from qunfs.net.tls import TlsIdentity
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, QunfsError
+from qunfs.protocol.model.protocols import RESIZING
 from qunfs.upkeep import collecting, notices, presence, records, scrubbing
 from qunfs.upkeep.schedule import jobs_on
 
@@ -85,6 +86,8 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
         trio.run(ask_all)
     except BaseExceptionGroup as group:
         raise main_error(group) from None
+    for server in view.blocks.keys() & view.status.those(lambda one: one.newest_protocol > RESIZING):
+        view.blocks[server].is_up = view.blocks[server].usage is not None  # Only older releases hang up on a server.
     view.rows, (view.mounts, killed) = view.status.rows(), mounts.running_and_abandoned(cluster)
     view.killed_mounts = [(record, mounts.ending(Path(record.mountpoint))) for record in killed]
 
@@ -132,7 +135,7 @@ async def _read_records(cluster: Cluster, client: str, seconds: float, found: Re
             for job in jobs_on(cluster):
                 if (record := await records.read(registers, job)) and record.at:
                     found.upkeep[job] = record
-            found.is_complete = scrub != {}
+            found.is_complete, found.is_scrub_unverified = scrub != {}, scrub == {}
             for job in set(jobs_on(cluster)).difference(found.upkeep) if is_check else ():
                 await records.current(registers, job, client)
     found.has_all_mounts = not unread

@@ -40,8 +40,9 @@ def obstacles(view: ClusterView, action: Action, server: int | None = None) -> l
     With t = 0 operations wait in any case, and it is enough that nothing else is wrong.  A resize tolerates no known
     fault, because it retires all servers at once.
     """
-    found = faults(view, action)
-    others = [one for one in found if server is None or (one.server != server and one.peers != (server,))]
+    others = [one for one in faults(view, action) if server is None or one.server != server]
+    if action is Action.REPLACE:  # A server that stays needs its links to come back.
+        others = [one for one in others if one.peers != (server,)]
     if action is Action.RESIZE or len({one.server for one in others} - {None}) >= view.cluster.t:
         return others
     return [one for one in others if one.server is None]

@@ -15,11 +15,14 @@ from qunfs.health.codes import CRITICAL, UNKNOWN, WARNING, Code, Problem
 from qunfs.health.replicas import REMEDIES, ClusterStatus
 from qunfs.health.view import ClusterView, Stage, level_of
 from qunfs.host.mounts import REFUSED
+from qunfs.protocol.model.evidence import Ground
 from qunfs.protocol.model.quorum import mask_of, servers_of
 from qunfs.snapshots.schedule import is_missed
 from qunfs.upkeep.schedule import period_s
+from qunfs.upkeep.scrubbing import WITHHOLDS
 from qunfs.upkeep.shortage import shortage_of
 
+_LIES: Final = (Ground.WRONG_BLOCK.value, Ground.MALFORMED.value)
 _UNACKNOWLEDGED: Final = "serves, but too few others have noted how recent its data is"
 
 
@@ -107,7 +110,8 @@ def _of_service(view: ClusterView) -> Iterator[Problem]:
         yield Problem(Code.UNAVAILABLE, None, f"operations wait {waiting}")
     free = status.those(lambda one: not one.is_full)
     if len(free) < len(status.replicas) and view.cluster.quorums.lacking(mask_of(free)):
-        yield Problem(Code.NO_SPACE, None, "nothing can be created: too few replicas have free space")
+        text = "too few replicas have free space"
+        yield Problem(Code.NO_SPACE, None, f"nothing can be created: {text}", text)
     if not view.has_client_keys:
         what = "scrubs, upkeep and other mounts, or " if view.cluster.replicates_contents else ""
         yield Problem(Code.NO_CLIENT_KEYS, None, f"a server's keys do not show {what}whether reads and writes work")
@@ -215,6 +219,9 @@ def _of_scrub(view: ClusterView) -> Iterator[Problem]:
     ):
         if count := (view.records.scrub or {}).get(key):
             yield Problem(code, None, f"the last scrub found {counted(count, noun)} {text}")
+    suspects = (view.records.scrub or {}).get("suspects", ())
+    for server in sorted({one["server"] for one in suspects if one["evidence"] in _LIES or WITHHOLDS in one["text"]}):
+        yield Problem(Code.BLOCK_SERVER_ACCUSED, server, f"block server {server}: lied to the last scrub")
 
 
 def _of_upkeep(view: ClusterView) -> Iterator[Problem]:

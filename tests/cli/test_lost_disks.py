@@ -152,7 +152,7 @@ def test_more_lost_disks_than_the_cluster_stands_are_refused(tmp_path: Path) -> 
         made.data_directory(0).rename(kept)
         refused = qunfs("rebuild", made.directory, "--server", "1", "--from-nothing")
         assert refused.returncode == 1
-        assert "server 1 cannot start empty now: server 0 is down" in refused.stderr
+        assert "server 1 cannot start empty now: replica 0: refused" in refused.stderr
         lose_disk(made, 1)
         refused = qunfs("up", made.directory)
         assert refused.returncode == 1

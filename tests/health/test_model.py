@@ -25,7 +25,7 @@ RULES = [
     ("DEGRADED", "STOP ROTATE REBUILD REPLACE RESIZE", "BLOCKS_LOST"),
     ("DEGRADED", "ROTATE REPLACE", "CONFIG_OUTDATED CONFIG_FORKED"),
     ("DEGRADED", "", "BLOCK_DISK_FULL BLOCK_SPACE_LOW SNAPSHOTS_HOLD_SPACE FILES_UNREADABLE SNAPSHOTS_DAMAGED"),
-    ("DEGRADED", "", "COPIES_MISSING UPKEEP_FAILED UPKEEP_LATE SNAPSHOT_MISSED RESIZE_UNFINISHED"),
+    ("DEGRADED", "", "COPIES_MISSING BLOCK_SERVER_ACCUSED UPKEEP_FAILED UPKEEP_LATE SNAPSHOT_MISSED RESIZE_UNFINISHED"),
     ("UNKNOWN", "ROTATE REBUILD REPLACE RESIZE", "BLOCKS_UNKNOWN"),
     ("UNKNOWN", "", "SCRUB_UNKNOWN NO_CLIENT_KEYS"),
     ("HEALTHY", "ROTATE REPLACE", "CLIENT_OUTDATED CLIENT_CUT_OFF"),
@@ -68,6 +68,7 @@ def test_links_to_a_server_do_not_block_its_replacement(made):
     view = view_of(made, everywhere(unreached=[(0, "timed out")]) | {0: {"unreached": [(1, "timed out")]}})
     assert not obstacles(view, Action.REPLACE, 0)
     assert obstacles(view, Action.REPLACE, 1)
+    assert all(obstacles(view, action, 0) for action in (Action.STOP, Action.REBUILD)), "it could not come back"
 
 
 def test_faults_are_counted_by_server(tmp_path):

@@ -45,6 +45,10 @@ def test_lost_blocks_and_wrong_clocks_count_for_every_command_and_any_keys(house
     skipped = shutil.ignore_patterns("data", "blocks", "socket")
     shutil.copytree(made.server_directory(3), operator / "servers/3", ignore=skipped)
     shutil.copy(c / "cluster.toml", operator)
+    await_problems(c)
+    processes.stop(made, [0])  # Its whole disk is lost, and only the keys come back.
+    shutil.rmtree(made.data_directory(0))
+    made.blocks_marker(0).unlink()
     lose_blocks(made, [0])
     await_problems(c, ("BLOCKS_LOST", 0))
     await_problems(operator, ("BLOCKS_LOST", 0), ("NO_CLIENT_KEYS", None))
@@ -78,3 +82,6 @@ def test_lost_files_count_until_a_scrub_finds_none(house):
     house.do(User.clear)
     house.text("contents scrub", "--quick")
     assert check(c)[0] == 0
+    processes.stop(made, range(made.n))
+    with pytest.raises(LocalError, match="no server answers, so the others may lack blocks"):
+        here("server", "replace", c, 3)

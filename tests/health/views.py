@@ -58,6 +58,7 @@ CASES = {
     "FILES_UNREADABLE": {"records": Records(True, {"lost_files": 3})},
     "SNAPSHOTS_DAMAGED": {"records": Records(True, {"damaged_snapshots": 1})},
     "COPIES_MISSING": {"records": Records(True, {"short": 1})},
+    "BLOCK_SERVER_ACCUSED": {"records": Records(True, {"suspects": [{"server": 0, "evidence": "malformed"}]})},
     "UPKEEP_FAILED": {"records": Records(True, upkeep={"gc": Record(NOW, failures=1)})},
     "UPKEEP_LATE": {"records": Records(True, upkeep={"gc": Record(NOW - 4 * DAY)})},
     "SNAPSHOT_MISSED": {"blocks": everywhere(catalog=[])},
