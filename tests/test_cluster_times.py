@@ -42,11 +42,25 @@ def test_other_times_make_another_version(tmp_path) -> None:
     assert differences(old, successor(old)) == "has bury_after 2h instead of 1h"
 
 
-@pytest.mark.parametrize("value", ["5", '"5"', '"0s"', '"-1s"', '"1.5h"', '"3651d"', '"1w"', "true", '""'])
+@pytest.mark.parametrize("value", ["5", '"5"', '"0s"', '"-1s"', '"1.5s"', '"3651d"', '"1x"', "true", '""'])
 def test_a_wrong_time_in_the_file_is_named(tmp_path, value) -> None:
     made_with(tmp_path, f"[times]\ngc_grace = {value}\n")
-    with pytest.raises(LocalError, match=r"times\.gc_grace must be a whole number and a unit"):
+    with pytest.raises(LocalError, match=r"times\.gc_grace: .* is (not a duration|out of range)"):
         load(tmp_path)
+
+
+@pytest.mark.parametrize("key", ["scrub_every", "keep_max"])
+def test_a_capital_m_in_the_file_stays_minutes_with_a_warning(tmp_path, caplog, key) -> None:
+    made_with(tmp_path, f'[times]\n{key} = "6M"\n')
+    assert load(tmp_path).times.text_of(key) == "6m"
+    assert "6mo for months" in caplog.text
+
+
+def test_the_file_takes_the_same_durations_and_sizes_as_options(tmp_path) -> None:
+    made_with(tmp_path, 'quota_bytes = "1.5G"\n[times]\nkeep_max = "2 weeks"\n[snapshots]\nschedule = "1 h:2d, 1d:1w"')
+    loaded = load(tmp_path)
+    assert (loaded.clients[0].quota_bytes, loaded.times) == (3 << 29, parse_times("keep_max=2w"))
+    assert list(map(str, loaded.snapshots.schedule)) == ["1h:2d", "1d:7d"]
 
 
 def test_a_remark_called_times_stays_one(tmp_path, caplog) -> None:
@@ -61,7 +75,9 @@ def test_a_remark_called_times_stays_one(tmp_path, caplog) -> None:
     [
         ("", "is no time of a cluster"),
         ("rest=1s", "'rest' is no time of a cluster; give NAME=TIME for rest_after, "),
-        ("rest_after", "rest_after must be a whole number and a unit"),
+        ("rest_after", "rest_after: '' is not a duration"),
+        ("keep_max=6M", r"minutes \(6m\) or months \(6mo\)"),
+        ("gc_every=1,5d", "a comma could mark"),
         ("gc_every=1d,gc_every=2d", "given twice"),
     ],
 )

@@ -2,6 +2,7 @@
 
 import errno
 import shlex
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -47,6 +48,11 @@ def size(count: int) -> str:
     """``512 bytes``, ``1.5 MB``."""
     power = min((len(str(count)) - 1) // 3, 8)
     return f"{count / 1000**power:,.1f} {' kMGTPEZY'[power]}B" if power else counted(count, "byte")
+
+
+def moment_text(nanoseconds: int) -> str:
+    """Return a time in this machine's zone."""
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(nanoseconds // 10**9))
 
 
 def plain(text: str) -> str:

@@ -1,7 +1,6 @@
 """``qunfs client``: clients that come, go and get other keys."""
 
 import json
-import re
 import shlex
 from enum import StrEnum
 from pathlib import Path
@@ -9,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from qunfs.base.quantities import parse_size
 from qunfs.cli.members import RECONNECT_SECONDS, await_clients, directory_and, take_over, tell_others
 from qunfs.cli.options import AsJson, cluster_directory
 from qunfs.cli.output import console, say
@@ -199,7 +199,7 @@ def quota(
     first: First,
     second: Second = None,
     *,
-    size: Annotated[str, typer.Option("--size", metavar="SIZE", help="Bytes, with K, M, G or T if you like; or none.")],
+    size: Annotated[str, typer.Option("--size", metavar="SIZE", help="A size such as 500M, 20G or 1.5T; or none.")],
 ) -> None:
     """Limit a client's replicated contents.
 
@@ -216,7 +216,7 @@ def quota(
     from qunfs.cluster import changing
 
     directory, name = directory_and(first, second)
-    limit = None if size == "none" else _bytes(size)
+    limit = None if size.strip().lower() == "none" else _bytes(size)
     require_newest(directory)
     loaded = changing.set_quota(directory, name, limit)
     _spread(loaded, f"client {name} may store {'any amount' if limit is None else f'{limit:,} bytes'}")
@@ -225,10 +225,10 @@ def quota(
 def _bytes(text: str) -> int:
     from qunfs.cluster.file import BYTES_MAX
 
-    found = re.fullmatch(r"([0-9]{1,19})(?:([KMGT])(?:I?B)?)?", text.upper())
-    if found is None:
-        raise LocalError(f"--size: {text!r} is no size; give for example 500M, 20G or none")
-    return min(BYTES_MAX, int(found[1]) << 10 * " KMGT".index(found[2] or " "))
+    try:
+        return min(BYTES_MAX, parse_size(text))
+    except LocalError as error:
+        raise LocalError(f"--size: {error}, or give none") from None
 
 
 def _spread(loaded: "Cluster", done: str, pause_s: float = 0.0) -> None:

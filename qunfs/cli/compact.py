@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from qunfs.base.words import counted, named, size
-from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, finite
+from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, duration_option, finite
 from qunfs.cli.progress import finished, working
 from qunfs.cli.screen import columns, tell
 
@@ -24,7 +24,7 @@ def compact(
     as_json: AsJson = False,
     wait: Annotated[
         float,
-        typer.Option(
+        duration_option(
             min=1.0, callback=finite, metavar="SECONDS", help="How long to wait for a quorum, or a slow replica."
         ),
     ] = 30.0,

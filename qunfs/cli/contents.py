@@ -1,12 +1,13 @@
 """``qunfs contents``: turn replicated contents on, and look after them."""
 
-import re
+import math
 import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from qunfs.base.quantities import parse_duration
 from qunfs.cli.enable_contents import enable
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait, cluster_directory
 from qunfs.cluster.times import SAFE_GRACE_S as SAFE_GRACE_S
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     from qunfs.upkeep.survey import Survey
 
 EXIT_LEFT: Final = 4
-_UNITS_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+_GRACE_MAX_S: Final = 10**9 * 86400
 
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
 
@@ -47,7 +48,8 @@ app.command()(enable)
 def gc(
     directory: ClusterDirectory,
     grace: Annotated[
-        str, typer.Option(metavar="TIME", help="How long garbage is kept: 90m, 7d.  A gc_grace replaces the default.")
+        str,
+        typer.Option(metavar="DURATION", help="How long garbage is kept: 90m, 7d.  A gc_grace replaces the default."),
     ] = "24h",
     nobody_writes: Annotated[
         bool, typer.Option("--nobody-writes", help="Allow a grace below 1h.  A file being written may be lost.")
@@ -223,7 +225,7 @@ def _replicated(directory: Path, client: str | None, changes: bool) -> tuple["Cl
 
 
 def _seconds(text: str) -> int:
-    match = re.fullmatch(r"([0-9]{1,9})([smhd])", "0s" if text == "0" else text)
-    if match is None:
-        raise typer.BadParameter("give a whole number and a unit, as in 90m, 24h or 7d", param_hint="--grace")
-    return int(match[1]) * _UNITS_S[match[2]]
+    try:
+        return min(_GRACE_MAX_S, math.ceil(parse_duration(text)))
+    except LocalError as error:
+        raise typer.BadParameter(str(error), param_hint="--grace") from None

@@ -12,7 +12,7 @@ import typer
 
 from qunfs.base.paths import creating, replacing, sync_directory
 from qunfs.base.words import counted
-from qunfs.cli.options import ClientName, ClusterDirectory, Wait
+from qunfs.cli.options import ClientName, ClusterDirectory, Wait, duration_option
 from qunfs.cli.output import say
 from qunfs.cli.progress import finished, working
 
@@ -30,7 +30,7 @@ def dump(
     file: Annotated[str, typer.Argument(metavar="[FILE]", help="Where to; - is standard output.")] = "-",
     still: Annotated[
         float,
-        typer.Option(
+        duration_option(
             min=0.0,
             metavar="SECONDS",
             help="How long to wait for a moment in which nothing changes; see docs/guides/backup.md.",

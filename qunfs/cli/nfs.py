@@ -7,7 +7,14 @@ from typing import Annotated
 
 import typer
 
-from qunfs.cli.options import ClientName, ClusterDirectory, ContentsFolder, MetricsAddress, Wait
+from qunfs.cli.options import (
+    ClientName,
+    ClusterDirectory,
+    ContentsFolder,
+    MetricsAddress,
+    Wait,
+    duration_option,
+)
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -42,7 +49,9 @@ def nfs(
     ] = None,
     grace: Annotated[
         float,
-        typer.Option(min=1.0, max=3600.0, metavar="SECONDS", help="How long locks can be reclaimed after a restart."),
+        duration_option(
+            min=1.0, max=3600.0, metavar="SECONDS", help="How long locks can be reclaimed after a restart."
+        ),
     ] = 45.0,
     wait: Wait = 30.0,
     metrics: MetricsAddress = None,

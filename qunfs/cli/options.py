@@ -2,12 +2,14 @@
 
 import math
 import os
+from collections.abc import Callable
 from enum import StrEnum
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
+from qunfs.base.quantities import parse_duration, parse_mebibytes
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -16,6 +18,32 @@ class Durability(StrEnum):
 
     SYNC = "sync"
     ASYNC = "async"
+
+
+def duration_option(*names: str, unit: str = "s", **settings: Any) -> Any:
+    """Return a ``typer.Option`` that takes a duration.  Its value, its range and a plain number are in ``unit``."""
+    return _quantity_option(lambda text: parse_duration(text, unit, bare=True), unit, names, settings)
+
+
+def mebibytes_option(*names: str, **settings: Any) -> Any:
+    """Return a ``typer.Option`` that takes a size.  Its value, its range and a plain number are in MiB."""
+    return _quantity_option(parse_mebibytes, "MiB", names, settings)
+
+
+def _quantity_option(parse: Callable[[str], float], unit: str, names: tuple[str, ...], settings: dict[str, Any]) -> Any:
+    least, most = settings.get("min", 0), settings.get("max", math.inf)
+
+    def parser(given: object) -> float:
+        try:
+            value = parse(str(given))
+        except LocalError as error:
+            raise typer.BadParameter(str(error)) from None
+        if not least <= value <= most:  # typer shows the range, but leaves the check to a custom parser
+            limit = f"at least {least:g}" if value < least else f"at most {most:g}"
+            raise typer.BadParameter(f"{given!r} is out of range; give {limit}{unit}")
+        return value
+
+    return typer.Option(*names, parser=parser, **settings)
 
 
 def cluster_directory(directory: Path | None) -> Path | None:
@@ -56,7 +84,7 @@ ClientName = Annotated[
     ),
 ]
 
-Wait = Annotated[float, typer.Option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")]
+Wait = Annotated[float, duration_option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")]
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON object instead of the text.")]
 

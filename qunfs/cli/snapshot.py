@@ -9,7 +9,8 @@ from typing import Annotated, Final, TypeVar
 
 import typer
 
-from qunfs.base.typed_times import duration_s, moment_s
+from qunfs.base.quantities import parse_period
+from qunfs.base.time_parser import parse_time
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait
 from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
@@ -49,7 +50,7 @@ def top() -> None:
 def take(
     directory: ClusterDirectory,
     keep: Annotated[
-        str | None, typer.Option(metavar="TIME", help="How long it is kept: 12h, 2w.  By default 7d.")
+        str | None, typer.Option(metavar="DURATION", help="How long it is kept: 12h, 2w.  By default 7d.")
     ] = None,
     label: Annotated[str, typer.Option(metavar="TEXT", help="A name for it, such as before-upgrade.")] = "",
     still: Annotated[
@@ -79,7 +80,7 @@ def take(
     from qunfs.snapshots.catalog import check_label
 
     _parsed(check_label, label, "--label")
-    keep_s, loaded = _parsed(duration_s, keep, "--keep"), cluster.load(directory)
+    keep_s, loaded = _parsed(parse_period, keep, "--keep"), cluster.load(directory)
     name, keep_s = snapshot_client(loaded, client, changes=True), keep_s or min(KEEP_S, loaded.times.keep_max_s)
     taken = work.take(loaded, name, wait, keep_s, label, STILL_S if still else None)
     reports.tell_taken(loaded, taken, still, as_json)
@@ -209,7 +210,7 @@ def schedule(
         list[str] | None, typer.Argument(metavar="EVERY:KEEP", help='Rules such as 1h:2d, or "off".')
     ] = None,
     keep_max: Annotated[
-        str | None, typer.Option(metavar="TIME", help="The longest that block servers keep any snapshot.")
+        str | None, typer.Option(metavar="DURATION", help="The longest that block servers keep any snapshot.")
     ] = None,
     as_json: AsJson = False,
 ) -> None:
@@ -232,11 +233,13 @@ def schedule(
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cli.members import take_over, tell_others
     from qunfs.cluster import changing
-    from qunfs.cluster.snapshots import parse_schedule
+    from qunfs.cluster.snapshots import parse_schedule, split_rules
 
-    words = " ".join(rules or ()).replace(",", " ")
-    given = _parsed(lambda text: () if text.lower() == "off" else parse_schedule(text.split()), words or None, "RULES")
-    keep_max_s, loaded = _parsed(duration_s, keep_max, "--keep-max"), cluster.load(directory)
+    words = " ".join(rules or ())
+    given = _parsed(
+        lambda text: () if text.lower() == "off" else parse_schedule(split_rules(text)), words or None, "RULES"
+    )
+    keep_max_s, loaded = _parsed(parse_period, keep_max, "--keep-max"), cluster.load(directory)
     require_replicated(loaded)
     if given is not None or keep_max_s:
         require_newest(directory)
@@ -279,7 +282,7 @@ def drop(
     from qunfs.cli.members import take_over, tell_others
     from qunfs.cluster import changing
 
-    since_s, loaded = max(0, int(_parsed(moment_s, since, "--since") or 0)), cluster.load(directory)
+    since_s, loaded = max(0, int(_parsed(parse_time, since, "--since") or 0)), cluster.load(directory)
     if since_s > time.time():
         raise typer.BadParameter("that time is yet to come; give an earlier one", param_hint="--since")
     require_replicated(loaded)
@@ -297,7 +300,7 @@ def drop(
 
 
 def _before_s(text: str | None) -> float | None:
-    before_s = _parsed(moment_s, text, "--before")
+    before_s = _parsed(parse_time, text, "--before")
     if before_s is not None and before_s > time.time():
         say(f"warning: {text} is yet to come, so --before leaves out no snapshot")
     return before_s

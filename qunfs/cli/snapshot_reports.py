@@ -8,8 +8,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 from typing import Any, Final
 
-from qunfs.base.typed_times import moment_text
-from qunfs.base.words import counted, size
+from qunfs.base.words import counted, moment_text, size
 from qunfs.cli.output import say
 from qunfs.cli.screen import columns, tell
 from qunfs.cluster import Cluster

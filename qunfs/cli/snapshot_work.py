@@ -9,8 +9,7 @@ import trio
 from qunfs.admin.contents import impatient, open_catalog, snapshot_client, surveying
 from qunfs.admin.session import run_as
 from qunfs.base.exception_groups import main_error
-from qunfs.base.typed_times import moment_text
-from qunfs.base.words import in_words
+from qunfs.base.words import in_words, moment_text
 from qunfs.cli import snapshot_reports as reports
 from qunfs.cli.output import say
 from qunfs.cli.progress import finished, working

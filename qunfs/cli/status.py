@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, finite
+from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, duration_option, finite
 from qunfs.compat.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
@@ -16,7 +16,7 @@ def status(
     as_json: AsJson = False,
     check: Annotated[bool, typer.Option("--check", help="Read and write, and give a verdict for monitoring.")] = False,
     timeout: Annotated[
-        float, typer.Option(min=1.0, callback=finite, metavar="SECONDS", help="How long --check waits for answers.")
+        float, duration_option(min=1.0, callback=finite, metavar="SECONDS", help="How long --check waits for answers.")
     ] = 5.0,
 ) -> None:
     """Show the state of replicas and mounts.

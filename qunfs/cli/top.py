@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from qunfs.cli.options import ClientName, ClusterDirectory, finite
+from qunfs.cli.options import ClientName, ClusterDirectory, duration_option, finite
 
 
 def top(
@@ -12,7 +12,7 @@ def top(
     client: ClientName = None,
     delay: Annotated[
         float,
-        typer.Option("-d", "--delay", min=0.1, callback=finite, metavar="SECONDS", help="Time between refreshes."),
+        duration_option("-d", "--delay", min=0.1, callback=finite, metavar="SECONDS", help="Time between refreshes."),
     ] = 2.0,
     iterations: Annotated[
         int | None, typer.Option("-n", "--iterations", min=1, metavar="N", help="Print the tables N times and end.")

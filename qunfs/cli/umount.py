@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from qunfs.cli.options import duration_option
 from qunfs.cli.output import Status
 
 
@@ -14,7 +15,7 @@ def umount(
     ],
     lazy: Annotated[bool, typer.Option("--lazy", "-z", help="Detach it even while programs use it.")] = False,
     wait: Annotated[
-        float, typer.Option(min=0.0, metavar="SECONDS", help="How long its process may take to end.")
+        float, duration_option(min=0.0, metavar="SECONDS", help="How long its process may take to end.")
     ] = 60.0,
 ) -> None:
     """End a mount.

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, finite
+from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, duration_option, finite
 from qunfs.cli.output import Status, say
 
 if TYPE_CHECKING:
@@ -28,7 +28,8 @@ def upgrade(
         bool, typer.Option("--force", help="Finish although some are old, or restart although operations will wait.")
     ] = False,
     timeout: Annotated[
-        float, typer.Option(min=1.0, callback=finite, metavar="SECONDS", help="How long each wait for a server takes.")
+        float,
+        duration_option(min=1.0, callback=finite, metavar="SECONDS", help="How long each wait for a server takes."),
     ] = 300.0,
     client: ClientName = None,
     as_json: AsJson = False,

@@ -141,7 +141,7 @@ def _cluster_of(top: Table, stamp: Stamp | None) -> Cluster:
         version=top.integer("version", 1, VERSION_MAX) if top.has("version") else 1,
         stamp=stamp,
         key_fingerprint=top.hexadecimal("key_fingerprint", 16) if replicated else None,
-        reserve_bytes=top.integer("reserve_bytes", 0, BYTES_MAX) if top.has("reserve_bytes") else RESERVE_BYTES,
+        reserve_bytes=top.size("reserve_bytes", BYTES_MAX) if top.has("reserve_bytes") else RESERVE_BYTES,
         history=top.links("history") if top.has("history") else (),
         retired_index=top.integer("retired_index", 0, INDEX_MAX) if top.has("retired_index") else 0,
         times=_load_times(top),
@@ -252,7 +252,7 @@ def _load_clients(top: Table) -> tuple[Client, ...]:
             squash=cast(Squash, table.choice("squash", ("none", "root", "all"))),
             uids=table.id_range("uids"),
             gids=table.id_range("gids"),
-            quota_bytes=table.integer("quota_bytes", 0, BYTES_MAX) if table.has("quota_bytes") else None,
+            quota_bytes=table.size("quota_bytes", BYTES_MAX) if table.has("quota_bytes") else None,
         )
         if any(client.name == other.name or client.index == other.index for other in clients):
             raise table.error("name", "unlike every other client's, and so must be its index")

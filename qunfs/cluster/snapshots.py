@@ -1,10 +1,11 @@
 """The table ``[snapshots]`` of cluster.toml has the schedule, and the operators' orders to drop snapshots."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from qunfs.base.typed_times import duration_s
+from qunfs.base.quantities import Warn, parse_period, warn_on_stderr
 from qunfs.cluster.times import time_text
 from qunfs.protocol.model.errors import LocalError
 
@@ -55,14 +56,20 @@ class Snapshots:
 NO_SNAPSHOTS: Final = Snapshots()
 
 
-def parse_schedule(words: Sequence[str]) -> tuple[Rule, ...]:
+def split_rules(text: str) -> list[str]:
+    """Split a schedule at the commas and spaces between a unit and a number."""
+    text = text.strip(", \t\n")
+    return [rule for rule in re.split(r"(?<=[A-Za-z])[,\s]+(?=[0-9])", text) if rule]
+
+
+def parse_schedule(words: Sequence[str], warn: Warn = warn_on_stderr) -> tuple[Rule, ...]:
     """Return the rules in words such as ``1h:2d``, the most frequent first.  Raises LocalError."""
     rules = set()
     for word in words:
         every, colon, keep = word.partition(":")
         if not colon:
             raise LocalError(f"{word!r} is no rule; write EVERY:KEEP, such as 1h:2d")
-        rule = Rule(duration_s(every), duration_s(keep))
+        rule = Rule(parse_period(every, warn), parse_period(keep, warn))
         if rule.keep_s < rule.every_s:
             raise LocalError(f"{word} would leave times without a snapshot; write EVERY:KEEP, such as 1h:2d")
         rules.add(rule)

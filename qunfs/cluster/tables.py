@@ -9,9 +9,10 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, cast
 
+from qunfs.base.quantities import parse_size
 from qunfs.cluster.model import CLIENTS_MAX, ID_MAX, Link
-from qunfs.cluster.snapshots import Drop, Rule, parse_schedule
-from qunfs.cluster.times import TIME_KEYS, TIME_RULE, seconds_of
+from qunfs.cluster.snapshots import Drop, Rule, parse_schedule, split_rules
+from qunfs.cluster.times import TIME_KEYS, parse_setting
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.protocols import FIRST
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
@@ -105,8 +106,13 @@ class Table:
 
     def error(self, field: str, must: str) -> LocalError:
         """A complaint about a field, to be raised."""
-        name = f"{self.where}.{field}" if self.where else field
-        return LocalError(f"{self.path}: {name} must be {must} ({self._found(field)}); {REMEDY}")
+        return LocalError(f"{self._place(field)} must be {must} ({self._found(field)}); {REMEDY}")
+
+    def _place(self, field: str) -> str:
+        return f"{self.path}: {self.where}.{field}" if self.where else f"{self.path}: {field}"
+
+    def _warn(self, warning: str) -> None:
+        _warn_once(f"{self.path}: warning: {warning}")
 
     def _found(self, field: str) -> str:
         if field in self._fields:
@@ -138,15 +144,28 @@ class Table:
         return value.strip()
 
     def seconds(self, field: str) -> float:
-        seconds = seconds_of(self._fields.get(field), field)
-        if seconds is None:
-            raise self.error(field, TIME_RULE)
-        return seconds
+        try:
+            return parse_setting(field, str(self._fields.get(field)), self._warn)
+        except LocalError as error:
+            raise LocalError(f"{self._place(field)}: {error}") from None
+
+    def size(self, field: str, high: int) -> int:
+        """Return the bytes of an integer, or of a string such as "20G"."""
+        if not isinstance(value := self._fields.get(field), str):
+            return self.integer(field, 0, high)
+        try:
+            size = parse_size(value, warn=self._warn)
+        except LocalError as error:
+            raise LocalError(f"{self._place(field)}: {error}") from None
+        if size > high:
+            raise self.error(field, f"at most {high} bytes")
+        return size
 
     def schedule(self, field: str) -> tuple[Rule, ...]:
         value = self._fields.get(field)
         try:
-            return parse_schedule([str(word) for word in value] if isinstance(value, list) else str(value).split())
+            rules = [str(rule) for rule in value] if isinstance(value, list) else split_rules(str(value))
+            return parse_schedule(rules, self._warn)
         except LocalError as error:
             raise self.error(field, f'a list such as ["1h:2d", "1d:30d"]: {error}') from error
 

@@ -5,12 +5,11 @@ import re
 from dataclasses import dataclass, fields, replace
 from typing import Final
 
+from qunfs.base.quantities import PERIOD_MAX_S, Warn, parse_period, warn_on_stderr
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 
 _UNITS_S: Final = {"d": 86400, "h": 3600, "m": 60, "s": 1}
-_LONGEST_S: Final = 3650 * _UNITS_S["d"]
-TIME_RULE: Final = 'a whole number and a unit, from "1s" to "3650d", such as "90m" or "24h"'
 _MAY_BE_OFF: Final = ("gc_every", "scrub_every")
 SAFE_GRACE_S: Final = 3600
 """More than a root may come after its blocks, with clocks as far apart as they may be."""
@@ -53,13 +52,14 @@ DEFAULT_TIMES: Final = Times()
 TIME_KEYS: Final = tuple(field.name.removesuffix("_s") for field in fields(Times))
 
 
-def seconds_of(text: object, key: str = "") -> float | None:
-    """What a time like ``90m`` says; None when it is not by :data:`TIME_RULE`.  A period that is "off" is infinite."""
-    if text == "off" and key in _MAY_BE_OFF:
+def parse_setting(key: str, text: str, warn: Warn = warn_on_stderr) -> float:
+    """Return the seconds of one setting, or infinity if it is "off".  Raises LocalError."""
+    if text.strip().lower() == "off" and key in _MAY_BE_OFF:
         return math.inf
-    found = re.fullmatch(r"([0-9]{1,9}) ?([dhms])", text.strip().lower()) if isinstance(text, str) else None
-    seconds = int(found[1]) * _UNITS_S[found[2]] if found else 0
-    return float(seconds) if 1 <= seconds <= _LONGEST_S else None
+    if found := re.fullmatch(r"([0-9]+) ?M", text.strip()):  # earlier releases read this as minutes
+        warn(f"{key} = {text!r} is read as minutes; write {found[1]}m for minutes, or {found[1]}mo for months")
+        text = text.lower()
+    return parse_period(text, warn)
 
 
 def time_text(seconds: float) -> str:
@@ -74,21 +74,25 @@ def time_text(seconds: float) -> str:
 def parse_times(text: str) -> Times:
     """The times in an option like ``rest_after=2s,bury_after=5s``.  Raises LocalError."""
     given: dict[str, float] = {}
-    for part in text.split(","):
+    for part in re.split(r",(?! ?[0-9])", text):
         name, _, value = (word.strip() for word in part.partition("="))
         key = name.lower().replace("-", "_")
         if key not in TIME_KEYS:
             raise LocalError(f"--times: {name!r} is no time of a cluster; give NAME=TIME for {', '.join(TIME_KEYS)}")
         if f"{key}_s" in given:
             raise LocalError(f"--times: {key} is given twice; give it once")
-        if (seconds := seconds_of(value, key)) is None:
-            raise LocalError(f"--times: {key} must be {TIME_RULE} (it is {value!r})")
-        given[f"{key}_s"] = seconds
+        try:
+            # keep_max=6M surely means months, and six minutes would lose snapshots.  Only existing files may say it.
+            given[f"{key}_s"] = parse_period(value) if key == "keep_max" else parse_setting(key, value)
+        except LocalError as error:
+            raise LocalError(f"--times: {key}: {error}") from None
     return replace(DEFAULT_TIMES, **given)
 
 
 def check_times(times: Times) -> None:
     """Raises LocalError for times that no file can hold."""
     for key in TIME_KEYS:
-        if seconds_of(times.text_of(key), key) is None:
-            raise LocalError(f"{key}_s must be a whole number from 1 to {_LONGEST_S} (it is {times.text_of(key)})")
+        try:
+            parse_setting(key, text := times.text_of(key))
+        except LocalError:
+            raise LocalError(f"{key}_s must be a whole number from 1 to {PERIOD_MAX_S} (it is {text})") from None

@@ -1,10 +1,10 @@
 """What follows -o: our own options, and those that every file system takes."""
 
-import math
 import re
 from collections.abc import Sequence
 from typing import Final
 
+from qunfs.base.quantities import parse_duration, parse_mebibytes
 from qunfs.protocol.model.errors import LocalError
 
 TIMEOUT_SECONDS_MAX: Final = 86400.0
@@ -109,19 +109,30 @@ def _value_of(name: str, value: str | None) -> float | bool:
         if value is not None:
             raise LocalError(f"-o {name}: takes no value")
         return True
-    if kind is int:
-        if not re.fullmatch(r"[0-9]{1,7}", value or ""):
-            raise LocalError(f"-o {name}={value or ''}: give a whole number below ten million")
-        return int(value or "")
-    return seconds_of(name, value or "")
+    return _count_of(name, value or "") if kind is int else seconds_of(name, value or "")
+
+
+def _count_of(name: str, value: str) -> int:
+    """Return cache_mb in MiB, or timeo in tenths of a second.  Raises LocalError."""
+    unit = "MiB" if name == "cache_mb" else "tenths of a second"
+    try:
+        if name == "cache_mb":
+            count: float = parse_mebibytes(value)
+        else:
+            count = float(value) if value.isdecimal() else parse_duration(value, "ms") / 100
+    except LocalError as error:
+        raise LocalError(f"-o {name}={value}: {error}") from None
+    if count >= 10**7 or count % 1:
+        raise LocalError(f"-o {name}={value}: give a whole number of {unit} below ten million")
+    return int(count)
 
 
 def seconds_of(name: str, value: str, least: int = 0) -> float:
-    """The value of an option that is a time.  Raises LocalError."""
+    """Return the seconds of an option that is a duration.  Raises LocalError."""
     try:
-        seconds = float(value)
-    except ValueError:
-        seconds = math.nan
+        seconds = parse_duration(value, bare=True)
+    except LocalError as error:
+        raise LocalError(f"-o {name}={value}: {error}") from None
     if not least <= seconds <= TIMEOUT_SECONDS_MAX:
         raise LocalError(f"-o {name}={value}: give seconds from {least} to {TIMEOUT_SECONDS_MAX:.0f}")
     return seconds

@@ -190,7 +190,7 @@ async def _serve_snapshot(request: MountRequest, announce: Announce, throttle: T
 def _cache_bytes(request: MountRequest) -> int:
     from qunfs.blocks.cache import DISK_BYTES
 
-    cache_mb = request.options.get("cache_mb")
+    cache_mb = typed_options(request.options).get("cache_mb")
     return DISK_BYTES if cache_mb is None else int(cache_mb) << 20
 
 

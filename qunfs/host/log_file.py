@@ -15,19 +15,28 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.base.paths import give_to_owner
+from qunfs.base.quantities import MIB, parse_size, warn_on_stderr
 from qunfs.host.throttle import Throttle
+from qunfs.protocol.model.errors import LocalError
 
 LIMIT_VARIABLE: Final = "QUNFS_LOG_MB"
 MEGABYTES: Final = 10
 OLDER_KEPT: Final = 3
 
 
+def _size_limit() -> int:
+    try:
+        return parse_size(os.environ.get(LIMIT_VARIABLE) or str(MEGABYTES), MIB)
+    except LocalError as error:  # no reason to keep a server from starting
+        warn_on_stderr(f"{LIMIT_VARIABLE} is ignored: {error}")
+        return MEGABYTES * MIB
+
+
 class _LogFile:
     def __init__(self, path: Path) -> None:
         self._folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)  # the cluster's directory may be moved
         self._path = f"/proc/self/fd/{self._folder}/{path.name}"
-        given = os.environ.get(LIMIT_VARIABLE, "")
-        self._bytes_max = (int(given) if re.fullmatch("[0-9]{1,20}", given) else MEGABYTES) << 20
+        self._bytes_max = _size_limit()
 
     def tend(self) -> None:
         with contextlib.suppress(OSError):  # another process is at it, or the disk is full: the next line tries again

@@ -7,8 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from qunfs.base.typed_times import moment_text
-from qunfs.base.words import counted
+from qunfs.base.words import counted, moment_text
 from qunfs.blocks.messages import Entered
 from qunfs.blocks.sealing import Damaged, Seal
 from qunfs.dump.copy import ASIDE

@@ -183,6 +183,9 @@ def _narrowed(was, now):
         yield f"at least {now['min']}"
     if now.get("max", math.inf) < was.get("max", math.inf):
         yield f"at most {now['max']}"
+    if "accepts" in now and "accepts" not in was and was.get("takes") in ("integer", "number"):
+        least, most = was.get("min", -math.inf), was.get("max", math.inf)
+        was = was | {"accepts": [text for text in TEXTS if text.isdecimal() and least <= int(text) <= most]}
     for key in ("choices", "accepts", "exits"):
         if key in now and key not in was:
             yield f"only {now[key]}"

@@ -2,13 +2,11 @@
 
 import time
 from dataclasses import replace
-from datetime import datetime, timedelta
 from itertools import combinations
 
 import pytest
 
 from qunfs import cluster
-from qunfs.base.typed_times import duration_s, moment_s, moment_text
 from qunfs.blocks.messages import Entered
 from qunfs.cluster import changing
 from qunfs.cluster.history import is_altered
@@ -103,23 +101,3 @@ def test_a_schedule_and_a_drop_are_kept_in_the_file(tmp_path) -> None:
 def test_a_bad_rule_is_explained(rule: str, why: str) -> None:
     with pytest.raises(LocalError, match=why):
         parse_schedule([rule])
-
-
-def test_times_as_people_type_them() -> None:
-    assert list(map(duration_s, ["90m", " 1D12h", "2 weeks"])) == [5400, 1.5 * DAY, 14 * DAY]
-    at = datetime(2026, 12, 24, 18).timestamp()
-    assert {moment_s(text) for text in ("2026-12-24 18:00", "2026-12-24T18:00:00", moment_text(int(at) * 10**9))} == {
-        at
-    }
-    assert moment_s("1970-01-02 00:00 UTC") == moment_s("1970-01-02T01:00+01:00") == DAY
-    before = time.time()
-    assert before - 2 * HOUR <= moment_s("2 hours ago") <= moment_s("2h") <= time.time() - 2 * HOUR
-    days = {(datetime.now() - timedelta(1, seconds)).date() for seconds in (0, -60)}
-    yesterday = datetime.fromtimestamp(moment_s("Yesterday 8:30"))
-    assert (yesterday.date() in days, yesterday.hour, yesterday.minute) == (True, 8, 30)
-    assert all(time.time() - DAY - 2 * HOUR < moment_s(f"{hour}:30") <= time.time() for hour in range(24))
-    assert moment_s("2026-12-24 6:30") == moment_s("2026-12-24 06:30")
-    for text in ("", "7", "1M", "25:00", "soon", "2026-13-01"):
-        for parse in (duration_s, moment_s):
-            with pytest.raises(LocalError, match="write it as"):
-                parse(text)

@@ -7,7 +7,7 @@ import typer
 
 from qunfs.cli.bench.options import FAULTS_MAX, JsonOption, Numbers, PlaceOption, PlotOption, RepeatOption, numbers
 from qunfs.cli.bench.output import Figures, View, field, sink
-from qunfs.cli.options import Durability, DurabilityOption
+from qunfs.cli.options import Durability, DurabilityOption, duration_option
 from qunfs.cli.output import console
 
 ATTACKERS_MAX: Final = 16
@@ -62,7 +62,7 @@ def attack(
     clients: Annotated[int, typer.Option(min=1, max=8, metavar="K", help="Correct clients.")] = 2,
     seconds: Annotated[
         float | None,
-        typer.Option(min=0.2, max=60.0, metavar="S", help=f"Length of each run; {SECONDS:g} by default."),
+        duration_option(min=0.2, max=60.0, metavar="S", help=f"Length of each run; {SECONDS:g} by default."),
     ] = None,
     quick: Annotated[bool, typer.Option("--quick", help=f"A few minutes: runs of {QUICK_SECONDS:g} s.")] = False,
     repeat: RepeatOption = 1,

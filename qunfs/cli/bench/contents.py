@@ -16,7 +16,7 @@ from qunfs.cli.bench.options import (
     chosen,
 )
 from qunfs.cli.bench.output import Figures, View, field, number, sink
-from qunfs.cli.options import Durability, DurabilityOption
+from qunfs.cli.options import Durability, DurabilityOption, mebibytes_option
 
 
 def contents(
@@ -28,9 +28,11 @@ def contents(
         int, typer.Option(min=10, metavar="N", help="Transactions on them, and writes of each kind in room.")
     ] = 1000,
     file_mib: Annotated[
-        int, typer.Option(min=1, max=1024, metavar="N", help="Size of the large file, which is held in memory.")
+        int, mebibytes_option(min=1, max=1024, metavar="N", help="Size of the large file, which is held in memory.")
     ] = 256,
-    stream_mib: Annotated[int, typer.Option(min=10, metavar="N", help="Size of the file in the part memory.")] = 2048,
+    stream_mib: Annotated[
+        int, mebibytes_option(min=10, metavar="N", help="Size of the file in the part memory.")
+    ] = 2048,
     against: Annotated[
         Path | None,
         typer.Option(

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
-from qunfs.cli.options import cluster_directory
+from qunfs.cli.options import cluster_directory, duration_option
 
 FAULTS_MAX: Final = 20
 """101 replicas: more than one machine runs in earnest."""
@@ -101,10 +101,10 @@ ClientsOption = Annotated[
 CountOption = Annotated[int, typer.Option(min=10, max=100_000, metavar="N", help="Calls of each procedure.")]
 FilesOption = Annotated[int, typer.Option(min=1, max=FILES_MAX, metavar="N", help="Files that PostMark starts with.")]
 SecondsOption = Annotated[
-    float, typer.Option(min=0.2, max=3600.0, metavar="S", help="Length of each measured run, without its warm-up.")
+    float, duration_option(min=0.2, max=3600.0, metavar="S", help="Length of each measured run, without its warm-up.")
 ]
 WarmUpOption = Annotated[
-    float, typer.Option("--warm-up", min=0.0, max=600.0, metavar="S", help="What is cut off before each run.")
+    float, duration_option("--warm-up", min=0.0, max=600.0, metavar="S", help="What is cut off before each run.")
 ]
 RepeatOption = Annotated[int, typer.Option(min=1, max=100, metavar="R", help="Runs; medians of them are told.")]
 AttemptsOption = Annotated[
@@ -118,7 +118,8 @@ AlsoOption = Annotated[
     typer.Option("--also", metavar="OPTS", help="Also measure a mount with -o OPTS; may be given several times."),
 ]
 TimeoutOption = Annotated[
-    float, typer.Option(min=0.0, max=86400.0, metavar="S", help="How long the kernel may believe attributes and names.")
+    float,
+    duration_option(min=0.0, max=86400.0, metavar="S", help="How long the kernel may believe attributes and names."),
 ]
 PlaceOption = Annotated[
     Path | None, typer.Option("--in", metavar="PATH", help="Where the temporary cluster goes; /tmp by default.")

@@ -13,7 +13,7 @@ import typer
 from qunfs.cli.bench.levels import fault_columns, faulty_of
 from qunfs.cli.bench.output import Column, Figures, View, field
 from qunfs.cli.init import Contents
-from qunfs.cli.options import Durability
+from qunfs.cli.options import Durability, duration_option
 
 if TYPE_CHECKING:
     from qunfs.bench.harness.places import Place
@@ -36,8 +36,9 @@ ContentsOption = Annotated[
 ]
 DelayOption = Annotated[
     list[float] | None,
-    typer.Option(
+    duration_option(
         "--delay",
+        unit="ms",
         metavar="MS",
         help="Added to each round trip between the mount and the servers; give it several times to compare.",
     ),

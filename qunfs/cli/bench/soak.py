@@ -7,7 +7,7 @@ import typer
 from qunfs.cli.bench.options import JsonOption, OneLevelOption, PlaceOption, PlotOption
 from qunfs.cli.bench.output import View, field, sink
 from qunfs.cli.init import Contents
-from qunfs.cli.options import Durability, DurabilityOption
+from qunfs.cli.options import Durability, DurabilityOption, duration_option
 from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
 
@@ -21,7 +21,9 @@ def _minutes(value: float) -> float:
 
 
 def soak(
-    minutes: Annotated[float, typer.Option(callback=_minutes, metavar="N", help="How long files come and go.")] = 10.0,
+    minutes: Annotated[
+        float, duration_option(unit="m", callback=_minutes, metavar="N", help="How long files come and go.")
+    ] = 10.0,
     files: Annotated[int, typer.Option(min=1, max=1_000_000, metavar="N", help="Live files.")] = 1000,
     rate: Annotated[
         int | None, typer.Option(min=1, max=1_000_000, metavar="N", help="At most so many operations a second.")
