@@ -182,7 +182,7 @@ def test_force_on_one_machine_ends_a_fork_on_all(forked: tuple[Path, Path], caps
     with pytest.raises(LocalError, match="another version 2"):
         command("reload", second)
     command("reload", second, "--force")
-    assert "this file lacks client lost, lacks client new" in capsys.readouterr().err
+    assert "  lacks client lost\n  lacks client new\n" in capsys.readouterr().err
     assert (second / "cluster.toml.overruled").read_text() == text_of(running[1])
     bring(second, first)
     for old in running:

@@ -5,7 +5,8 @@ from dataclasses import replace
 import pytest
 
 from qunfs.cluster import FILE_NAME, Times, changing, create, load
-from qunfs.cluster.history import differences, link_of
+from qunfs.cluster.comparing import changes
+from qunfs.cluster.history import link_of
 from qunfs.cluster.successor import successor
 from qunfs.cluster.times import parse_times
 from qunfs.protocol.model.errors import LocalError
@@ -39,7 +40,7 @@ def test_other_times_make_another_version(tmp_path) -> None:
     with pytest.raises(LocalError, match="increment its version"):
         successor(old)
     path.write_text(path.read_text().replace("version = 2", "version = 3"))
-    assert differences(old, successor(old)) == "has bury_after 2h instead of 1h"
+    assert changes(old, successor(old)) == ["has bury_after 2h instead of 1h"]
 
 
 @pytest.mark.parametrize("value", ["5", '"5"', '"0s"', '"-1s"', '"1.5s"', '"3651d"', '"1x"', "true", '""'])

@@ -155,6 +155,12 @@ def test_an_ambiguous_time_warns(text):
     assert len(warnings) == 1
 
 
+def test_a_local_zone_that_is_misnamed_utc_warns(set_zone):
+    set_zone("UTC+3")
+    warnings = []
+    assert (parse_time("2024-12-24 17:15 UTC", warn=warnings.append), len(warnings)) == (EVE, 1)
+
+
 def test_garbled_input_raises_only_local_errors():
     chance = random.Random(4)
     texts = [text for text in re.split(r" \| |\n", SPELLINGS) if not re.search("[A-Z]{3}", text)] + ["1.5 GB"] * 9

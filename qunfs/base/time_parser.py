@@ -189,6 +189,9 @@ class _CalendarTime:
             shown = datetime.fromtimestamp(seconds, UTC).astimezone(moment.tzinfo).isoformat(" ")
             what = "occurs twice" if other > seconds else "is skipped"
             self._warn(f"{self._text!r} {what} when the clocks change, and is read as {shown}; add an offset to choose")
+        local = time.localtime(seconds)
+        if local.tm_gmtoff and local.tm_zone == self._abbreviation and local.tm_zone in _UTC_NAMES:  # as with TZ=UTC+3
+            self._warn(f"{self._text!r} is read as true UTC, although TZ gives that name to another zone")
         return seconds
 
     def _recent_day(self, now: float) -> date:

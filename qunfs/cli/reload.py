@@ -24,7 +24,8 @@ def reload(
     Clients that were removed or have other keys are refused from then on.  A replica that cannot use the file,
     for example an older one, goes on as before.  Mounts notice by themselves that the file has changed.
 
-    A file that was not made from the one that this machine has taken is a fork, and is refused with what differs.
+    Every change since the version that this machine has taken is listed.  A file that was not made from that version
+    is a fork, and is refused.
 
     \b
     Example:
@@ -34,15 +35,15 @@ def reload(
     """
     from qunfs import cluster
     from qunfs.cli.members import take_over
-    from qunfs.cluster import changing, history, taken
+    from qunfs.cluster import changing, comparing, taken
 
     loaded = cluster.load(directory)
     before = list(taken.others(loaded).values())
     is_overruled = force and not _is_in_line(loaded)
     loaded = changing.overrule(directory) if is_overruled else taken.checked(loaded)
-    for version, differs in dict.fromkeys((old.version, history.differences(old, loaded)) for old in before):
-        if differs:
-            say(f"against version {version}, this file {differs}")
+    for version, changes in dict.fromkeys((old.version, tuple(comparing.changes(old, loaded))) for old in before):
+        if changes:
+            say("\n  ".join((f"against version {version}, this file", *changes)))
     for warning in loaded.times.warnings():
         say(warning)
     if is_overruled:

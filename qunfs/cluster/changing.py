@@ -265,13 +265,16 @@ def _settle(own: Path) -> None:
 
 def commit(cluster: Cluster, **changes: Any) -> Cluster:
     """Replace cluster.toml in one step, and keep the old one beside it."""
+    from qunfs.cluster.editing import edited  # tomlkit would slow the start of commands that only read
+
     path = cluster.directory / FILE_NAME
     changed = next_version(replace(cluster, **changes), cluster, *taken.others(cluster).values())
     if changed.version > VERSION_MAX:
         raise LocalError(f"{path}: no version can follow {VERSION_MAX}; increment it by one when you edit the file")
-    mode = path.stat().st_mode & 0o777
-    keys.replace(path.with_name(f"{FILE_NAME}.old"), decoded(read(path)), mode)
-    keys.replace(path, text_of(changed), mode)
+    mode, saved = path.stat().st_mode & 0o777, read(path)
+    content = edited(saved, cluster, changed)
+    keys.replace(path.with_name(f"{FILE_NAME}.old"), decoded(saved), mode)
+    keys.replace(path, content, mode)
     sync_directory(cluster.directory)
     taken.remember(changed)
     return load(cluster.directory)

@@ -30,15 +30,15 @@ def new_mac_key(directory: Path) -> bytes:
     return mac.public_key().public_bytes_raw()
 
 
-def write_new(path: Path, text: str, mode: int = 0o600) -> None:
+def write_new(path: Path, text: str | bytes, mode: int = 0o600) -> None:
     """A new file with exactly this mode, on disk when this returns; if root writes, for the directory's owner."""
     with creating(path, mode) as file:
         os.fchmod(file.fileno(), mode)
-        file.write(text.encode())
+        file.write(text.encode() if isinstance(text, str) else text)
         give_to_owner(path)
 
 
-def replace(path: Path, text: str, mode: int = 0o600, writer: str = "") -> None:
+def replace(path: Path, text: str | bytes, mode: int = 0o600, writer: str = "") -> None:
     """A file in place of another one, in one step.  ``writer`` tells apart those who may do so at the same time."""
     with replacing(path, f"draft{writer}") as draft:
         draft.unlink(missing_ok=True)  # left by a crash

@@ -17,7 +17,34 @@ def decoded(saved: bytes) -> str:
 
     All values are ASCII, so what an 8-bit encoding has beyond that is in a comment, or is refused with its field.
     """
-    text = saved.decode(json.detect_encoding(saved), "replace")
+    return _with_newlines(saved.decode(json.detect_encoding(saved), "replace"))
+
+
+def editable(saved: bytes) -> str:
+    """Return a file that :func:`parsed` accepts as valid TOML, keeping the bytes of comments in an 8-bit encoding."""
+    encoding = json.detect_encoding(saved)
+    text = _with_newlines(saved.decode(encoding, "surrogateescape" if encoding.startswith("utf-8") else "replace"))
+    try:
+        tomllib.loads(text)
+    except tomllib.TOMLDecodeError:
+        text = re.sub(r"(?m)^[^#\n]+|\x1a", lambda code: _tidied(code[0]), text)
+    return text.removesuffix("\n") + "\n"
+
+
+def encoded_like(saved: bytes, text: str) -> bytes:
+    """Encode a text with the encoding, byte order mark and prevailing line ends of a saved file."""
+    encoding = json.detect_encoding(saved)
+    original = saved.decode(encoding, "replace")
+    if 2 * original.count("\r\n") > original.count("\n"):
+        text = text.replace("\n", "\r\n")
+    return text.encode(encoding, "surrogateescape")
+
+
+def _tidied(text: str) -> str:
+    return re.sub(_BOOLEAN, lambda found: found[0].lower(), text.translate(_PLAIN))
+
+
+def _with_newlines(text: str) -> str:
     return re.sub(r"\r+\n?", lambda found: "\n" * (1 if found[0][-1] == "\n" else len(found[0])), text)
 
 
@@ -31,6 +58,6 @@ def parsed(saved: bytes) -> dict[str, Any]:
     try:
         fields = tomllib.loads(text)
     except tomllib.TOMLDecodeError:
-        fields = tomllib.loads(re.sub(_BOOLEAN, lambda found: found[0].lower(), text.translate(_PLAIN)))
+        fields = tomllib.loads(_tidied(text))
     repr(fields)  # fails here, and not in a complaint, if a hexadecimal number has thousands of digits
     return fields

@@ -42,11 +42,12 @@ _PEM: Final = re.compile(r"[\x20-\x7e\t\n]{1,16384}")
 _LINK: Final = re.compile(r"\s*([0-9]{1,16})\s+([0-9a-fA-F]{32})\s*")
 
 
-def _usual(key: str) -> str:
+def usual_key(key: str) -> str:
+    """Return a key in the spelling that the commands write."""
     return re.sub(r"[\s-]+", "_", key.strip().lower())
 
 
-def _is_note(key: str, value: object) -> bool:
+def is_note(key: str, value: object) -> bool:
     """Whether a line was somebody's remark to the first release, which did not know these keys."""
     if key == "history":
         return not isinstance(value, list) or not any(_LINK.fullmatch(str(entry)) for entry in value)
@@ -66,8 +67,8 @@ def _is_note(key: str, value: object) -> bool:
 def _nearest(key: str, others: Iterable[str], likeness: float) -> str | None:
     from difflib import get_close_matches
 
-    spellings = {_usual(other): other for other in others}
-    return next((spellings[near] for near in get_close_matches(_usual(key), spellings, 1, likeness)), None)
+    spellings = {usual_key(other): other for other in others}
+    return next((spellings[near] for near in get_close_matches(usual_key(key), spellings, 1, likeness)), None)
 
 
 @lru_cache(CLIENTS_MAX)
@@ -93,13 +94,13 @@ class Table:
         """``exact``: a key in another spelling is an unknown one, and so is a note."""
         self.path, self.where, self._exact = path, where, exact
         self._known = KEYS[where.partition("[")[0]]
-        self._notes = [key for key, value in fields.items() if exact and _is_note(key, value)]
+        self._notes = [key for key, value in fields.items() if exact and is_note(key, value)]
         fields = {key: value for key, value in fields.items() if key not in self._notes}
         self._fields = {key: value for key, value in fields.items() if key in self._known}
         self._unknown: list[str] = []
         for key in sorted(fields.keys() - self._known):
-            if not exact and _usual(key) in self._known and _usual(key) not in self._fields:
-                self._fields[_usual(key)] = fields[key]
+            if not exact and usual_key(key) in self._known and usual_key(key) not in self._fields:
+                self._fields[usual_key(key)] = fields[key]
             else:
                 self._fields[key] = fields[key]
                 self._unknown.append(key)

@@ -12,8 +12,9 @@ from typing import Final
 
 from qunfs.base.paths import sync_directory
 from qunfs.cluster import keys
+from qunfs.cluster.comparing import changes
 from qunfs.cluster.file import ProgramTooOld, has_changed, load, parse, read, text_of
-from qunfs.cluster.history import differences, follows, is_altered, link_of
+from qunfs.cluster.history import follows, is_altered, link_of
 from qunfs.cluster.model import FILE_NAME, Cluster
 from qunfs.protocol.model.errors import LocalError
 
@@ -58,7 +59,7 @@ def require_follows(new: Cluster, old: Cluster, kept: Path | None = None) -> Non
         what = f"is another version {new.version} than the one"
     else:
         what = f"version {new.version} was not made from the version {old.version}"
-    differs = differences(old, new)
+    differs = ", ".join(changes(old, new, brief=True))
     is_edited = new.version == old.version and new.history == old.history
     raise LocalError(
         f"{new.directory / FILE_NAME}: {what} that this machine has taken{differs and f': it {differs}'}. "

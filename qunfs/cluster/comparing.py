@@ -1,0 +1,101 @@
+"""List what differs between two versions of cluster.toml.
+
+The files are compared key by key, in the form that :func:`text_of` gives them.  A new setting is therefore reported
+without any code here, while comments and spellings are not.
+"""
+
+import tomllib
+from collections.abc import Iterator
+from typing import Any, Final
+
+from qunfs.base.words import moment_text, named
+from qunfs.cluster.file import text_of
+from qunfs.cluster.model import Cluster
+from qunfs.cluster.times import TIME_KEYS
+
+_KEY_MATERIAL: Final = ("certificate", "mac_public", "key_fingerprint")
+"""These are public, but of no use to a reader."""
+
+_Table = dict[str, Any]
+
+
+def changes(old: Cluster, new: Cluster, *, brief: bool = False) -> list[str]:
+    """Return every change, as phrases that complete "the new file ...".  Orders to drop snapshots come first.
+
+    ``brief`` leaves out the settings of added members, ``history`` and ``retired_index``.
+    """
+    before, after = _settings(old), _settings(new)
+    if brief:
+        before["retired_index"] = after["retired_index"]
+    found = [*_drops(old, new), *_compare("", before, after, brief)]
+    if not brief and (lost := sorted({version for version, _ in set(old.history) - set(new.history)})):
+        found.append(f"lacks {named('version', lost)} of the history")
+    return list(dict.fromkeys(found))
+
+
+def _settings(cluster: Cluster) -> _Table:
+    """Return the file's tables, with the defaults that it leaves out."""
+    cluster = cluster.sets()[0]
+    top = tomllib.loads(text_of(cluster))
+    for key in ("version", "history", "times"):
+        top.pop(key, None)
+    top.setdefault("contents", "local")
+    top.setdefault("snapshots", {}).pop("drops", None)
+    top |= {key: getattr(cluster, key) for key in ("protocol", "server_set", "local_sockets", "retired_index")}
+    return top | {key: cluster.times.text_of(key) for key in TIME_KEYS}
+
+
+def _drops(old: Cluster, new: Cluster) -> Iterator[str]:
+    for verb, one, other in (("drops", new, old), ("no longer has the order to drop", old, new)):
+        for drop in sorted(set(one.snapshots.drops) - set(other.snapshots.drops)):
+            yield f"{verb} all snapshots taken since {moment_text(drop.since * 10**9)}"
+
+
+def _compare(owner: str, old: _Table, new: _Table, brief: bool) -> Iterator[str]:
+    old, new = _with_members(old), _with_members(new)
+    for key in new | old:
+        was, now, name = old.get(key), new.get(key), f"{owner} {key}".strip()
+        if was == now:
+            continue
+        if isinstance(was, dict) and isinstance(now, dict):
+            yield from _compare(name, was, now, brief)
+        elif isinstance(now, dict):
+            yield from _added(name, now, brief)
+        elif isinstance(was, dict):
+            yield "has no resize under way" if name == "resize" else f"lacks {name}"
+        elif key in _KEY_MATERIAL:
+            yield f"has other keys for {owner or 'replicated contents'}"
+        elif key == "replacement":
+            yield f"replaces {owner}, whose data is then not used"
+        else:
+            yield f"{'gives' if owner else 'has'} {name} {_shown(now)} instead of {_shown(was)}"
+
+
+def _added(name: str, table: _Table, brief: bool) -> Iterator[str]:
+    phrase = "begins a resize" if name == "resize" else f"{'lets in' if name.startswith('client') else 'adds'} {name}"
+    if brief:
+        yield phrase
+        return
+    table = {key: value for key, value in _with_members(table).items() if key not in ("name", *_KEY_MATERIAL)}
+    settings = [f"{key} {_shown(value)}" for key, value in table.items() if not isinstance(value, dict)]
+    yield f"{phrase} with {', '.join(settings)}"
+    for key, value in table.items():
+        if isinstance(value, dict):
+            yield from _added(f"{name} {key}", value, brief)
+
+
+def _with_members(table: _Table) -> _Table:
+    """Replace each array of tables by its members, under keys such as "client ann" and "server 0"."""
+    result: _Table = {}
+    for key, value in table.items():
+        if isinstance(value, list) and value and isinstance(value[0], dict):
+            result |= {f"{key} {member.get('name', place)}": member for place, member in enumerate(value)}
+        else:
+            result[key] = f"0o{value:o}" if key == "mode" else value
+    return result
+
+
+def _shown(value: object) -> str:
+    if isinstance(value, list):
+        return f"[{', '.join(map(_shown, value))}]"
+    return value if isinstance(value, str) else str(value).lower()
