@@ -97,7 +97,7 @@ class _CalendarTime:
         self._clock = self._take_clock(has_day=bool(relative or self._date))
         tokens = [token for token in re.findall(r"\d+|[^\d ,.()]+", self._rest) if token.lower() not in _FILLERS]
         self._numbers = [token for token in tokens if token.isdecimal()]
-        self._names = [token for token in tokens if not token.isdecimal()]
+        self._names: list[str] = [token for token in tokens if not token.isdecimal()]
         self._abbreviation = self._take_abbreviation()
 
     def _take(self, pattern: str) -> re.Match[str] | None:

@@ -54,7 +54,9 @@ TIME_KEYS: Final = tuple(field.name.removesuffix("_s") for field in fields(Times
 
 def parse_setting(key: str, text: str, warn: Warn = warn_on_stderr) -> float:
     """Return the seconds of one setting, or infinity if it is "off".  Raises LocalError."""
-    if text.strip().lower() == "off" and key in _MAY_BE_OFF:
+    if text.strip().lower() == "off":
+        if key not in _MAY_BE_OFF:
+            raise LocalError(f"only {' and '.join(_MAY_BE_OFF)} can be off; {key} must be a duration, such as 24h")
         return math.inf
     if found := re.fullmatch(r"([0-9]+) ?M", text.strip()):  # earlier releases read this as minutes
         warn(f"{key} = {text!r} is read as minutes; write {found[1]}m for minutes, or {found[1]}mo for months")
