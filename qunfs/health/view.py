@@ -37,8 +37,8 @@ class Records:
 
     is_complete: bool = False
     """True if the outcomes of scrubs and upkeep could be read and verified."""
-    is_scrub_unverified: bool = False
     scrub: Notice | None = None
+    is_scrub_unverified: bool = False
     gc: Notice | None = None
     upkeep: dict[str, Record] = field(default_factory=dict)
     mounts: list[Notice] = field(default_factory=list)
