@@ -127,6 +127,8 @@ def test_iso_times_keep_the_value_of_earlier_releases():
         (read, "25:00", "not a time of day"),
         (read, "12.10", "colon"),
         (read, "1h30", "colon"),
+        (read, "Dec 24 1815", "colon"),
+        (read, "Dec 24 at 2015", "colon"),
         (read, "10-11-12", "four digits"),
         (read, "24 Dec 24", "four digits"),
         (read, "2026-13-01", "month"),
@@ -148,7 +150,9 @@ def test_a_refusal_gives_its_reason(parse, text, reason):
         parse(text)
 
 
-@pytest.mark.parametrize("text", ["2024-10-27 02:30", "2024-03-31 02:30", "1y6m ago", "2024-12-24T18-05"])
+@pytest.mark.parametrize(
+    "text", ["2024-10-27 02:30", "2024-03-31 02:30", "1y6m ago", "2024-12-24T18-05", "2024-12-24 18-05"]
+)
 def test_an_ambiguous_time_warns(text):
     warnings = []
     parse_time(text, warn=warnings.append)

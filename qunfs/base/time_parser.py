@@ -148,7 +148,7 @@ class _CalendarTime:
             hour = hour % 12 + (12 if found["half"] in "pP" else 0)
         if found["offset"]:
             self._set_offset(found["offset"])
-        elif re.search(r"\dT\d\d-(0[1-9]|1[0-2])$", self._text):
+        elif re.search(r"\d[Tt ]\d\d-(0[1-9]|1[0-2])$", self._text):
             self._warn(f"{self._text!r} is read as {hour}:{minute:02}; for a zone, write {hour}:00-{minute:02}:00")
         return timedelta(hours=hour, minutes=minute, seconds=second)
 
@@ -207,6 +207,8 @@ class _CalendarTime:
         years = [int(number) for number in self._numbers if len(number) == 4]
         if len(days) != 1 or len(years) > 1 or len(self._numbers) > 1 + len(years) or len(self._names) > 2:
             raise ValueError("a date needs one month and one day, and its year needs four digits")
+        if years and (years[0] < 1970 or re.search(rf"(?i)\b(?:at|um|à|kl\.?) {years[0]}", self._rest)):
+            raise ValueError(f"{years[0]:04} looks like a time of day, which needs a colon")
         # The weekday usually comes first, which matters because "mar" is both Tuesday and March in Spanish.
         readings = [
             (month, one.weekday(others[0]) if others else None)
