@@ -6,6 +6,7 @@ import re
 import subprocess
 import sys
 import tarfile
+import tomllib
 
 import pytest
 
@@ -81,6 +82,14 @@ def test_comments_stay_with_their_client(path):
     assert re.search(r"removed client ann:\n# desk of ann\n\n+# desk of bob\n\[\[client]]\nindex = 2", text)
     assert 'Quota-Bytes = 7  # “agreed”\nowner = "sales"\n\n[[client]]\nindex = 3' in text
     assert text.endswith('[times]\nkeep_max = "2w"\n\n# end\n')
+
+
+def test_a_subtable_never_passes_to_another_client(path):
+    path.write_text(path.read_text() + "\n[client.notes]\ndesk = 7\n")
+    changing.add_client(path.parent, "dan")
+    assert [one["name"] for one in tomllib.loads(path.read_text())["client"] if "notes" in one] == ["bob"]
+    changing.remove_client(path.parent, "bob")
+    assert "removed client bob:\n# [client.notes]\n# desk = 7\n" in path.read_text()
 
 
 def test_a_new_server_keeps_its_comments_when_a_resize_ends(path):

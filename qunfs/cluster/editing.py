@@ -41,9 +41,11 @@ class _Section:
     lead: str = ""
     header: str = ""
     body: str = ""
+    subtables: str = ""
+    """The user's own tables below a member, such as ``[client.notes]``.  TOML ties them to it by position."""
 
     def __str__(self) -> str:
-        return self.lead + self.header + self.body
+        return self.lead + self.header + self.body + self.subtables
 
     @cached_property
     def values(self) -> dict[str, Any]:
@@ -107,6 +109,10 @@ def _sections(text: str, cluster: Cluster) -> dict[_Key, _Section]:
     sections[-1].lead = sections[-1].lead.removesuffix("\n")  # the blank line that was added above
     keyed: dict[_Key, _Section] = {}
     for place, section in enumerate(sections[:-1]):
+        previous = next(reversed(keyed.values()), _Section())
+        if previous.header.lstrip().startswith("[[") and section.name.startswith(f"{previous.name}."):
+            previous.subtables += str(section)
+            continue
         key = _key_of(section, cluster)
         keyed[("other", place) if key in keyed else key] = section
     return keyed | {("", "end"): sections[-1]}
@@ -147,6 +153,7 @@ def _remains_of(section: _Section, generated: _Section) -> str:
     """Return the comments of a removed table, labelled so that nobody takes them for those of its neighbour."""
     detached, blank, attached = section.lead.rpartition("\n\n")
     comments = _comments_lost(attached + section.header + section.body, str(generated))
+    comments += "".join(f"# {line}\n" for line in section.subtables.split("\n") if line)
     values = generated.values
     which = f"{values['index']} at {values['host']}:{values['port']}" if "host" in values else values.get("name", "")
     label = f"{generated.name} {which}".strip()
