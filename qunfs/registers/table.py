@@ -28,6 +28,7 @@ class Table:
         self._rows: Final = rows
         self._unapplied: Final[dict[bytes, bytes]] = {}
         self._unlogged: Final[dict[bytes, bytes]] = {}
+        self._has_other: Final[dict[tuple[bytes, ...], bool]] = {}
         found = rows.get(_FORMAT_ROW)
         if found is None:
             rows.apply([(_FORMAT_ROW, FORMAT)])
@@ -41,7 +42,15 @@ class Table:
         return self._get(_RECORD_ROW + key)
 
     def has_other_than(self, prefixes: tuple[bytes, ...]) -> bool:
-        """Return whether there is a register whose name begins with none of these."""
+        """Return whether there is a register whose name begins with none of these.
+
+        Only the first call scans the table.  Registers are never deleted, so :meth:`put` keeps the answer current.
+        """
+        if prefixes not in self._has_other:
+            self._has_other[prefixes] = self._scan_for_other_than(prefixes)
+        return self._has_other[prefixes]
+
+    def _scan_for_other_than(self, prefixes: tuple[bytes, ...]) -> bool:
         start = len(_RECORD_ROW) + VARIANT_BYTES
         if any(row.startswith(_RECORD_ROW) and not row[start:].startswith(prefixes) for row in self._unapplied):
             return True
@@ -59,6 +68,9 @@ class Table:
                 self._charge(writer_of(old), -cost(key, len(old)))
             self._charge(writer_of(record), cost(key, len(record)))
         self._set(_RECORD_ROW + key, record)
+        for prefixes in self._has_other:
+            if not key[VARIANT_BYTES:].startswith(prefixes):
+                self._has_other[prefixes] = True
 
     def commit(self) -> None:
         """Make everything so far durable."""

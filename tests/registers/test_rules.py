@@ -3,6 +3,7 @@
 from contextlib import suppress
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -172,6 +173,19 @@ def test_a_write_is_on_the_disk_before_it_is_acknowledged(tmp_path):
     service.answer(0.0)
     service.close()
     assert told == [before + 1] * 2
+
+
+@pytest.mark.pure
+def test_the_table_is_scanned_for_foreign_registers_only_once():
+    rows, own = Mock(wraps=MemoryRows()), (b"x",)
+    table = Table(rows)
+    assert not table.has_other_than(own)
+    for key, expected in ((X, False), (Y, True), (X, True)):
+        table.put(key, record(1, key=key))
+        table.commit()
+        assert table.has_other_than(own) is expected
+    assert rows.scan.call_count == 1
+    assert Table(rows).has_other_than(own)
 
 
 def test_a_signature_is_of_one_client_and_one_message(tmp_path):
