@@ -80,7 +80,9 @@ class Answerer:
         return self.store.left(client.index, disk_bytes)
 
     def follow(self, cluster: Cluster) -> None:
-        """Go by the limits in a cluster.toml."""
+        """Apply a version of cluster.toml."""
+        if cluster.resize is None:
+            self.store.change_log.stop()
         self._keep_max_ns = int(cluster.times.keep_max_s * 1e9) + cluster.limits.client_time_window_ns
         for version, since in cluster.snapshots.drops:
             self.store.drop(since * 10**9, version)

@@ -87,7 +87,7 @@ class BlockStore:
             raise
         self._with_room(folder.upgrade)
         self._recent: dict[bytes, Entry] = {}
-        self._change_log = ChangeLog(NAME_BYTES)
+        self.change_log = ChangeLog(NAME_BYTES)
         self._owes_pardon = False
         self._segment = -1
         self._new_segments: set[int] = set()
@@ -130,7 +130,7 @@ class BlockStore:
             if record.place // SEGMENT_BYTES != self._segment:
                 self._segment = record.place // SEGMENT_BYTES
                 self._new_segments.add(self._segment)
-        self._change_log.note(name)
+        self.change_log.note(name)
         return Status.OK
 
     def commit(self) -> None:
@@ -226,7 +226,7 @@ class BlockStore:
         self._with_room(lambda: self._pins.extend(here, self._clock(), until_ns))
         self._awaited[client] = set(names) - here
         for name in here:
-            self._change_log.note(name)
+            self.change_log.note(name)
         return here
 
     def is_pinned(self, name: bytes) -> bool:
@@ -255,7 +255,7 @@ class BlockStore:
         def listing(after: bytes) -> list[bytes]:
             return [self._news_of(listed.name) for listed in self.page(after)]
 
-        return self._change_log.news(cursor, self._clock(), listing, self._news_of)
+        return self.change_log.news(cursor, self._clock(), listing, self._news_of)
 
     def carry(self, promises: Mapping[bytes, Promise]) -> set[bytes]:
         """Take over what the old servers have promised for some blocks, and return those that are here.

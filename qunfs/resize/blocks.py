@@ -42,7 +42,7 @@ _GONE: Final = placing.error_of(Status.MISSING).args
 _BYTES_PER_S: Final = 8 << 20
 
 Told = Mapping[bytes, Mapping[int, Promise]]
-"""This maps each block to the promises of the servers that list it."""
+"""The owner and pin that each server reports for a block, by block name and then by server."""
 
 
 class BlockMover:

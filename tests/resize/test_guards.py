@@ -38,8 +38,11 @@ from qunfs.protocol.model.operation import SESSION_BYTES, Call
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocols import RESIZING
 from qunfs.protocol.model.quorum import threshold
-from qunfs.protocol.replica.state_machine import Origin
+from qunfs.protocol.replica.news import news_of
+from qunfs.protocol.replica.state_machine import Origin, Replica
 from qunfs.scan.walk import SUPERUSER
+from qunfs.server.service import Service
+from qunfs.server.store import open_store
 from tests.blocks.samples import blocks_of
 from tests.support.clusters import ASYNC
 from tests.support.harness import Harness
@@ -149,6 +152,34 @@ def block_service(one, directory):
         service = BlockService(one, 0, Answerer(store, one.quorums))
         with closing(service.reactor):
             yield service
+
+
+def test_a_cancel_stops_the_change_log_of_a_block_server(sets, tmp_path):
+    old, _ = sets
+    with closing(BlockStore(tmp_path, old.identity, False)) as store:
+        answerer, cursor = Answerer(store, old.quorums), store.news(START).cursor
+        answerer.follow(old)
+        assert store.change_log.is_on
+        answerer.follow(resizing.end(old.directory, switch=False))
+        assert not store.change_log.is_on
+        ((name, block),) = blocks_of(1, 1, 100).items()
+        store.put(name, block, 1, None)
+        assert name in store.news(cursor).rows
+
+
+def test_a_cancel_stops_the_change_log_of_a_replica(sets):
+    old, _ = sets
+    store = open_store(old.data_directory(0), {})
+    try:
+        with closing(Service(old, 0, store, "async", Replica)) as service:
+            news_of(store, START, 1)
+            service._reload()
+            assert store.change_log().is_on
+            resizing.end(old.directory, switch=False)
+            service._reload()
+            assert not store.change_log().is_on
+    finally:
+        store.close(clean=False)
 
 
 def test_a_block_server_hangs_up_on_its_clients_before_it_answers_the_seal_key(sets, tmp_path):

@@ -148,7 +148,7 @@ class Passes:
         return (b"".join(list(dict.fromkeys(needed))) + self.shown)[: PASSES_MAX * LEASE_BYTES]
 
     def has_patience(self, holder: int, now: float) -> bool:
-        """Whether to wait after recalling another lease of a client."""
+        """Return whether any of the time allowed for waiting on this holder's recalls is left."""
         return self._for_recalls.is_left(holder, now)
 
     def waited(self, holder: int, began: float, now: float) -> None:

@@ -13,7 +13,7 @@ from qunfs.protocol.model.history import LT_BYTES
 ROWS_MAX: Final = 512
 """A page has at most so many rows."""
 CHANGES_MAX: Final = 500_000
-"""A server notes at most so many changes that nobody has fetched.  Beyond that, its next answer lists everything."""
+"""The limit on unfetched changes.  A longer log is discarded, and the next request gets a full listing."""
 
 _CURSOR: Final = struct.Struct(">qq?15x32s")
 """A cursor has the time at which the server began to note changes, the number of changes that were told, whether the
@@ -59,8 +59,12 @@ class ChangeLog:
         if self.is_on:
             self._keys.append(key)
             if len(self._keys) > CHANGES_MAX:
-                self.is_on = False
-                self._keys.clear()
+                self.stop()
+
+    def stop(self) -> None:
+        """Discard the log and stop recording.  The next request gets a full listing, whatever its cursor."""
+        self.is_on = False
+        self._keys.clear()
 
     def news(
         self, cursor: bytes, now_ns: int, listing: Callable[[bytes], list[bytes]], row_of: Callable[[bytes], bytes]
