@@ -191,15 +191,16 @@ def _controlled_time(request: pytest.FixtureRequest) -> None:
     By default, trio shuffles the tasks that wake together, and a file layer's caches expire by the real clock.
     """
     nodeid = request.node.nodeid
-    is_simulated = not {"autojump_clock", "mock_clock"}.isdisjoint(request.fixturenames)
+    simulated = next((name for name in ("autojump_clock", "mock_clock") if name in request.fixturenames), None)
     is_in_process = nodeid.startswith(IN_PROCESS) and tier_of(nodeid) == QUICK
-    if not (is_simulated or (is_in_process and inspect.iscoroutinefunction(request.function))):
+    if not (simulated or (is_in_process and inspect.iscoroutinefunction(request.function))):
         return
     from qunfs.vfs.inodes import Inodes
 
     patch = request.getfixturevalue("monkeypatch")
-    if not is_simulated:
-        patch.setattr(trio._core._run, "SystemClock", WaitingClock)
+    # pytest-trio uses a simulated clock only if the test itself names it, and not if one of its fixtures does.
+    clock = request.getfixturevalue(simulated) if simulated else None
+    patch.setattr(trio._core._run, "SystemClock", (lambda: clock) if clock else WaitingClock)
     patch.setattr(trio._core._run, "_r", random.Random(request.node.name))
     _, *others = Inodes.__init__.__defaults__ or ()
     patch.setattr(Inodes.__init__, "__defaults__", (trio.current_time, *others))
