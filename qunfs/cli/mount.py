@@ -149,7 +149,7 @@ def _register(request: "MountRequest", pid: int, option: str | None) -> None:
         try:
             units.adopt_mount(request.cluster, request.mountpoint, request.contents, pid)
         except (LocalError, OSError) as error:
-            say(f"qunfs: warning: at shutdown this mount may end before the services that use it: {error}")
+            say(f"qunfs: warning: at shutdown this mount may fail the services that use it: {error}")
 
 
 def await_word(reports: IO[str]) -> str | None:

@@ -238,6 +238,9 @@ def adopt_mount(cluster: Cluster, mountpoint: Path, contents: Path, pid: int) ->
     for one in cluster.sets() if are_installed(cluster) else ():
         for server in servers_with_keys(one):
             after |= {f"{_unit_of(one, server)}.service", f"{_instance(one, server)}.service"}
+    shown = _run("systemctl", "show", "--property=FragmentPath,Before", "--", mount_unit(mountpoint))
+    if is_local := "FragmentPath=/" in shown and "local-fs.target" in shown:
+        after.clear()  # those start after local file systems, so this would be an ordering cycle
     for folder in map(processes.followed, (cluster.directory, contents)):
         after |= {mount_unit(path) for path in (folder, *folder.parents) if os.path.ismount(path)}
     pids = [pid, *processes.children_of(pid)]
@@ -250,6 +253,8 @@ def adopt_mount(cluster: Cluster, mountpoint: Path, contents: Path, pid: int) ->
     manager = ["org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager"]
     method = ["StartTransientUnit", "ssa(sv)a(sa(sv))", _scope(cluster, pid), "fail", str(len(properties))]
     _run("busctl", "call", "--", *manager, *method, *(str(word) for one in properties for word in one), "0")
+    if is_local:
+        raise LocalError("its servers or the network stop first; add _netdev to its line in /etc/fstab")
 
 
 def systemctl(verb: str, *arguments: str) -> None:
@@ -257,9 +262,10 @@ def systemctl(verb: str, *arguments: str) -> None:
     _run("systemctl", verb, *arguments)
 
 
-def _run(*command: str) -> None:
+def _run(*command: str) -> str:
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, errors="replace", check=False)
     if done.returncode != 0:
         why = done.stderr.strip().partition("\n")[0].removesuffix(".") or "it failed"
         remedy = "see: journalctl -u 'qunfs-*'" if os.geteuid() == 0 else "run this as root"
         raise LocalError(f"{' '.join(command[:2])}: {why}; {remedy}")
+    return done.stdout

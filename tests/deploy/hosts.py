@@ -82,7 +82,8 @@ class Hosts:
         for host in hosts:
             self._await_boot(host, before[host])
             journal = self.run(host, "journalctl -b -1 -o cat _PID=1; journalctl -b -o cat _PID=1")
-            assert not re.findall(".*(?:ordering cycle|timed out).*", journal)
+            faults = re.findall(".*(?:ordering cycle|Found dependency|timed out).*", journal)
+            assert not faults, "\n".join(faults)
 
     def run(self, host: str, script: str) -> str:
         done = self.attempt(host, script)

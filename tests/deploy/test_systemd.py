@@ -113,7 +113,7 @@ def test_a_resize_with_released_units_survives_reboots_and_a_cancel(hosts: Hosts
 
 @pytest.mark.parametrize(
     ("mount", "fstab"),
-    [("qunfs mount", ""), ("mount -t qunfs", r"/srv/c /mnt/a\040b qunfs noauto")],
+    [("qunfs mount", ""), ("mount -t qunfs", r"/srv/c /mnt/a\040b qunfs noauto,_netdev")],
     ids=["command", "fstab"],
 )
 def test_a_mount_made_by_hand_outlives_its_services(hosts: Hosts, mount: str, fstab: str) -> None:
@@ -131,6 +131,13 @@ def test_a_mount_made_by_hand_outlives_its_services(hosts: Hosts, mount: str, fs
     assert run("cat '/mnt/a b/state'") == "saved\n"
     run("qunfs umount '/mnt/a b'")
     eventually(lambda: not run("systemctl list-units --no-legend 'qunfs-mount-*' 'mnt-*'"))
+
+
+def test_a_line_without_netdev_gets_a_warning_and_no_ordering_cycle(hosts: Hosts) -> None:
+    run = booted(hosts)
+    run(deployed("-b 0") + "; qunfs up /srv/c; ln -s /opt/qunfs/new/bin/*mount.*qunfs /sbin")
+    assert "add _netdev" in run("echo /srv/c /mnt qunfs noauto >/etc/fstab; systemctl daemon-reload; mount /mnt")
+    hosts.reboot("host")
 
 
 def test_upkeep_that_is_too_old_is_replaced_by_its_unit(hosts: Hosts, tmp_path_factory) -> None:
