@@ -56,6 +56,7 @@ def deploy(
     """
     from qunfs import cluster
     from qunfs.deploy import containers, machine, templates, watching
+    from qunfs.host import units
 
     if name is not None and kind is not Kind.SYSTEMD:
         raise typer.BadParameter("--name goes only with systemd")
@@ -64,7 +65,7 @@ def deploy(
     loaded = cluster.load(directory)
     match kind:
         case Kind.SYSTEMD:
-            made = machine.systemd(loaded, client, machine.unit_prefix(loaded, name, output, force))
+            made = machine.systemd(loaded, client, machine.unit_prefix(loaded, name, output, force, say))
         case Kind.COMPOSE:
             made = containers.compose(loaded, image, client)
         case Kind.KUBERNETES:
@@ -74,6 +75,8 @@ def deploy(
         case Kind.LOGROTATE:
             made = machine.logrotate(loaded)
     templates.write(made.files, output, force)
+    if kind is Kind.SYSTEMD and output.resolve() == units.FOLDER:
+        units.refresh_drop_ins(loaded)
     say(f"{output}: {', '.join(made.files)}\nnext:")
     for step in made.steps:
         say(f"  {step}")

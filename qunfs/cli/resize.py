@@ -248,7 +248,8 @@ def _tell_end(before: "Cluster", ended: "Cluster", run: "Resizing") -> None:
         if units.are_installed(ended) and units.shares_machine(new):
             _restart_under_usual_units(ended, run.client)
             if _has_other_disks(old):
-                say(f"before you remove the old disks: qunfs deploy systemd {where} -o {units.FOLDER} --force")
+                deploy = f"qunfs deploy systemd {where} -o {units.FOLDER} --force && systemctl daemon-reload"
+                say(f"before you remove the old disks: {deploy}")
 
 
 def _restart_under_usual_units(ended: "Cluster", client: str | None) -> None:

@@ -118,6 +118,8 @@ def be_replica(request: ServeRequest) -> int:
     if notifying.is_awaited() and processes.is_retired(loaded, request.server):
         log_to_standard_error()
         status = f"a resize has retired this machine's server {request.server}; its unit can be disabled"
+        if request.server < loaded.n and not (folder := loaded.server_directory(request.server)).exists():
+            status += f", unless the new one is to run here: then {folder} is missing"
         logging.getLogger("qunfs.server").warning("%s", status)
         notifying.tell_ready(status)  # or systemd would count the exit as a failure, and restart it for ever
         return 0

@@ -6,6 +6,7 @@ import os
 import pwd
 import re
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +21,7 @@ FSTAB: Final = Path("/etc/fstab")
 _TIMERS: Final = {"gc": "*-*-* 02:00", "scrub": "Sun *-*-* 04:00"}
 
 
-def unit_prefix(cluster: Cluster, name: str | None, folder: Path, force: bool) -> str:
+def unit_prefix(cluster: Cluster, name: str | None, folder: Path, force: bool, warn: Callable[[str], None]) -> str:
     """Return how the names of new units in a folder begin.  Without ``name``, existing units keep theirs.
 
     Raises LocalError if the cluster would get two sets of units, or without ``force`` those of another cluster.
@@ -29,10 +30,14 @@ def unit_prefix(cluster: Cluster, name: str | None, folder: Path, force: bool) -
     prefix = (present or DEFAULT_PREFIX) if name is None else f"{DEFAULT_PREFIX}-{name}"
     if present not in (None, prefix):
         raise LocalError(f"{folder}: this cluster has the units {present}-*; disable and remove them, or omit --name")
-    for kind in () if force else ("server@", "upkeep", "nfs"):
+    for kind in ("server@", "upkeep", "nfs"):
         unit = folder / f"{prefix}-{kind}.service"
-        if (other := directory_in(unit)) not in (None, cluster.directory.resolve()):
+        if (other := directory_in(unit)) is None or other == cluster.directory.resolve():
+            continue
+        if not force:
             raise LocalError(f"{unit}: is for {other}; give this cluster its own --name, or replace it with --force")
+        if os.path.exists(other):
+            warn(f"warning: {unit} was for {other}; if that is still in use, deploy it again with its own --name")
     return prefix
 
 

@@ -8,6 +8,7 @@ and it works in this very directory.
 import contextlib
 import fcntl
 import os
+import re
 import resource
 import signal
 import subprocess
@@ -200,7 +201,9 @@ def is_retired(cluster: "Cluster", server: int) -> bool:
     if any(server < one.n and os.path.lexists(one.server_directory(server)) for one in cluster.sets()):
         return False
     # A missing folder alone proves nothing, since its disk may not be mounted yet.
-    was_here = any(path.name.rpartition(".")[2] == str(server) for path in cluster.directory.glob("servers/*"))
+    if server < cluster.n and cluster.is_here(server):
+        return False
+    was_here = any(re.fullmatch(rf"(\d+\.)?{server}", path.name) for path in cluster.directory.glob("servers/*"))
     return was_here or (cluster.server_set > 1 and server >= cluster.n)
 
 

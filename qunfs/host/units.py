@@ -125,8 +125,8 @@ def start(cluster: Cluster, servers: Sequence[int], warn: Callable[[str], None] 
     if not servers:
         return
     if os.geteuid() == 0:
-        _remove(_retired(cluster))
-        if cluster.server_set > 1:
+        _remove(retired := _retired(cluster))
+        if cluster.server_set > 1 or any(_instance(cluster, server) in retired for server in servers):
             _install(cluster, servers)
     names = [_unit_of(cluster, server) for server in servers]
     warn(f"systemd starts {' '.join(names)}; only the SERVE_OPTIONS in /etc/default/{_prefix(cluster)} apply")
@@ -147,6 +147,14 @@ def retire(leaving: Cluster) -> None:
     processes.stop(leaving, range(leaving.n))
     if are_installed(leaving) and os.geteuid() == 0:
         _remove([_unit_of(leaving, server) for server in servers_with_keys(leaving)])
+
+
+def refresh_drop_ins(cluster: Cluster) -> None:
+    """Rewrite the drop-ins that a resize has left, since disks or servers may have changed.  Raises LocalError."""
+    for one in cluster.sets() if are_installed(cluster) else ():
+        for server in servers_with_keys(one):
+            if _drop_in(unit := _unit_of(one, server)).exists():
+                _configure(unit, one, server)
 
 
 def _install(cluster: Cluster, servers: Sequence[int]) -> None:
@@ -213,7 +221,7 @@ def _remove(names: Sequence[str]) -> None:
 def control_upkeep(cluster: Cluster, verb: str) -> bool:
     """Apply a verb of systemctl to the cluster's upkeep unit, and return whether there is one.  Raises LocalError."""
     unit = FOLDER / f"{_prefix(cluster)}-upkeep.service"
-    if exists := are_installed(cluster) and unit.exists():
+    if exists := are_installed(cluster) and directory_in(unit) == cluster.directory.resolve():
         systemctl(verb, unit.stem)
     return exists
 

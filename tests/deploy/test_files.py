@@ -16,6 +16,7 @@ from qunfs.base import paths
 from qunfs.cli.deploy import Kind, deploy
 from qunfs.deploy import machine
 from qunfs.host import mounts
+from qunfs.host.processes import is_retired
 from qunfs.protocol.model.errors import LocalError
 
 LOGGER = """
@@ -91,6 +92,18 @@ def test_a_second_cluster_needs_a_name_and_keeps_it(made: Path, tmp_path: Path) 
     assert {path.name for path in added} == {path.name.replace("qunfs", "qunfs-two") for path in first}
     for path in added:
         assert not re.search(r"qunfs-[\w@]+\.service|default/qunfs\n", path.read_text())
+
+
+def test_taking_the_units_of_another_cluster_gets_a_warning(made: Path, tmp_path: Path, capsys) -> None:
+    deploy(Kind.SYSTEMD, made, tmp_path / "units")
+    deploy(Kind.SYSTEMD, cluster.create(tmp_path / "second", b=0).directory, tmp_path / "units", force=True)
+    assert f"was for {made}" in capsys.readouterr().err
+
+
+def test_a_server_whose_folder_was_renamed_is_not_retired(tmp_path: Path) -> None:
+    one = cluster.create(tmp_path / "one", b=0)
+    one.server_directory(0).rename(one.directory / "servers/old.0")
+    assert not is_retired(one, 0)
 
 
 @pytest.mark.parametrize(("kind", "name"), [(Kind.COMPOSE, "a"), *((Kind.SYSTEMD, one) for one in ("", "a/b", "a@"))])
