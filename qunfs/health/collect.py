@@ -32,7 +32,7 @@ def collect(cluster: Cluster, client: str | None = None, seconds: float = 0.0, p
         for servers in cluster.sets():
             if dial.server_keys(servers) is not None:
                 view = collect_servers(servers, None, seconds)
-                view.has_client_keys, view.resize = False, cluster.resize and Resize(Stage.UNKNOWN, [])
+                view.has_client_keys, view.resize = False, Resize(Stage.UNKNOWN, []) if cluster.resize else None
                 return view
     new = None if cluster.resize is None else new_servers(cluster, client, seconds)
     switched = new if new is not None and new.is_believed(new.replicas) else None
