@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from qunfs.delegation.tenure import UPDATES_BEFORE
 from tests.cli.one_replica import OneReplica, waits
 from tests.support.programs import PATIENCE_S, done, eventually
 
@@ -48,6 +49,8 @@ CHANGES: dict[str, tuple[list[str], Callable[[Path], bool]]] = {
 @pytest.mark.parametrize("change", CHANGES)
 def test_a_change_that_was_given_up_shows_if_it_took_effect(believing: OneReplica, strict: Path, change: str) -> None:
     m = believing.m / change
+    for _ in range(2 * UPDATES_BEFORE):  # With a delegation, the change itself waits, and not a lookup before it.
+        believing.m.chmod(0o755)
     m.mkdir()
     (m / "f").write_bytes(b"0123456789")
     if change in ("rm", "mv"):
@@ -57,13 +60,15 @@ def test_a_change_that_was_given_up_shows_if_it_took_effect(believing: OneReplic
         path.stat()
     words, shows = CHANGES[change]
     assert not shows(m)
-    believing.stop_answering()
-    try:
-        with subprocess.Popen(words, cwd=m) as program:
+    # The program starts first, since its chdir may need the replica.
+    with subprocess.Popen(["sh", "-c", 'read go; exec "$@"', "-", *words], cwd=m, stdin=subprocess.PIPE) as program:
+        believing.stop_answering()
+        try:
+            program.stdin.close()
             eventually(lambda: waits(program))
             program.send_signal(signal.SIGKILL)
             assert program.wait(PATIENCE_S) == -signal.SIGKILL
-    finally:
-        believing.answer()
+        finally:
+            believing.answer()
     (believing.m / f"after {change}").touch()  # the replica has had its chance
     assert shows(m) == shows(strict / change)
