@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from qunfs.blocks import messages
 from qunfs.cluster import Cluster
-from qunfs.health.replicas import ClusterStatus
+from qunfs.health.replicas import ClusterStatus, cause_of
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer, TlsIdentity
@@ -67,6 +67,7 @@ class Calls:
     def __init__(self, requests: Sequence[bytes], parse: Callable[[int, bytes], Any], seconds: float) -> None:
         self._requests, self._parse, self._seconds = requests, parse, seconds or TIMEOUT_S
         self._deadlines: dict[int, float] = {}
+        self._undialled: list[int] = []
         self.connected_at: dict[int, float] = {}
         self.replies: defaultdict[int, list[Any]] = defaultdict(list)
         self.why: dict[int, str] = {}
@@ -75,15 +76,18 @@ class Calls:
     def run(self, cluster: Cluster, keys: TlsIdentity, servers: Iterable[int], to_blocks: bool) -> None:
         """Return when each server has replied, failed or timed out."""
         with closing(Reactor(self, keys, cluster.peers, messages.LIMITS if to_blocks else DEFAULT_LIMITS)) as reactor:
-            for server in sorted(servers):
-                self._deadlines[server] = time.monotonic() + self._seconds
+            self._undialled = sorted(servers)
+            self._deadlines = dict.fromkeys(self._undialled, time.monotonic() + self._seconds)
+            while (left_s := max(self._deadlines.values(), default=0.0) - time.monotonic()) > 0:
+                if not self._undialled:
+                    reactor.poll(left_s)
+                    continue
+                server = self._undialled.pop(0)
                 peer, address = Peer("server", server), cluster.servers[server]
                 if to_blocks:
                     reactor.dial(peer, address.host, address.block_port, cluster.local_blocks_directory(server))
                 else:
                     reactor.dial(peer, address.host, address.port, cluster.local_directory(server))
-            while (left_s := max(self._deadlines.values(), default=0.0) - time.monotonic()) > 0:
-                reactor.poll(left_s)
             self._deadlines.clear()
 
     def on_connected(self, connection: Connection) -> None:
@@ -110,6 +114,8 @@ class Calls:
         self.on_dial_failed(connection.peer, reason)
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
-        """Stop waiting for a server."""
-        if self._deadlines.pop(peer.index, None) is not None:
+        """Stop waiting for a server, unless only the handshake has timed out and the caller has more patience."""
+        if cause_of(reason) == "time-out" and peer.index not in self.connected_at:
+            self._undialled.append(peer.index)
+        elif self._deadlines.pop(peer.index, None) is not None:
             self.why[peer.index] = reason

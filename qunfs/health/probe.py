@@ -67,13 +67,16 @@ async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[
 
     async def probe(server: int) -> None:
         with trio.move_on_after(seconds):
-            try:
-                faults[server] = await _probe_server(blocks, server, is_keeper(client))
-            except OSError as error:
-                is_silent = error.errno == errno.EHOSTUNREACH
-                faults[server] = cause_of(blocks.why_unreached().get(server)) if is_silent else str(error.strerror)
-                if error.errno == errno.EDQUOT:
-                    over_quota.append(server)
+            while faults[server] == "time-out":  # The client's own timeouts may be shorter than ``seconds``.
+                try:
+                    faults[server] = await _probe_server(blocks, server, is_keeper(client))
+                except OSError as error:
+                    is_silent = error.errno == errno.EHOSTUNREACH
+                    reason = blocks.why_unreached().get(server)
+                    faults[server] = cause_of(reason) if is_silent else str(error.strerror)
+                    if error.errno == errno.EDQUOT:
+                        over_quota.append(server)
+                    await trio.sleep(0.1)
 
     async with blocks.running(), trio.open_nursery() as nursery:
         for server in range(loaded.n):

@@ -136,16 +136,17 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
         name, damaged, version = f"replica {server}", int(one.count("damaged_objects")), one.file_version or latest
         damage = f"{name} has damaged data in {counted(damaged, 'object')}"
         progress, outdated = replicas.progress(server, one), f"{name} uses version {version}, not {latest}"
-        for code, applies, text, detail in (
-            (Code.CLOCK_WRONG, server in status.wrong_clocks, "clock", clocks.get(server, "")),
-            (Code.REPLICA_REBUILDING, one.is_rebuilding, "is learning its data from the others", progress),
-            (Code.REPLICA_STARTING, one.is_starting, replicas.STARTING, ""),
-            (Code.START_UNACKNOWLEDGED, one.is_unnoted, _UNACKNOWLEDGED, ""),
-            (Code.DISK_FULL, one.is_full, "disk full", ""),
-            (Code.DATA_DAMAGED, damaged > 0, "has damaged data", damage),
-            (Code.CONFIG_OUTDATED, version < latest, "goes by an older cluster.toml", outdated),
-            (Code.CONFIG_FORKED, server in forks, "goes by a fork of this machine's cluster.toml", ""),
-        ):
+        rules = {
+            "clock": (Code.CLOCK_WRONG, server in status.wrong_clocks, clocks.get(server, "")),
+            "is learning its data from the others": (Code.REPLICA_REBUILDING, one.is_rebuilding, progress),
+            replicas.STARTING: (Code.REPLICA_STARTING, one.is_starting, ""),
+            _UNACKNOWLEDGED: (Code.START_UNACKNOWLEDGED, one.is_unnoted, ""),
+            "disk full": (Code.DISK_FULL, one.is_full, ""),
+            "has damaged data": (Code.DATA_DAMAGED, damaged > 0, damage),
+            "goes by an older cluster.toml": (Code.CONFIG_OUTDATED, version < latest, outdated),
+            "goes by a fork of this machine's cluster.toml": (Code.CONFIG_FORKED, server in forks, ""),
+        }
+        for text, (code, applies, detail) in rules.items():
             if applies:
                 yield Problem(code, server, f"{name}: {text}", detail)
     yield from (Problem(Code.CLOCK_SKEWED, who, text) for who, text in clocks.items() if who not in status.wrong_clocks)

@@ -6,7 +6,6 @@ most of its steps on one host.
 
 import re
 import textwrap
-from functools import partial
 
 import pytest
 
@@ -124,9 +123,7 @@ class Drill:
         self.hosts.await_check("admin", DIR, 0)
 
     def verify_degraded(self) -> None:
-        """Wait for DEGRADED.  An overloaded machine may look DOWN for a moment, but never HEALTHY."""
-        check = partial(self.hosts.attempt, "admin", f"qunfs status {DIR} --check --timeout 60")
-        done = eventually(check, lambda done: done.returncode != 2)
+        done = self.hosts.attempt("admin", f"qunfs status {DIR} --check --timeout 120")
         assert done.returncode == 1, done.stdout
 
     def verify_data(self) -> None:

@@ -7,6 +7,7 @@ import pytest
 from qunfs.bench.system import temporary_replicas
 from qunfs.health import dial
 from qunfs.host import processes
+from qunfs.net.reactor import Reactor
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import eventually
 from tests.upkeep.house import House, User
@@ -70,6 +71,22 @@ def test_lost_blocks_and_wrong_clocks_count_for_every_command_and_any_keys(house
 
     restart_with_a_wrong_clock(made, 1, 900)
     eventually(lambda: "replica 1's clock is" in (told("upgrade", operator)["why_not"] or ""))
+
+
+@pytest.mark.pure
+def test_the_check_outwaits_a_handshake_that_timed_out(house, monkeypatch):
+    real, failed = Reactor.dial, set()
+    await_problems(house.cluster.directory)
+
+    def dial_late(reactor, peer, *address):
+        if (reactor, peer) in failed:
+            return real(reactor, peer, *address)
+        failed.add((reactor, peer))
+        return reactor._handler.on_dial_failed(peer, "no answer")
+
+    monkeypatch.setattr(Reactor, "dial", dial_late)
+    assert check(house.cluster.directory)[0] == 0
+    assert failed
 
 
 def test_lost_files_count_until_a_scrub_finds_none(house):
