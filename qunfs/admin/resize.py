@@ -34,13 +34,13 @@ from qunfs.health import guard
 from qunfs.health.collect import collect_servers, new_servers
 from qunfs.health.replicas import CLOSED, ClusterStatus, what_is_missing
 from qunfs.host import processes, units
+from qunfs.mirror.listener import SILENT_MAX_S
+from qunfs.mirror.notes import Notes
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.passes import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.resize.blocks import BlockMover
-from qunfs.resize.listener import SILENT_MAX_S
-from qunfs.resize.notes import Notes
 from qunfs.resize.objects import ObjectMover
 from qunfs.snapshots.scrubbing import scrub_snapshots
 from qunfs.upkeep.holders import Holders, left_out_lines
@@ -174,7 +174,7 @@ class Resizing:
     async def _move(self) -> None:
         with closing(Notes(str(self._old.resize_directory / "notes.db"))) as notes:
             async with _connected(self._new, "copy") as new:
-                objects = ObjectMover(self._old.quorums, new.core, notes, self._show)
+                objects = ObjectMover(self._old.quorums, new.core, notes, self._show, self._old.protocol)
                 if not await objects.has_all_arrived():
                     if self._has_reached(_DECIDED):
                         (self._old.resize_directory / _OPENED).unlink(missing_ok=True)

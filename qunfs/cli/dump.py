@@ -33,7 +33,7 @@ def dump(
         duration_option(
             min=0.0,
             metavar="SECONDS",
-            help="How long to wait for a moment in which nothing changes; see docs/guides/backup.md.",
+            help="How long to try for a dump of one moment; see docs/guides/backup.md.",
         ),
     ] = 30.0,
     client: ClientName = None,
@@ -74,7 +74,8 @@ def dump(
 
                 if await may_have_own_objects(core, loaded.quorums):
                     say("warning: a dump leaves out the objects of your own types")
-                return await Dump(core, core, loaded.quorums, on_progress, still, loaded.key_fingerprint).write(out)
+                taking = Dump(core, core, loaded.quorums, on_progress, still, loaded.key_fingerprint, loaded.protocol)
+                return await taking.write(out)
 
             if snapshot is None:
                 written = finished(run_as(loaded, name, wait, on_progress, work, View.START))

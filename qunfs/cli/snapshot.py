@@ -54,7 +54,7 @@ def take(
     ] = None,
     label: Annotated[str, typer.Option(metavar="TEXT", help="A name for it, such as before-upgrade.")] = "",
     still: Annotated[
-        bool, typer.Option("--still", help="Wait up to 30 s for a moment in which nothing changes.")
+        bool, typer.Option("--still", help="Exit with 4 unless the snapshot is crash-consistent.")
     ] = False,
     client: ClientName = None,
     as_json: AsJson = False,
@@ -62,15 +62,15 @@ def take(
 ) -> None:
     """Take a snapshot of the whole file system.
 
-    Mounts may go on working.  Each file is then as it was at some moment of the scan.  All are of one moment only if
-    --still finds one, and the snapshot is marked so.  Nobody can remove it before its date, but see "drop".
+    Mounts may go on working.  The snapshot is crash-consistent: it shows what a power cut could have left.  If that
+    cannot be had, it is marked and a warning says why.  Nobody can remove it before its date, but see "drop".
 
     \b
     Example:
       qunfs snapshot take c
-      qunfs snapshot take c --keep 2w --label before-upgrade --still
+      qunfs snapshot take c --keep 2w --label before-upgrade
 
-    Exit codes: 0 taken, 4 taken but it lacks something or is not still, 1 not taken (one line says why), 2 wrong usage,
+    Exit codes: 0 taken, 4 taken but incomplete (also see --still), 1 not taken (one line says why), 2 wrong usage,
     130 interrupted.
     """
     from qunfs import cluster
@@ -83,7 +83,7 @@ def take(
     keep_s, loaded = _parsed(parse_period, keep, "--keep"), cluster.load(directory)
     name, keep_s = snapshot_client(loaded, client, changes=True), keep_s or min(KEEP_S, loaded.times.keep_max_s)
     taken = work.take(loaded, name, wait, keep_s, label, STILL_S if still else None)
-    reports.tell_taken(loaded, taken, still, as_json)
+    reports.tell_taken(loaded, taken, as_json)
     if any(taken.snapshot.head.flaws()) or (still and not taken.snapshot.head.moment):
         raise typer.Exit(EXIT_INCOMPLETE)
 

@@ -15,7 +15,7 @@ from qunfs.cluster import Cluster
 from qunfs.cluster.times import time_text
 from qunfs.snapshots.catalog import Snapshot
 from qunfs.snapshots.restoring import DIFFERS, Restored
-from qunfs.snapshots.taking import Taken
+from qunfs.snapshots.taking import Taken, why_inconsistent
 from qunfs.snapshots.trees import Change, path_text
 from qunfs.upkeep.holders import left_out_lines
 
@@ -39,13 +39,13 @@ def takers_of(loaded: Cluster, takers: Sequence[int]) -> list[str]:
     return [names.get(index, f"#{index}") for index in takers]
 
 
-def tell_taken(loaded: Cluster, taken: Taken, still: bool, as_json: bool) -> None:
+def tell_taken(loaded: Cluster, taken: Taken, as_json: bool) -> None:
     """Print a new snapshot."""
     snapshot, head = taken.snapshot, taken.snapshot.head
     for line in (*left_out_lines(taken.left_out), *head.flaws(), *(f"  {path}" for path in taken.unprotected)):
         say(line)
-    if still and not head.moment:
-        say("it is not of one moment: files were changed all the time")
+    if not head.moment:
+        say(f"warning: {why_inconsistent(loaded)}")
     if as_json:
         more = {"new_bytes": taken.new_bytes, "unprotected": taken.unprotected}
         print(json.dumps(as_object(loaded, snapshot) | more, indent=2))

@@ -48,7 +48,7 @@ from qunfs.snapshots import schedule
 from qunfs.snapshots.catalog import Snapshot
 from qunfs.snapshots.schedule import period_of
 from qunfs.snapshots.scrubbing import scrub_all
-from qunfs.snapshots.taking import Taken, Taker
+from qunfs.snapshots.taking import Taken, Taker, why_inconsistent
 from qunfs.upkeep import records
 from qunfs.upkeep.collecting import collect
 from qunfs.upkeep.holders import left_out_lines
@@ -141,6 +141,8 @@ def _look_at_snapshots(loaded: Cluster, client: str, every_s: float) -> Record:
     log.info("snapshot %s: %s", done.snapshot, counted(done.snapshot.head.files, "file"))
     for line in (*left_out_lines(done.left_out), *done.snapshot.head.flaws()):
         log.warning("snapshot %s: %s", done.snapshot.id, line)
+    if not done.snapshot.head.moment:
+        log.warning("snapshot %s: %s", done.snapshot.id, why_inconsistent(loaded))
     record = record.after(began, time.time(), "")
     return record._replace(since=int(done.snapshot.claimed_ns / 1e9 // every_s * every_s))
 

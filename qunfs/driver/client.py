@@ -24,7 +24,7 @@ from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.errors import Moved
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.messages import Chore, Reply, StatusQuery, StatusReply
-from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Registry
+from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Credentials, Registry
 from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of
 
@@ -91,6 +91,11 @@ class QuClient(Driver[Client]):
         self._client.wall_ns = WALL.now()
         present, doubtful = await self._finish(self._client.submit_recheck(kept, time.monotonic()))
         return present, doubtful
+
+    async def flush_lease(self, credentials: Credentials, lease: bytes) -> bool:
+        """Wait until the replicas have what is queued under a lease.  Return whether the lease is over."""
+        self._client.wall_ns = WALL.now()
+        return bool(await self._finish(self._client.submit_flush(credentials, lease, time.monotonic())))
 
     def fastest_query_s(self) -> float:
         """Of late, at the replicas; 0 before the first.  Slower ones show load rather than distance."""

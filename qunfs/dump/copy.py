@@ -5,16 +5,17 @@ It is filled in several readings, each of which replaces what has changed.
 
 import secrets
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from qunfs.nfs.types import fattr3
+from qunfs.objects import state as layout
 from qunfs.objects.codes import COOKIE_MAX, REPLICATED, ftype3
 from qunfs.objects.directory import is_dot, parse_name
 from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id
 from qunfs.objects.invocation import Refusal
 from qunfs.objects.state import DIRECTORY_BYTES, Attributes, DirectoryHeader, Entry
-from qunfs.scan.namespace_database import Book, State
+from qunfs.scan.namespace_database import Book, State, signed
 
 _SCHEMA: Final = (
     "CREATE TABLE copied (id INTEGER PRIMARY KEY, attributes BLOB, target BLOB)",
@@ -150,6 +151,30 @@ class Copy(Book):
     def take_xattr(self, obj: int, name: bytes, value: bytes) -> None:
         """An extended attribute."""
         self._db.execute("INSERT OR REPLACE INTO xattr VALUES (?, ?, ?)", (obj, name, value))
+
+    def take_rows(self, obj: int, rows: Iterable[tuple[bytes, bytes]]) -> None:
+        """Record an object from its stored rows, which come in the order of their keys."""
+        self.add([obj], via=0)
+        attributes = None
+        for key, value in rows:
+            if key == layout.ATTRIBUTES_ROW:
+                attributes = layout.unpack_attributes(value)
+                if not is_directory(obj):
+                    seen = (attributes.type, attributes.nlink, signed(attributes.ctime), attributes.store, obj)
+                    self._db.execute(
+                        "UPDATE object SET state = 1, type = ?, nlink = ?, ctime = ?, store = ? WHERE id = ?", seen
+                    )
+                    self._note(obj, value)
+            elif attributes is None:
+                return
+            elif key == layout.DIRECTORY_ROW:
+                self.take_directory(obj, attributes, layout.unpack_header(value), False)
+            elif key.startswith(layout.ENTRY_ROWS):
+                self.take_entries(obj, ROOT, [(key[1:], layout.unpack_entry(value))])
+            elif key.startswith(layout.XATTR_ROWS):
+                self.take_xattr(obj, key[1:], value)
+            elif key in (layout.TARGET_ROW, layout.ROOT_ROW):
+                self.take_target(obj, value)
 
     def _note(self, obj: int, row: bytes | None) -> None:
         if self.reading:  # before, there is nothing to forget

@@ -1,4 +1,4 @@
-"""Dumps and snapshots get a whole tree from this one walk, which ends whatever others do meanwhile.
+"""Read a whole tree from a cluster with protocol 12 or 13, whose replicas may be too old to serve a mirror.
 
 If nothing changes for one round of comparing, the tree is of one moment.  Otherwise each object is as it was at a
 moment of its own.  A walk by names misses what is moved into a directory that it has passed, so a census lists all

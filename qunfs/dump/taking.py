@@ -1,17 +1,24 @@
-"""A dump as a whole: read until nothing has changed, or at least until the tree is whole, and write."""
+"""Dump a namespace: read it, at one moment if possible, and write it to a file."""
 
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import BinaryIO, Final
+from itertools import groupby
+from typing import BinaryIO, Final, cast
 from uuid import uuid4
+
+import trio
 
 from qunfs.dump.copy import Copy
 from qunfs.dump.lines import Header
 from qunfs.dump.reading import Reader
 from qunfs.dump.settling import Settling
 from qunfs.dump.writing import Writer, Written
+from qunfs.mirror.namespace import Client, Mirror
+from qunfs.protocol.model.news import ID_BYTES
 from qunfs.protocol.model.operation import QueryUpdate
+from qunfs.protocol.model.protocols import FIRST, MIRRORS
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.scan.census import Replicas
 
@@ -29,16 +36,36 @@ class Dump:
     still_s: float = STILL_S
     key_fingerprint: bytes | None = None
     """Of the cluster's contents key."""
+    protocol: int = FIRST
+    """The cluster's protocol.  From 14 on, ``core`` must be a QuClient."""
 
     async def write(self, file: BinaryIO) -> Written:
         """Write it to a file.  Raises OSError, and LocalError when there is no whole tree to be had."""
         with Copy(self.quorums.n) as copy:
-            reader = Reader(self.core, copy, self.quorums.n, self.on_progress)
-            settling = Settling(self.core, self.replicas, self.quorums, copy, reader, self.on_progress)
-            moment = await settling.run(self.still_s)
+            if self.protocol >= MIRRORS:
+                with closing(Mirror(self.quorums, self.on_progress)) as mirror:
+                    moment = await mirror.update(cast(Client, self.core), self.still_s)
+                    litter, set_aside = dict[int, int](), await fill_copy(copy, mirror, moment)
+            else:
+                reader = Reader(self.core, copy, self.quorums.n, self.on_progress)
+                settling = Settling(self.core, self.replicas, self.quorums, copy, reader, self.on_progress)
+                moment = await settling.run(self.still_s)
+                litter, set_aside = settling.litter, settling.set_aside
             written = await write_copy(copy, file, self.on_progress, moment, self.key_fingerprint)
-            written.litter, written.set_aside = settling.litter, settling.set_aside
+            written.litter, written.set_aside = litter, set_aside
             return written
+
+
+async def fill_copy(copy: Copy, mirror: Mirror, moment: bool) -> int:
+    """Fill a copy from a mirror.  Unless that is of one moment, set nameless objects aside and return their number."""
+    for count, (prefix, rows) in enumerate(groupby(mirror.rows(), key=lambda row: row[0][:ID_BYTES])):
+        copy.take_rows(int.from_bytes(prefix), ((key[ID_BYTES:], value) for key, value in rows))
+        if count % 1024 == 0:
+            await trio.lowlevel.checkpoint()
+    if moment:
+        return 0
+    copy.excuse()
+    return copy.set_aside()
 
 
 async def write_copy(

@@ -1,24 +1,36 @@
 """A resize reads and writes all rows of an object with these methods, the protocol's own rows included.
 
 A *page* has the rows from one position to the next.  A position is a key and an offset in its value, because a value
-may be longer than an argument.  Only the keys of a resize may call these methods.
+may be longer than an argument.  Only the keys of a resize may call these methods, except :func:`read_namespace`.
 """
 
 from collections.abc import Mapping
 from typing import Any, Final
 
+from qunfs.objects.ids import ATTRIBUTES_TYPE, DIRECTORY_TYPE, type_of
 from qunfs.objects.registry import REGISTRY
-from qunfs.protocol.model.operation import FINAL_KEY, Context, Method, MethodClass, MethodFailed, ObjectView
+from qunfs.protocol.model.operation import (
+    FINAL_KEY,
+    FIRST_ROW,
+    TYPE_KEY,
+    Context,
+    Method,
+    MethodClass,
+    MethodFailed,
+    ObjectView,
+)
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocols import RESIZING
+from qunfs.protocol.model.protocols import MIRRORS, RESIZING
 from qunfs.protocol.model.removal import LONG_AGO
 
 READ: Final = "move.read"
+READ_NAMESPACE: Final = "move.namespace"
 PUT: Final = "move.put"
 PAGE_BYTES: Final = 48 * 1024
 """A page of this size fits into an argument even with one more chunk."""
 _CHUNK_BYTES: Final = 8 * 1024
 _FRAMING_BYTES: Final = 16
+_REMOVED: Final = pack(([(FINAL_KEY, 0, LONG_AGO)], None))
 
 
 def read(views: Mapping[int, ObjectView], context: Context) -> bytes:
@@ -28,15 +40,27 @@ def read(views: Mapping[int, ObjectView], context: Context) -> bytes:
     """
     start, skipped = context.argument
     view = views[context.objects[0]]
-    if view.get(FINAL_KEY) == b"":
-        return pack(([(FINAL_KEY, 0, LONG_AGO)], None))
+    return _REMOVED if view.get(FINAL_KEY) == b"" else _page(view, start, skipped, _CHUNK_BYTES)
+
+
+def read_namespace(views: Mapping[int, ObjectView], context: Context) -> bytes:
+    """Answer like :func:`read`, with whole values and without the protocol's rows.  Other types read as empty."""
+    obj = context.objects[0]
+    if views[obj].get(FINAL_KEY) is not None:
+        return _REMOVED
+    if views[obj].get(TYPE_KEY) != type_of(obj).encode():
+        return pack(([], None))
+    return _page(views[obj], max(context.argument[0], FIRST_ROW), 0, 1 << 30)
+
+
+def _page(view: ObjectView, start: bytes, skipped: int, chunk_bytes: int) -> bytes:
     chunks: list[tuple[bytes, int, bytes]] = []
     size = 0
     for key, value in view.scan(start):
-        for offset in range(skipped if key == start else 0, len(value) or 1, _CHUNK_BYTES):
+        for offset in range(skipped if key == start else 0, len(value) or 1, chunk_bytes):
             if size >= PAGE_BYTES:
                 return pack((chunks, (key, offset)))
-            chunks.append((key, offset, value[offset : offset + _CHUNK_BYTES]))
+            chunks.append((key, offset, value[offset : offset + chunk_bytes]))
             size += len(key) + len(chunks[-1][2]) + _FRAMING_BYTES
     return pack((chunks, None))
 
@@ -67,4 +91,6 @@ def _put_page(view: ObjectView, start: bytes, stop: bytes | None, chunks: Any) -
 
 
 REGISTRY.register(Method(READ, RESIZING, MethodClass.QUERY, read, raw=True))
+REGISTRY.register(Method(READ_NAMESPACE, MIRRORS, MethodClass.QUERY, read_namespace, raw=True, for_admins=True))
+REGISTRY.mirrored.update((DIRECTORY_TYPE.encode(), ATTRIBUTES_TYPE.encode()))
 REGISTRY.register(Method(PUT, RESIZING, MethodClass.UPDATE, put, grows=True, alone=True, raw=True))

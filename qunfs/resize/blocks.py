@@ -19,9 +19,9 @@ from qunfs.blocks.client import BlockClient
 from qunfs.blocks.messages import NAMES_MAX, NEWS_ROW_BYTES, PROMISE, Entered, Promise, Status
 from qunfs.blocks.names import NAME_BYTES
 from qunfs.blocks.sealing import Damaged, Seal
+from qunfs.mirror.listener import Listener
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.news import News
-from qunfs.resize.listener import Listener
 from qunfs.scan.pace import Pace
 from qunfs.snapshots.catalog import ID_DIGITS, Catalog, Listing
 from qunfs.upkeep.holders import READ_TOGETHER, Copies, Holders

@@ -297,7 +297,7 @@ class Service:
             self._replica.renewed(server)
         self._replica.limits = self.sweep.limits = new.limits
         self.registers.take_over(new)
-        if new.resize is None:
+        if new.resize is None and self._cluster.resize is not None:
             self._store.change_log().stop()
         self._cluster, self._file_hash = new, link_of(new)[1]
         if self.on_reload is not None:

@@ -14,6 +14,7 @@ from blake3 import blake3
 
 from qunfs.blocks.messages import NAMES_MAX
 from qunfs.dump.lines import Item
+from qunfs.mirror.namespace import is_local
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_NOREPLACE, CREATE3res, createmode3, ftype3, nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
@@ -21,7 +22,6 @@ from qunfs.objects.ids import is_directory
 from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.catalog import Catalog, Snapshot
-from qunfs.snapshots.rows import is_local
 from qunfs.snapshots.table import Forged
 from qunfs.snapshots.trees import FROM_THE_ROOT, Path, Tree, differences, follow, pairs, path_text
 from qunfs.upkeep.scrubbing import Scrub

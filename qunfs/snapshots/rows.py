@@ -5,19 +5,15 @@ from collections.abc import Iterator
 from typing import Final
 
 from qunfs.dump.lines import Directory, Item, Line, Name
+from qunfs.mirror.namespace import is_local
 from qunfs.objects import state
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import is_directory
-from qunfs.objects.state import Attributes, DirectoryHeader
+from qunfs.objects.state import DirectoryHeader
 from qunfs.snapshots.table import ID_BYTES, Row
 
 _CACHE_KIB: Final = 16 * 1024
 _TOGETHER: Final = 1024
-
-
-def is_local(attributes: Attributes) -> bool:
-    """Return whether a file has bytes in some client's contents folder, which no snapshot holds."""
-    return attributes.size > 0 and attributes.store not in (b"", REPLICATED)
 
 
 class Rows:
@@ -31,7 +27,7 @@ class Rows:
         self._unsaved: list[Row] = []
         self._directory: Directory | None = None
         self._entries = 0
-        self.count = self.size = self.local_files = 0
+        self.size = self.local_files = 0
 
     def put(self, line: Line) -> None:
         """Take the next line.  A directory comes before its names."""
@@ -72,7 +68,6 @@ class Rows:
             self._add(obj, state.ROOT_ROW if item.attributes.store == REPLICATED else state.TARGET_ROW, item.target)
 
     def _add(self, obj: int, key: bytes, value: bytes) -> None:
-        self.count += 1
         self._unsaved.append((obj.to_bytes(ID_BYTES) + key, value))
         if len(self._unsaved) >= _TOGETHER:
             self._save()

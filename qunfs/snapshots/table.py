@@ -86,9 +86,17 @@ class Builder:
         self._store = store
         self._open: list[list[Row]] = []
         self._sizes: list[int] = []
+        self.leaves: list[Row] = []
+        """The first key and the name of each finished leaf below the top."""
+
+    def is_between_leaves(self) -> bool:
+        """Return whether the next row begins a leaf.  An existing leaf may then be added at depth 1."""
+        return not (self._open and self._open[0])
 
     def add(self, key: bytes, value: bytes, depth: int = 0) -> None:
-        if depth == len(self._open):
+        if depth == 1:
+            self.leaves.append((key, value))
+        while depth >= len(self._open):
             self._open.append([])
             self._sizes.append(0)
         self._open[depth].append((key, value))

@@ -1,28 +1,39 @@
-"""A taker reads the tree, stores its table, pins all blocks, and only then has the head listed.
+"""Take a snapshot: update the mirror, store its table, pin all blocks, and only then have the head listed.
 
-So whatever ends it, a snapshot that is listed is pinned.  It keeps no state between runs.
+So a listed snapshot is pinned, wherever its taker was killed.  An unchanged leaf of the table is neither built nor
+pinned again if it belongs to an earlier snapshot of this mirror that outlasts the new one.
 """
 
+import sqlite3
 import time
+from collections.abc import Iterable
 from contextlib import closing
 from dataclasses import dataclass
-from typing import Final
+from hashlib import sha256
+from typing import Final, NamedTuple
+
+import msgpack
 
 from qunfs.blocks import placing
 from qunfs.blocks.messages import NAMES_MAX, Usage
 from qunfs.blocks.names import name_of
+from qunfs.cluster import Cluster
 from qunfs.cluster.times import time_text
 from qunfs.dump.copy import Copy
 from qunfs.dump.reading import Reader
 from qunfs.dump.settling import Settling
+from qunfs.dump.taking import fill_copy
 from qunfs.dump.writing import Lines, Written
+from qunfs.mirror.cache import cached_mirror
+from qunfs.mirror.namespace import Mirror
 from qunfs.objects.state import ROOT_ROW
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.protocols import MIRRORS
 from qunfs.scan.pace import Pace
 from qunfs.snapshots.catalog import FORMAT, Catalog, Head, Snapshot
 from qunfs.snapshots.keeping import Keeper
 from qunfs.snapshots.rows import Rows
-from qunfs.snapshots.table import ID_BYTES, Builder
+from qunfs.snapshots.table import ID_BYTES, Builder, Row
 from qunfs.upkeep.collecting import require_right_clock
 from qunfs.upkeep.holders import left_out_lines
 from qunfs.upkeep.scrubbing import Scrub
@@ -37,7 +48,23 @@ _UNSTORED_BYTES_MAX: Final = 4 << 20
 _SIZE_MAX: Final = (1 << 63) - 1
 _SHOWN_MAX: Final = 20
 _RESTS: Final = 1.0
-"""The walk rests for as long as it has worked."""
+"""The first pass pauses for as long as it works."""
+_MOMENT_S: Final = 60.0
+"""How long to try for one moment.  An exhausted budget for holds recovers within this time."""
+
+
+class _Leaf(NamedTuple):
+    """A leaf of a table.  The snapshot ``head`` keeps it and its files' blocks pinned until ``until_ns``."""
+
+    name: bytes
+    head: bytes
+    until_ns: int
+    drops: bytes
+    """A digest of the block servers' last drops at that time."""
+
+    def is_pinned(self, until_ns: int, drops: bytes, listed: set[bytes]) -> bool:
+        """Return whether a snapshot with this date can rely on those pins."""
+        return self.until_ns >= until_ns and self.drops == drops and self.head in listed
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +79,15 @@ class Taken:
     left_out: dict[int, str]
 
 
+def why_inconsistent(cluster: Cluster) -> str:
+    """Return the warning for a new snapshot that is not of one moment."""
+    if cluster.protocol < MIRRORS:
+        remedy = "finish the upgrade (qunfs upgrade DIR --finish), or stop all writers and use --still"
+    else:
+        remedy = "the replicas did not hold updates for long enough; try again later, or closer to the servers"
+    return f"it is not of one moment, so databases and repositories in it may be broken: {remedy}"
+
+
 class Taker:
     """This takes one snapshot."""
 
@@ -59,23 +95,29 @@ class Taker:
         self._survey, self._holders = survey, survey.holders
         self._keeper, self._scrub = Keeper(survey.holders), Scrub(survey, quick=True)
         self._unstored: dict[bytes, bytes] = {}
-        self._unstored_bytes = self._new_bytes = 0
+        self._unstored_bytes = self._new_bytes = self._stored_rows = 0
+        self._keep_s, self._label, self._began_ns = 0.0, "", 0
+        self._taken: Taken | None = None
 
     async def take(self, keep_s: float, label: str = "", still_s: float | None = None) -> Taken:
-        """Take the snapshot, and wait up to ``still_s`` seconds for a still tree.  Raises LocalError."""
-        began_ns = time.time_ns()
+        """Take the snapshot.  Raises LocalError.
+
+        Before protocol 14, it is of one moment only if the tree comes to rest within ``still_s`` seconds.
+        """
+        self._keep_s, self._label, self._began_ns = keep_s, label, time.time_ns()
         await self._begin(keep_s)
-        with closing(Rows()) as rows:
-            read = await self._read(rows, still_s)
-            until_ns = time.time_ns() + int(keep_s * 1e9)
-            depth, top = await self._store_table(rows, until_ns)
-        await self._pin_contents(until_ns)
-        hurt = self._survey.inventory.hurt(-1)
-        counts = (read.directories, read.files, min(rows.size, _SIZE_MAX))
-        flaws = (read.left_out, read.set_aside, rows.local_files, len(hurt), self._survey.inventory.count("lost"))
-        head = Head(FORMAT, label, began_ns, int(keep_s), until_ns, read.moment, depth, top.hex(), *counts, *flaws)
-        snapshot = await self._enter(head)
-        return Taken(snapshot, self._new_bytes, await self._survey.paths(hurt[:_SHOWN_MAX]), self._holders.left_out)
+        cluster = self._holders.blocks.cluster
+        if cluster.protocol < MIRRORS:
+            return await self._from_walk(still_s)
+        try:
+            with cached_mirror(cluster, self._say) as mirror:
+                return await self._from_mirror(mirror)
+        except* sqlite3.Error:  # The mirror's disk may be full.
+            pass
+        if self._taken is not None:
+            return self._taken
+        with closing(Mirror(cluster.quorums, self._say)) as mirror:
+            return await self._from_mirror(mirror)
 
     async def _begin(self, keep_s: float) -> None:
         """Refuse before anything is pinned.  Otherwise each vain attempt would keep full disks full for longer."""
@@ -96,29 +138,85 @@ class Taker:
         if shortage_of(cluster, usages).disks:
             raise LocalError(f"the disks of the block servers are full: {HOW_TO_FREE}")
 
-    async def _read(self, rows: Rows, still_s: float | None) -> Written:
+    async def _from_mirror(self, mirror: Mirror) -> Taken:
+        if await mirror.update(self._survey.core, _MOMENT_S, _RESTS):
+            taken = await self._store_mirror(mirror)
+        else:
+            with Copy(self._holders.quorums.n) as copy:
+                taken = await self._store_copy(copy, False, await fill_copy(copy, mirror, False))
+        mirror.save()
+        return taken
+
+    async def _from_walk(self, still_s: float | None) -> Taken:
         core, quorums = self._survey.core, self._holders.quorums
         with Copy(quorums.n) as copy:
             reader = Reader(core, copy, quorums.n, self._say)
             reader.pace = Pace(_RESTS if still_s is None else 0.0)  # A slow walk would seldom find a still tree.
             settling = Settling(core, core, quorums, copy, reader, self._say)
-            moment = await settling.run(still_s)
-            read = await Lines(copy, rows.put, self._say, moment).give()
-        read.set_aside, self._survey.litter = settling.set_aside, settling.litter
-        return read
+            return await self._store_copy(copy, await settling.run(still_s), settling.set_aside)
 
-    async def _store_table(self, rows: Rows, until_ns: int) -> tuple[int, bytes]:
-        builder = Builder(self._seal)
-        for done, (key, value) in enumerate(rows.in_order()):
+    async def _store_mirror(self, mirror: Mirror) -> Taken:
+        """Store the rows of one moment as they are, and remember the leaves for the next snapshot."""
+        builder, until_ns, conditions = Builder(self._seal), self._until_ns(), self._keeper.conditions
+        drops = sha256(repr(sorted((server, one.dropped) for server, one in conditions.items())).encode()).digest()
+        listed = {one.name for one in await Catalog(self._holders, self._survey.seal).listings()}
+        if any(one.losses for one in conditions.values()):
+            listed.clear()
+        reused: dict[bytes, _Leaf] = {}
+        for start, stop, memo in mirror.spans():
+            leaf = _Leaf(*msgpack.unpackb(memo)) if memo and builder.is_between_leaves() else None
+            if leaf and leaf.is_pinned(until_ns, drops, listed):
+                builder.add(start, leaf.name, 1)
+                reused[start] = leaf
+                if self._is_store_due():
+                    await self._store_nodes(until_ns)
+            else:
+                await self._add_rows(builder, mirror.rows(start, stop), until_ns)
+        read = Written(True, mirror.totals["directories"], mirror.totals["files"])
+        taken = await self._finish(builder, until_ns, read, mirror.totals["size"], mirror.totals["local_files"])
+        head = taken.snapshot.listing.name
+        leaves = [(key, reused.get(key) or _Leaf(name, head, until_ns, drops)) for key, name in builder.leaves]
+        mirror.set_spans([(key, msgpack.packb(leaf)) for key, leaf in leaves])
+        mirror.touch([obj.to_bytes(ID_BYTES) + ROOT_ROW for obj in self._survey.inventory.hurt(-1)])
+        return taken
+
+    async def _store_copy(self, copy: Copy, moment: bool, set_aside: int) -> Taken:
+        """Store objects whose names and link counts may disagree, as a valid tree."""
+        with closing(Rows()) as rows:
+            read = await Lines(copy, rows.put, self._say, moment).give()
+            read.set_aside, builder, until_ns = set_aside, Builder(self._seal), self._until_ns()
+            await self._add_rows(builder, rows.in_order(), until_ns)
+        return await self._finish(builder, until_ns, read, rows.size, rows.local_files)
+
+    def _until_ns(self) -> int:
+        return time.time_ns() + int(self._keep_s * 1e9)
+
+    async def _add_rows(self, builder: Builder, rows: Iterable[Row], until_ns: int) -> None:
+        for key, value in rows:
             builder.add(key, value)
+            self._stored_rows += 1
             if key[ID_BYTES:] == ROOT_ROW:
                 self._survey.inventory.take_root(int.from_bytes(key[:ID_BYTES]), value)
-            if len(self._unstored) >= NAMES_MAX // 2 or self._unstored_bytes >= _UNSTORED_BYTES_MAX:
+            if self._is_store_due():
                 await self._store_nodes(until_ns)
-                self._survey.progress("rows stored", done, rows.count)
+                self._say(f"{self._stored_rows:,} rows stored")
+
+    async def _finish(self, builder: Builder, until_ns: int, read: Written, size: int, local_files: int) -> Taken:
         depth, top = builder.finish()
         await self._store_nodes(until_ns)
-        return depth, top
+        await self._pin_contents(until_ns)
+        hurt = self._survey.inventory.hurt(-1)
+        times = (self._began_ns, int(self._keep_s), until_ns)
+        counts = (read.directories, read.files, min(size, _SIZE_MAX))
+        flaws = (read.left_out, read.set_aside, local_files, len(hurt), self._survey.inventory.count("lost"))
+        snapshot = await self._enter(Head(FORMAT, self._label, *times, read.moment, depth, top.hex(), *counts, *flaws))
+        self._taken = Taken(
+            snapshot, self._new_bytes, await self._survey.paths(hurt[:_SHOWN_MAX]), self._holders.left_out
+        )
+        return self._taken
+
+    def _is_store_due(self) -> bool:
+        return len(self._unstored) >= NAMES_MAX // 2 or self._unstored_bytes >= _UNSTORED_BYTES_MAX
 
     def _seal(self, plain: bytes) -> bytes:
         sealed = self._survey.seal.seal(plain)

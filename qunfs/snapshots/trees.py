@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from qunfs.dump.copy import Copy
 from qunfs.dump.lines import Item
 from qunfs.dump.reading import Reader
+from qunfs.mirror.namespace import is_local
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.objects.codes import NAME_MAX, REPLICATED
@@ -18,7 +19,6 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import QueryUpdate
 from qunfs.scan.namespace_database import printable
 from qunfs.scan.walk import SUPERUSER, replies
-from qunfs.snapshots.rows import is_local
 
 Path = Sequence[bytes]
 """A path is the names from the root on."""

@@ -12,7 +12,7 @@ from qunfs.admin.resize import as_key
 from qunfs.cli.main import main
 from qunfs.cluster import resizing
 from qunfs.health.dial import status_as
-from qunfs.resize.notes import Notes
+from qunfs.mirror.notes import Notes
 from tests.support.programs import eventually
 
 

@@ -14,12 +14,12 @@ from typing import Final
 
 import trio
 
+from qunfs.mirror.notes import Notes
 from qunfs.protocol.model.errors import OutcomeUnknown, Removed
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import FINAL_KEY
 from qunfs.protocol.model.quorum import mask_of, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
-from qunfs.resize.notes import Notes
 from qunfs.resize.objects import ObjectMover
 from tests.simulation.clock import Clock
 from tests.simulation.files import Core
@@ -123,7 +123,7 @@ class ResizeWorld:
             self.seen["movers killed"] += 1
             with closing(self._notes) as notes:
                 self._notes = Notes(":memory:")
-                notes._db.backup(self._notes._db)
+                notes.db.backup(self._notes.db)
 
     async def _command(self) -> None:
         """Do what one run of ``qunfs resize`` does for objects."""
@@ -207,7 +207,7 @@ class ResizeWorld:
 
     def _check_rows(self) -> None:
         """Require that a repairable set of new servers has exactly the rows of each version that the notes name."""
-        for key, version in self._notes._db.execute("SELECT id, version FROM copied").fetchall():
+        for key, version in self._notes.db.execute("SELECT id, version FROM copied").fetchall():
             obj = int.from_bytes(key)
             for server in self.old.correct():
                 heads = [] if server.has_buried(obj) else server.store.history(obj).records

@@ -10,6 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from qunfs.mirror.notes import Notes
 from qunfs.nfs.calls import changes_of
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ATTRIBUTES_TYPE
@@ -33,7 +34,6 @@ from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.duplicates import KEPT_US
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.versions import VersionStore
-from qunfs.resize.notes import Notes
 from qunfs.resize.objects import ObjectMover
 from tests.simulation.files import CRED
 from tests.simulation.objects import pack, unpack

@@ -15,6 +15,7 @@ from qunfs.protocol.model.disk_space import Shortage
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.model.messages import (
     AskNews,
+    Hold,
     NewsReply,
     Query,
     QueryReply,
@@ -23,6 +24,8 @@ from qunfs.protocol.model.messages import (
     RollReply,
     StatusQuery,
     StatusReply,
+    Sync,
+    SyncReply,
 )
 from qunfs.protocol.model.operation import Call, Registry
 from qunfs.protocol.model.quorum import QuorumSystem
@@ -120,13 +123,15 @@ class ClientContext:
 
 # ---- asking one server something for which no quorum is needed: how it is, what it holds
 
-Question = Query | Roll | StatusQuery | AskNews
+Question = Query | Roll | StatusQuery | AskNews | Hold | Sync
 
 _REPLIES: Final[dict[type[Any], type[Any]]] = {
     Query: QueryReply,
     Roll: RollReply,
     StatusQuery: StatusReply,
     AskNews: NewsReply,
+    Hold: StatusReply,
+    Sync: SyncReply,
 }
 
 

@@ -29,7 +29,7 @@ class Flush:
         self._lease: Final = lease
 
     def wait(self) -> Running:
-        """Look at the lease, and wait for its holder unless that writes through."""
+        """Look at the lease, and wait for its holder unless that writes through.  Return whether it is over."""
         context, lease, passes = self._context, self._lease, self._context.passes
         began, holder = context.now(), holder_of(lease)
         first: LeaseRow = yield from self._call(CHECK, NO_ARGUMENT)
@@ -40,6 +40,7 @@ class Flush:
                 yield from Recalls(context, update, self._credentials).wait_for(lease)
         if passes.view is View.START:
             passes.reading.grant_for_good(lease)
+        return first.is_over(lease)
 
     def _ask(self, first: LeaseRow) -> Running:
         context, serial, row = self._context, serial_of(self._lease), first

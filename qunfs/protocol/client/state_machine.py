@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from qunfs.protocol.client.context import ClientContext, Leave, Pause, Question, Queue, Running, ask
+from qunfs.protocol.client.flushes import Flush
 from qunfs.protocol.client.group import Group, as_member, update_together
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT, HistoryCache
 from qunfs.protocol.client.holder_timeout import WAIT_S
@@ -145,6 +146,10 @@ class Client:
     def submit_recheck(self, kept: Sequence[KeptAnswer], now: float) -> int:
         """Begin a recheck; the ticket of its completion."""
         return self._submit(recheck(self._context, kept), now)
+
+    def submit_flush(self, credentials: Credentials, lease: bytes, now: float) -> int:
+        """Begin to wait for a write-back holder's queue, and return the ticket."""
+        return self._submit(Flush(self._context, credentials, lease).wait(), now)
 
     def submit_update(self, call: Call, now: float) -> int:
         """Begin an update; the ticket of its completion, whose result is the answer."""

@@ -58,6 +58,7 @@ class Type(IntEnum):
     BEGIN = 10
     RECALL = 11
     NEWS = 12
+    HOLD = 13
     QUERY_REPLY = 17
     UPDATE_REPLY = 18
     STATUS_REPLY = 20
@@ -159,7 +160,7 @@ class Vouch(NamedTuple):
 
 
 class Sync(NamedTuple):
-    """Between servers: a part of the net difference from one version of an object to another."""
+    """A request for the difference between two versions of an object.  Servers get it in parts, clients whole."""
 
     obj: int
     base: LogicalTimestamp
@@ -184,13 +185,23 @@ class Roll(NamedTuple):
 
 
 class AskNews(NamedTuple):
-    """A resize asks for the objects that have changed since a cursor."""
+    """A request for the objects that have changed since a cursor."""
 
     cursor: bytes
 
     def pack(self, number: int) -> bytes:
         """The payload."""
         return _pack(Type.NEWS, number, (self.cursor,))
+
+
+class Hold(NamedTuple):
+    """A request to begin or end a hold.  The reply is a StatusReply with ``holding``."""
+
+    begin: bool
+
+    def pack(self, number: int) -> bytes:
+        """Return the payload."""
+        return _pack(Type.HOLD, number, (self.begin,))
 
 
 class AskTurns(NamedTuple):
@@ -506,7 +517,19 @@ class LivesReply(NamedTuple):
 
 
 ToServer = (
-    Query | Update | Adopt | StatusQuery | Vouch | Sync | Roll | AskTurns | ClockQuestion | Begin | Recall | AskNews
+    Query
+    | Update
+    | Adopt
+    | StatusQuery
+    | Vouch
+    | Sync
+    | Roll
+    | AskTurns
+    | ClockQuestion
+    | Begin
+    | Recall
+    | AskNews
+    | Hold
 )
 Reply = (
     QueryReply

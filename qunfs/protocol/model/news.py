@@ -1,4 +1,4 @@
-"""A server tells a resize all that it holds, and from then on only what has changed (docs/internals/resize.md).
+"""A server lists all that it holds, and from then on only what has changed (docs/internals/mirror.md).
 
 Replicas and block servers do this alike.  A *row* is a key and a value, each of a fixed length.
 """
@@ -13,7 +13,9 @@ from qunfs.protocol.model.history import LT_BYTES
 ROWS_MAX: Final = 512
 """A page has at most so many rows."""
 CHANGES_MAX: Final = 500_000
-"""The limit on unfetched changes.  A longer log is discarded, and the next request gets a full listing."""
+"""The size of the ring of changes.  A reader that is further behind gets a full listing."""
+HOLD_S: Final = 0.8
+"""A replica ends a hold at its first tick after this time."""
 
 _CURSOR: Final = struct.Struct(">qq?15x32s")
 """A cursor has the time at which the server began to note changes, the number of changes that were told, whether the
@@ -43,23 +45,29 @@ def news_untrusted(rows: bytes, cursor: bytes, more: bool, row_bytes: int) -> Ne
     return News(rows, cursor, more)
 
 
+def is_same_log(earlier: bytes, later: bytes) -> bool:
+    """Return whether two cursors of a server are from one log, which means that it has not restarted in between."""
+    return earlier != START and _CURSOR.unpack(earlier)[0] == _CURSOR.unpack(later)[0]
+
+
 class ChangeLog:
-    """This keeps in memory the keys that have changed, once somebody has asked for news."""
+    """An in-memory ring of changed keys for any number of readers.  The first request turns it on."""
 
     def __init__(self, key_bytes: int) -> None:
         self._key_bytes = key_bytes
         self.is_on = False
         self._began_ns = 0
-        self._keys: list[bytes] = []
+        self._keys = bytearray()
         self._first = 0
         """So many changes were before those in the list."""
 
     def note(self, key: bytes) -> None:
         """Record that a key's row has changed."""
         if self.is_on:
-            self._keys.append(key)
-            if len(self._keys) > CHANGES_MAX:
-                self.stop()
+            self._keys += key
+            if len(self._keys) > CHANGES_MAX * self._key_bytes:
+                del self._keys[: self._key_bytes]
+                self._first += 1
 
     def stop(self) -> None:
         """Discard the log and stop recording.  The next request gets a full listing, whatever its cursor."""
@@ -76,16 +84,16 @@ class ChangeLog:
         if not self.is_on:
             self.is_on, self._began_ns = True, max(now_ns, self._began_ns + 1)
         began_ns, told, is_listing, after = _CURSOR.unpack(cursor)
-        end = self._first + len(self._keys)
+        width = self._key_bytes
+        end = self._first + len(self._keys) // width
         if began_ns != self._began_ns or not self._first <= told <= end:
             told, is_listing, after = end, True, bytes(self._key_bytes)
-        else:
-            del self._keys[: told - self._first]
-            self._first = told
         rows = listing(after[: self._key_bytes]) if is_listing else []
         if rows:
             return News(b"".join(rows), _CURSOR.pack(self._began_ns, told, True, rows[-1][: self._key_bytes]), True)
-        keys = self._keys[told - self._first : told - self._first + ROWS_MAX]
+        start = (told - self._first) * width
+        page = bytes(self._keys[start : start + ROWS_MAX * width])
+        keys = [page[at : at + width] for at in range(0, len(page), width)]
         told += len(keys)
         rows = [row_of(key) for key in sorted(set(keys))]
         return News(b"".join(rows), _CURSOR.pack(self._began_ns, told, False, b""), told < end)

@@ -149,6 +149,8 @@ class Method:
     """The superuser's updates that restore or mend a tree set this: they need no nonce for an unused private id."""
     raw: bool = False
     """Only a resize may call such a method.  Types, marks, the duplicate cache and the limit on litter do not apply."""
+    for_admins: bool = False
+    """True for a raw query that any client may call if it may act for root."""
 
 
 NO_ARGUMENT: Final = b"\xc0"
@@ -184,6 +186,8 @@ class Registry:
         """By the key of a row that anybody may write to any id, the range of ids where that is no litter."""
         self.naming_rows: Final[set[bytes]] = set()
         """The first bytes of rows that name objects.  Who writes one can fill the disks, and pays for no litter."""
+        self.mirrored: Final[set[bytes]] = set()
+        """The types whose rows a client may read directly if it may act for root."""
         self.ages: Final[dict[str, Callable[[Operation, int], int]]] = {}
         """By method: at a time in ns, the age of the blocks that an update names.  Those do not keep for ever."""
         for name in (VOID, GROUP, CHAIN):  # of the last two the members run, and never the body
@@ -197,6 +201,7 @@ class Registry:
         other.places.update(self.places)
         other.naming_rows.update(self.naming_rows)
         other.ages.update(self.ages)
+        other.mirrored.update(self.mirrored)
         return other
 
     def register(self, method: Method) -> None:

@@ -40,6 +40,7 @@ from qunfs.protocol.model.messages import (
     ClockReply,
     Culled,
     Followed,
+    Hold,
     Listed,
     LivesReply,
     NewsReply,
@@ -320,6 +321,11 @@ def _ask_news_untrusted(body: object) -> AskNews:
     return AskNews(cursor)
 
 
+def _hold_untrusted(body: object) -> Hold:
+    (begin,) = _fields_untrusted(body, bool)
+    return Hold(begin)
+
+
 def _roll_untrusted(body: object) -> Roll:
     after, most = _fields_untrusted(body, int, int)
     if not 0 <= after < _OBJECT_END - 1 or not 0 < most <= DEFAULT_LIMITS.roll_entries_max:
@@ -360,6 +366,7 @@ _TO_SERVER: Final[dict[int, Callable[[object], ToServer]]] = {
     int(Type.SYNC): _sync_untrusted,
     int(Type.ROLL): _roll_untrusted,
     int(Type.NEWS): _ask_news_untrusted,
+    int(Type.HOLD): _hold_untrusted,
     int(Type.TURNS): _ask_turns_untrusted,
     int(Type.CLOCK): _clock_untrusted,
     int(Type.BEGIN): _begin_untrusted,

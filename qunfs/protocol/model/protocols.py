@@ -12,6 +12,8 @@ RESIZING: Final = 13
 """This protocol has brought the messages and methods of a resize."""
 HEARTBEATS: Final = 14
 """The protocol that added heartbeats to leases."""
+MIRRORS: Final = 14
+"""The protocol that added holds and row differences, and opened change lists to admin clients."""
 PROTOCOL: Final = 14
 """This is the newest protocol that this release speaks."""
 OLDEST: Final = FIRST if PROTOCOL <= HEARTBEATS else PROTOCOL - 1

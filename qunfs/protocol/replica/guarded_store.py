@@ -8,6 +8,7 @@ from qunfs.protocol.model.messages import Listed
 from qunfs.protocol.model.news import ChangeLog
 from qunfs.protocol.replica.startup import Beginning
 from qunfs.protocol.store.interface import Building, Overlay, Redo, StoreView
+from qunfs.protocol.store.row_log import RowLog
 
 
 class GuardedStore:
@@ -84,6 +85,9 @@ class GuardedStore:
 
     def histories(self, after: int, most: int) -> tuple[list[tuple[int, bytes]], bool]:
         return self._store.histories(after, most)
+
+    def row_log(self) -> RowLog:
+        return self._store.row_log()
 
     def change_log(self) -> ChangeLog:
         return self._store.change_log()

@@ -1,11 +1,12 @@
-"""A replica lists the newest version of each object for a resize, tombstones included."""
+"""Tell a mirror the newest version of each object, tombstones included, and the rows that have changed."""
 
 from typing import Final
 
 from qunfs.protocol.model.errors import MalformedMessage, ObjectBuried, ObjectDamaged
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, parse_history_untrusted
-from qunfs.protocol.model.messages import TOMBSTONE
+from qunfs.protocol.model.messages import TOMBSTONE, Sync, SyncReply
 from qunfs.protocol.model.news import DEAD, ID_BYTES, ROWS_MAX, News
+from qunfs.protocol.model.operation import FIRST_ROW, TYPE_KEY
 from qunfs.protocol.store.interface import StoreView
 
 _UNKNOWN: Final = ZERO_TIMESTAMP.pack()
@@ -15,6 +16,17 @@ _UNKNOWN: Final = ZERO_TIMESTAMP.pack()
 def news_of(store: StoreView, cursor: bytes, wall_ns: int) -> News:
     """Return the page that follows a cursor."""
     return store.change_log().news(cursor, wall_ns, lambda after: _page(store, after), lambda key: _row(store, key))
+
+
+def changed_rows(store: StoreView, question: Sync, types: set[bytes] | None) -> SyncReply:
+    """Answer from the row log.  With ``types``, show only objects of these types, and none of the protocol's rows."""
+    obj, log = question.obj, store.row_log()
+    if types is not None and store.open(obj, store.history(obj).head.src).get(TYPE_KEY) not in types:
+        return SyncReply(False, b"", (), False)
+    log.watch(obj)
+    rows = log.difference(obj, question.base.pack(), question.target.pack())
+    shown = [row for row in rows or [] if types is None or row[0] >= FIRST_ROW]
+    return SyncReply(rows is not None, b"", tuple(shown), False)
 
 
 def _page(store: StoreView, after: bytes) -> list[bytes]:

@@ -25,7 +25,15 @@ from qunfs.protocol.model.operation import (
     Registry,
     parse_operation_untrusted,
 )
-from qunfs.protocol.replica.admission import ANY_OBJECT, Patience, RepairRate, Rights, credentials_refusal, may_move
+from qunfs.protocol.replica.admission import (
+    ANY_OBJECT,
+    Patience,
+    RepairRate,
+    Rights,
+    credentials_refusal,
+    may_list,
+    may_move,
+)
 from qunfs.protocol.replica.execution import Execution, run_query, with_removed
 from qunfs.protocol.replica.marks import writing_back
 from qunfs.protocol.store.interface import Overlay, StoreView
@@ -99,7 +107,7 @@ class Reader:
             or method.kind is not _QUERY
             or (operation.objects != objects and not set(objects) < set(operation.objects))
             or rights is None
-            or (method.raw and not may_move(rights))
+            or (method.raw and not (may_list(rights) if method.for_admins else may_move(rights)))
             or credentials_refusal(rights, operation) is not None
             or (operation.lease and not belongs_to(operation.lease, client))
         ):

@@ -45,6 +45,7 @@ from qunfs.protocol.model.messages import (
     ClockQuestion,
     ClockReply,
     Culled,
+    Hold,
     LivesReply,
     NewsReply,
     Query,
@@ -94,12 +95,13 @@ from qunfs.protocol.replica.culling import invalid_in
 from qunfs.protocol.replica.execution import run_update
 from qunfs.protocol.replica.full_disk import DiskRationing
 from qunfs.protocol.replica.guarded_store import GuardedStore
+from qunfs.protocol.replica.holds import Holds
 from qunfs.protocol.replica.inquiry import INQUIRIES
 from qunfs.protocol.replica.learning import answer_recall
 from qunfs.protocol.replica.life_numbers import Life
 from qunfs.protocol.replica.litter import LitterLimit
 from qunfs.protocol.replica.lives import WANTS_REPLY, Lives
-from qunfs.protocol.replica.news import news_of
+from qunfs.protocol.replica.news import changed_rows, news_of
 from qunfs.protocol.replica.object_sync import OWN, Finished, JobKey, Synchroniser, answer_sync, answer_vouch
 from qunfs.protocol.replica.parking import Parking
 from qunfs.protocol.replica.queries import Reader
@@ -118,6 +120,8 @@ _DEBT_S: Final = 60.0
 """The longest that a client's adoptions are refused for that."""
 _NO_SERVER: Final = -1
 """The ``server`` of a :class:`Send` that goes back to its origin."""
+_HOLD: Final[JobKey] = (0, ZERO_TIMESTAMP, None)
+"""Updates wait for a hold as they do for an object sync.  No object has the id 0."""
 _COUNTED: Final = [kind.name.lower() for kind in Kind]
 _UPDATE: Final = MethodClass.UPDATE
 _ACCEPTED: Final = Status.ACCEPTED
@@ -173,6 +177,7 @@ class Replica:
         """Records whose contents are being fetched, and until when their vouchers count."""
         self._answers: Recent[bytes, bytes] = Recent(_ANSWERS_KEPT)
         """By the bytes of a candidate."""
+        self._holds = Holds()
         self._repair_rate = RepairRate()
         self._taking_turns = Turns()
         self._common_clock = CommonClock(server, quorums)
@@ -278,6 +283,11 @@ class Replica:
                 reply = None if outcome is None else outcome.pack(number)
             elif isinstance(message, Recall):
                 reply = self._recall(origin, message, wall_ns).pack(number)
+            elif isinstance(message, Hold):
+                return self._hold(origin, number, message, now, wall_ns)
+            elif isinstance(message, Sync) and may_list(self._rights_of(origin)):
+                types = None if may_move(self._rights_of(origin)) else self._registry.mirrored
+                reply = changed_rows(self.store, message, types).pack(number)
             elif isinstance(message, Vouch | Sync | ClockQuestion | Begin):
                 reply = self._answer_peer(origin, number, message, now, wall_ns)
             elif isinstance(message, AskTurns):
@@ -304,7 +314,7 @@ class Replica:
 
     def tick(self, now: float, wall_ns: int) -> list[Send]:
         """Move object syncs on; the driver calls it every 100 ms or so while :meth:`busy`."""
-        sends: list[Send] = []
+        sends = self._end_hold(now, wall_ns) if self._holds.is_overdue(now) else []
         for finished in list(self._sync.tick(now)):
             sends += self._resume(finished, now, wall_ns)
         if self._taking_turns.contests:
@@ -357,8 +367,8 @@ class Replica:
         return self._outgoing()
 
     def busy(self) -> bool:
-        """Whether object syncs or burials are under way, or clients take turns."""
-        if self._may_bury():
+        """Return whether object syncs, burials or a hold are under way, or clients take turns."""
+        if self._may_bury() or self._holds.link is not None:
             return True
         is_beginning = self._beginning is not None or (self._life is not None and self._life.is_unnoted)
         return len(self._sync) > 0 or len(self._taking_turns.contests) > 0 or self._lives.are_untold or is_beginning
@@ -408,11 +418,25 @@ class Replica:
 
     def _news(self, origin: Origin, number: int, question: AskNews, wall_ns: int) -> bytes | None:
         """Return no reply while this replica may lack objects, since it would count towards a quorum."""
-        if not may_move(self._rights_of(origin)):
-            raise MalformedMessage("only a resize asks for news")
+        if not may_list(self._rights_of(origin)):
+            raise MalformedMessage("only a client that may act for root asks for news")
         if self._beginning is not None:
             return None
         return NewsReply(news_of(self.store, question.cursor, wall_ns)).pack(number)
+
+    def _hold(self, origin: Origin, number: int, request: Hold, now: float, wall_ns: int) -> list[Send]:
+        sends: list[Send] = []
+        if may_hurry(self._rights_of(origin)):
+            if request.begin:
+                self._holds.begin(origin.link, now)
+            elif self._holds.link == origin.link:
+                sends = self._end_hold(now, wall_ns)
+        reply = StatusReply({"holding": self._holds.link is not None}).pack(number)
+        return [Send(origin, _NO_SERVER, reply), *sends]
+
+    def _end_hold(self, now: float, wall_ns: int) -> list[Send]:
+        self._holds.end(now)
+        return self._run_parked(_HOLD, True, now, wall_ns)
 
     def _outgoing(self) -> list[Send]:
         asked = _to_servers(self._sync.outgoing) + _to_servers(self._lives.outgoing)
@@ -435,6 +459,8 @@ class Replica:
         refused = self._admit(origin, request, now, wall_ns)
         if refused is not None:
             return refused
+        if self._holds.link is not None and request.operation is not None:
+            return self._park(origin, payload, [_HOLD])
         if self._taking_turns.contests:
             objects = [view.obj for view in request.views]
             if self._turn_enforcer.ignores(request.client, objects, now, wall_ns):
@@ -688,9 +714,11 @@ class Replica:
                 self._vouched[job.target] = (job.record, job.give_up)
                 if len(self._vouched) > self.limits.waiting_requests_max:
                     self._vouched.popitem(last=False)
+        return self._run_parked((job.obj, job.target, job.record), finished.success, now, wall_ns)
+
+    def _run_parked(self, key: JobKey, success: bool, now: float, wall_ns: int) -> list[Send]:
         sends: list[Send] = []
-        key = (job.obj, job.target, job.record)
-        for parked in self._parking.ended(key, finished.success):
+        for parked in self._parking.ended(key, success):
             if parked.failed:
                 sends.append(Send(parked.origin, _NO_SERVER, self._sync_failed(parked.payload)))
             else:

@@ -16,6 +16,7 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.messages import Listed
 from qunfs.protocol.model.news import ChangeLog
+from qunfs.protocol.store.row_log import RowLog
 
 Difference = Mapping[bytes, bytes | None]
 """Keys that change and their new values; None where the key goes away."""
@@ -372,6 +373,9 @@ class StoreView(Protocol):
 
         That of a damaged one is empty.  Buried ones are among them, with TOMBSTONE.
         """
+
+    def row_log(self) -> RowLog:
+        """Return the log of the changed rows of large objects."""
 
     def change_log(self) -> ChangeLog:
         """Return the log of the objects whose history has changed or that were buried."""

@@ -81,6 +81,7 @@ from qunfs.protocol.store.layout import (
 )
 from qunfs.protocol.store.migration import RELEASED_FORMAT, ReleasedRows
 from qunfs.protocol.store.object_list import page, page_of_histories
+from qunfs.protocol.store.row_log import RowLog
 from qunfs.protocol.store.version_tree import (
     Version,
     flattened,
@@ -120,6 +121,7 @@ class VersionStore(Forgetting):
     ) -> None:
         super().__init__(rows, genesis, limits, cached_versions)
         self._change_log = ChangeLog(ID_BYTES)
+        self._row_log = RowLog()
         self.time_ms = 0
         """What the next checkpoint notes as the time of the changes that it writes."""
         self._fetched: dict[tuple[int, LogicalTimestamp], int] = {}
@@ -365,6 +367,8 @@ class VersionStore(Forgetting):
         head = known.head
         if known.apart:
             old = known.stand_below(head, old)
+        if self._row_log.watched and known.obj in self._row_log.watched:
+            self._row_log.note(known.obj, old.wire, head.wire, self._changes(known, old, head))
         rows = known.rows
         before = len(rows)
         rows.update(known.redo if head is known.added and head.parent is old else self._way(known, old, head))
@@ -434,6 +438,9 @@ class VersionStore(Forgetting):
                 return page(self._rows, self._dirty, {*self.damaged, *self._buried}, after, most)
             except ObjectDamaged as error:
                 self._damage(error.obj)
+
+    def row_log(self) -> RowLog:
+        return self._row_log
 
     def change_log(self) -> ChangeLog:
         return self._change_log

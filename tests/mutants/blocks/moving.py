@@ -5,8 +5,8 @@ import math
 from qunfs.block_server.pins import Pins
 from qunfs.block_server.store import BlockStore
 from qunfs.blocks.messages import Promise
+from qunfs.mirror import listener
 from qunfs.protocol.model.news import ChangeLog
-from qunfs.resize import listener
 from qunfs.resize.blocks import BlockMover
 from qunfs.upkeep.holders import Holders
 from tests.mutants.mutant import mutant

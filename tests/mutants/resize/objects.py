@@ -3,6 +3,8 @@
 import math
 
 from qunfs.admin import resize
+from qunfs.mirror import listener
+from qunfs.mirror.notes import Notes
 from qunfs.objects import moving
 from qunfs.objects.state import CLAIM_ROWS
 from qunfs.protocol.model import news
@@ -15,8 +17,7 @@ from qunfs.protocol.replica import news as listing
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.protocol.store.versions import VersionStore
-from qunfs.resize import listener, objects
-from qunfs.resize.notes import Notes
+from qunfs.resize import objects
 from qunfs.resize.objects import ObjectMover
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap

@@ -1,4 +1,4 @@
-"""A listener fetches the news of the old servers, each from where it has left off."""
+"""Fetch the change lists of a set of servers, each from its own cursor."""
 
 import math
 from collections.abc import Awaitable, Callable
@@ -26,9 +26,9 @@ Ask = Callable[[int, bytes], Awaitable[News | None]]
 class Listener:
     """``take`` gets each server's number with the rows of each page."""
 
-    def __init__(self, quorums: QuorumSystem, take: Callable[[int, bytes], None]) -> None:
-        self._quorums, self._take = quorums, take
-        self._cursors = [START] * quorums.n
+    def __init__(self, quorums: QuorumSystem, take: Callable[[int, bytes], None], who: str = "old servers") -> None:
+        self._quorums, self._take, self._who = quorums, take, who
+        self.cursors = [START] * quorums.n
         self._pages = [0] * quorums.n
         self.unheard: list[int] = []
         """The last call of :meth:`listen` has not heard these servers to their end."""
@@ -52,18 +52,18 @@ class Listener:
                 nursery.start_soon(hear, server)
         self.unheard = list(servers_of(everyone & ~heard))
         if not self._quorums.contains_quorum(heard):
-            raise LocalError(f"too few old servers answer: see to {named('server', self.unheard)}")
+            raise LocalError(f"too few {self._who} answer: see to {named('server', self.unheard)}")
 
     async def _hear(self, ask: Ask, server: int, pace: Pace, may_go_on: Callable[[], bool]) -> bool:
         """Return whether a server has told all that it had."""
         until = trio.current_time() + SILENT_MAX_S
         while may_go_on() and trio.current_time() < until:
-            news = await ask(server, self._cursors[server])
+            news = await ask(server, self.cursors[server])
             if news is None:
                 await trio.sleep(_AGAIN_S)
                 continue
             self._take(server, news.rows)
-            self._cursors[server] = news.cursor
+            self.cursors[server] = news.cursor
             if not news.more:
                 return True
             self._pages[server] += 1

@@ -1,0 +1,215 @@
+"""The mirror: an SQLite copy of the rows of all directories and files, which can be brought to one moment."""
+
+import math
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, Protocol
+
+import msgpack
+import trio
+
+from qunfs.mirror.listener import Listener
+from qunfs.mirror.notes import UNCOPIED, Notes
+from qunfs.mirror.passes import FIRST, Copier, Page, Position, Source
+from qunfs.objects.codes import REPLICATED, ftype3
+from qunfs.objects.ids import RESERVED_MAX, ROOT, is_valid
+from qunfs.objects.moving import READ_NAMESPACE
+from qunfs.objects.state import ATTRIBUTES_ROW, VERIFIER_ROW, Attributes, unpack_attributes
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.lease import leases_in, object_of
+from qunfs.protocol.model.messages import Hold
+from qunfs.protocol.model.news import DEAD, HOLD_S, ID_BYTES, OBJECT_BYTES, START, is_same_log
+from qunfs.protocol.model.operation import FINAL_KEY, Credentials
+from qunfs.protocol.model.protocols import MIRRORS
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of
+from qunfs.scan.walk import SUPERUSER
+
+FORMAT: Final = "qunfs mirror 1"
+_SCHEMA: Final = """
+CREATE TABLE IF NOT EXISTS row (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS span (first BLOB PRIMARY KEY, memo BLOB) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS state (packed BLOB);
+"""
+_TOUCH: Final = "UPDATE span SET memo = NULL WHERE first = (SELECT max(first) FROM span WHERE first <= ?)"
+_END: Final = b"\xff"
+"""Greater than any key, with or without the id in front."""
+_FEW: Final = 16
+"""After a pass with so few changes, another would not shorten the hold."""
+_PASSES_MAX: Final = 8
+_RETRY_S: Final = 1.0
+_UNCONFIRMED_MAX: Final = 2048
+"""A server that has listed more versions in vain starts over in the next run, so that a liar cannot fill the file."""
+
+
+class Client(Source, Protocol):
+    """A client that may act for root."""
+
+    async def flush_lease(self, credentials: Credentials, lease: bytes) -> bool:
+        """Wait until the replicas have what is queued under a lease.  Return whether the lease is over."""
+
+
+def is_local(attributes: Attributes) -> bool:
+    """Return whether a file has bytes in some client's contents folder, which no snapshot holds."""
+    return attributes.size > 0 and attributes.store not in (b"", REPLICATED)
+
+
+class Mirror(Copier):
+    """Rows keyed by object id and row key.  A file may be opened again only after :meth:`save`.
+
+    The caller can divide the keys into *spans* and attach a memo to each, which any change in the span discards.
+    """
+
+    method = (READ_NAMESPACE, MIRRORS)
+    who = "replicas"
+    needs_all_pages = True
+
+    def __init__(self, quorums: QuorumSystem, show: Callable[[str], None], path: str = "") -> None:
+        super().__init__(quorums, Notes(path, is_durable=False), show)
+        self._db = self._notes.db
+        self._db.executescript(_SCHEMA)
+        self.totals: Counter[str] = Counter()
+        """The numbers of ``directories``, ``files`` and ``local_files``, and the files' ``size``."""
+        self._leases: dict[int, bytes] = {}
+        """The latest write-back lease of each lease object that may still be open."""
+        for (packed,) in self._db.execute("SELECT packed FROM state").fetchall():
+            lists, self._bases, self._leases, totals = msgpack.unpackb(packed, strict_map_key=False)
+            self.totals.update({what: int(count) for what, count in totals.items()})
+            for server, (cursor, unconfirmed) in enumerate(lists):
+                self.listener.cursors[server] = cursor
+                self._notes.take_listed(server, unconfirmed)
+
+    def save(self) -> None:
+        """Write all that the next run needs to continue."""
+        lists = []
+        for server, cursor in enumerate(self.listener.cursors):
+            unconfirmed = self._notes.listed_by(server, _UNCONFIRMED_MAX)
+            lists.append((cursor, unconfirmed) if len(unconfirmed) < _UNCONFIRMED_MAX * OBJECT_BYTES else (START, b""))
+        totals = {what: str(count) for what, count in self.totals.items()}  # The size can exceed 64 bits.
+        packed = msgpack.packb((lists, self._bases, self._leases, totals))
+        with self._db:
+            self._db.execute("REPLACE INTO state (rowid, packed) VALUES (1, ?)", (packed,))
+
+    def close(self) -> None:
+        self._notes.close()
+
+    async def update(self, client: Client, timeout_s: float, rests: float = 0.0) -> bool:
+        """Copy all updates that were acknowledged before the call.  Return whether the mirror is of one moment.
+
+        After the first pass, which pauses ``rests`` times as long as it works, it tries for ``timeout_s`` seconds.
+        """
+        await self.one_pass(client, rests=rests)
+        await self._flush_holders(client)
+        deadline = trio.current_time() + timeout_s
+        while not (is_moment := await self._catch_up(client) or await self._finish_in_hold(client)):
+            if trio.current_time() + _RETRY_S > deadline:
+                break
+            await trio.sleep(_RETRY_S)
+        if not self._db.execute(
+            "SELECT 1 FROM row WHERE key = ?", (ROOT.to_bytes(ID_BYTES) + ATTRIBUTES_ROW,)
+        ).fetchall():
+            raise LocalError("there is no root directory that can be read: see what qunfs fsck says")
+        return is_moment
+
+    def rows(self, start: bytes = b"", stop: bytes = _END) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the rows of a range of keys in order."""
+        return self._db.execute("SELECT * FROM row WHERE key >= ? AND key < ? ORDER BY key", (start, stop))
+
+    def spans(self) -> list[tuple[bytes, bytes, bytes | None]]:
+        """Return the start, stop and memo of each span.  Together they cover all rows."""
+        spans = self._db.execute("SELECT * FROM span ORDER BY first").fetchall() or [(b"", None)]
+        stops = [*(first for first, _ in spans[1:]), _END]
+        return [(first, stop, memo) for (first, memo), stop in zip(spans, stops, strict=True)]
+
+    def set_spans(self, spans: Sequence[tuple[bytes, bytes]]) -> None:
+        """Replace the spans, given the first key and the memo of each."""
+        self._db.execute("DELETE FROM span")
+        self._db.executemany("INSERT INTO span VALUES (?, ?)", spans)
+
+    def touch(self, keys: Sequence[bytes]) -> None:
+        """Discard the memos of the spans with these keys."""
+        self._db.executemany(_TOUCH, [(key,) for key in keys])
+
+    async def _flush_holders(self, client: Client) -> None:
+        async def flush(lease: bytes) -> None:
+            if await client.flush_lease(SUPERUSER, lease):
+                del self._leases[object_of(lease)]
+
+        async with trio.open_nursery() as nursery:
+            for lease in self._leases.values():
+                nursery.start_soon(flush, lease)
+
+    async def _catch_up(self, client: Client) -> bool:
+        """Make passes while they gain on the writers.  Return whether one has found nothing."""
+        before = math.inf
+        for _ in range(_PASSES_MAX):
+            if not _FEW < (changed := await self.one_pass(client)) < before:
+                break
+            before = changed
+        return not changed
+
+    async def _finish_in_hold(self, client: Client) -> bool:
+        """Make passes while the replicas delay updates.  The result is right even if they refuse to."""
+        deadline = trio.current_time() + HOLD_S
+        await self._ask_quorum(client, Hold(True), HOLD_S)
+        while (changed := await self.one_pass(client)) and trio.current_time() < deadline:
+            pass
+        await self._ask_quorum(client, Hold(False), HOLD_S)
+        return not changed
+
+    async def _listen(self, source: Source, patience_s: float, rests: float) -> None:
+        """Start over unless enough servers have kept running.  Otherwise they may all have older data by now."""
+        before = list(self.listener.cursors)
+        await super()._listen(source, patience_s, rests)
+        heard = set(range(self._quorums.n)).difference(self.listener.unheard)
+        running = mask_of([server for server in heard if is_same_log(before[server], self.listener.cursors[server])])
+        if self.totals and not self._quorums.contains_repairable(running):
+            self._notes.forget()
+            self._db.executescript("DELETE FROM row; DELETE FROM span")
+            self._bases, self.totals = {}, Counter()
+            self.listener = Listener(self._quorums, self._notes.take_listed, self.who)
+            await super()._listen(source, patience_s, rests)
+        self._notes.forget_listed(ROOT + 1, RESERVED_MAX)
+        self._notes.forget_listed(1 << 63, (1 << 64) - 1)  # These are leases.
+        if not self.totals and self._notes.version_of(ROOT) == UNCOPIED:  # Nobody lists its initial version.
+            await self._write([page for page in await self._read(source, [ROOT]) if page.version == UNCOPIED])
+
+    def _is_wanted(self, obj: int) -> bool:
+        return is_valid(obj)
+
+    async def _read(self, source: Source, objects: Sequence[int], start: Position = FIRST) -> list[Page]:
+        """Skip the queries of tombstones, which are slow, and remember the leases."""
+        buried = {obj for obj in objects if self._quorums.exceeds_malevolent(self._notes.listers_of(obj, DEAD))}
+        pages = await super()._read(source, [obj for obj in objects if obj not in buried], start)
+        for lease in {lease for page in pages for lease in leases_in(page.leases)}:
+            self._leases[object_of(lease)] = max(lease, self._leases.get(object_of(lease), b""))
+        return pages + [Page(obj, DEAD, start, None, (), 0) for obj in sorted(buried)]
+
+    async def _write(self, pages: Sequence[Page]) -> None:
+        written, deleted = list[tuple[bytes, bytes]](), list[bytes]()
+        for page in pages:
+            prefix = page.obj.to_bytes(ID_BYTES)
+            old = dict(self.rows(prefix + page.start[0], prefix + (page.stop[0] if page.stop else _END)))
+            new = {prefix + key: value for key, _, value in page.chunks if key not in (FINAL_KEY, VERIFIER_ROW)}
+            if (key := prefix + ATTRIBUTES_ROW) in old:
+                self._count(unpack_attributes(old[key]), -1)
+            if key in new:
+                self._count(attributes := unpack_attributes(new[key]), 1)
+                if attributes.type == ftype3.NF3REG and any(attributes.rdev):  # Notes concern only the live file.
+                    attributes.rdev = (0, 0)
+                    new[key] = attributes.pack()
+            written += [(key, value) for key, value in new.items() if old.pop(key, None) != value]
+            deleted += old
+        self._db.executemany("REPLACE INTO row VALUES (?, ?)", written)
+        self._db.executemany("DELETE FROM row WHERE key = ?", [(key,) for key in deleted])
+        self.touch(deleted + [key for key, _ in written])
+
+    def _count(self, attributes: Attributes, sign: int) -> None:
+        if attributes.is_directory:
+            self.totals["directories"] += sign
+        else:
+            self.totals["files"] += sign
+            self.totals["size"] += sign * attributes.size
+            self.totals["local_files"] += sign * is_local(attributes)
+
+    async def _record(self, copied: Sequence[tuple[int, bytes]]) -> None:
+        self._notes.take_copied(copied, 0)

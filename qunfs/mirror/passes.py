@@ -1,0 +1,218 @@
+"""Copy the objects that have changed, one *pass* at a time.
+
+A pass hears the change lists of a quorum.  It queries each object of which more servers than can lie list a later
+version than was copied, so it copies only established versions.  If it finds no later version, the copy equals the
+replicated state at the start of the pass.
+"""
+
+from abc import ABC, abstractmethod
+from array import array
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple, Protocol
+
+import msgpack
+import trio
+
+from qunfs.mirror.listener import Listener
+from qunfs.mirror.notes import UNCOPIED, Notes
+from qunfs.objects.moving import PAGE_BYTES
+from qunfs.protocol.client.context import Question
+from qunfs.protocol.client.recheck import KeptAnswer
+from qunfs.protocol.model.history import unpack_timestamp
+from qunfs.protocol.model.messages import AskNews, NewsReply, Reply, Sync, SyncReply
+from qunfs.protocol.model.news import DEAD, News
+from qunfs.protocol.model.operation import FINAL_KEY, Call
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of
+from qunfs.scan.pace import Pace
+from qunfs.scan.walk import SUPERUSER
+
+Position = tuple[bytes, int]
+
+FIRST: Final = (b"", 0)
+_BATCH: Final = 512
+_LARGE_AT_ONCE: Final = 16
+_ANSWER_S: Final = 10.0
+
+
+class Source(Protocol):
+    """A client of the replicas that are copied."""
+
+    async def ask(self, server: int, question: Question, timeout_s: float) -> Reply | None:
+        """Return one server's reply, or None if it does not come in time."""
+
+    async def recheck(self, kept: Sequence[KeptAnswer]) -> tuple[list[KeptAnswer], set[int]]:
+        """Return the answers of queries with their versions, without waiting for the holder of any lease."""
+
+
+class Page(NamedTuple):
+    """All rows of one version of an object from ``start`` to ``stop``, which is None for the end."""
+
+    obj: int
+    version: bytes
+    start: Position
+    stop: Position | None
+    chunks: Any
+    size: int
+    leases: bytes = b""
+    """The write-back leases to which the object is delegated."""
+
+    def copied_version(self) -> bytes:
+        """Return the version to record after the last page.  A removed object never changes again."""
+        return DEAD if any(key == FINAL_KEY for key, _, _ in self.chunks) else self.version
+
+
+class Copier(ABC):
+    """The passes over one set of replicas.  Methods raise QunfsError and sqlite3.Error."""
+
+    method: tuple[str, int]
+    """The name and version of the query that reads a page."""
+    who: str
+    """What error messages call the servers."""
+    uses_differences = True
+    """False if some replicas may be too old to send the changed rows of an object."""
+    needs_all_pages = False
+    """True to copy the rest of an object even after its pages have turned out to be of different versions."""
+
+    def __init__(self, quorums: QuorumSystem, notes: Notes, show: Callable[[str], None]) -> None:
+        self._quorums, self._notes, self._show = quorums, notes, show
+        self.listener = Listener(quorums, notes.take_listed, self.who)
+        self._bases: dict[int, bytes] = {}
+        """The exact version of each large object's copy.  After a crash, the notes may be behind the copy."""
+
+    @abstractmethod
+    def _is_wanted(self, obj: int) -> bool:
+        """Return whether an object belongs into the copy."""
+
+    @abstractmethod
+    async def _write(self, pages: Sequence[Page]) -> None:
+        """Replace each page's range of keys in the copy."""
+
+    @abstractmethod
+    async def _record(self, copied: Sequence[tuple[int, bytes]]) -> None:
+        """Note the versions of objects that are written in full."""
+
+    async def one_pass(self, source: Source, patience_s: float = 0.0, rests: float = 0.0) -> int:
+        """Make a pass, and return how many objects had changed."""
+        await self._listen(source, patience_s, rests)
+        doubted, pace, changed = array("Q", self._notes.pending(self._is_due)), Pace(rests), 0
+        for done in range(0, len(doubted), _BATCH):
+            self._show(f"{done:,} of {len(doubted):,} objects copied")
+            await pace.step()
+            changed += await self._copy(source, doubted[done : done + _BATCH])
+        return changed
+
+    async def _listen(self, source: Source, patience_s: float, rests: float) -> None:
+        async def ask(server: int, cursor: bytes) -> News | None:
+            self._show("listing objects")
+            reply = await source.ask(server, AskNews(cursor), _ANSWER_S)
+            return reply.news if isinstance(reply, NewsReply) else None
+
+        await self.listener.listen(ask, patience_s, rests)
+
+    def _is_due(self, obj: int, listers: int) -> bool:
+        return self._quorums.exceeds_malevolent(listers) and self._is_wanted(obj)
+
+    async def _copy(self, source: Source, objects: Sequence[int]) -> int:
+        """Copy those of some objects that have changed, and return how many they are."""
+        pages = await self._read(source, objects)
+        pages = [page for page in pages if page.version > self._notes.version_of(page.obj)]
+        small = [page for page in pages if page.stop is None]
+        copied = [(page.obj, page.copied_version()) for page in small]
+        slots = trio.CapacityLimiter(_LARGE_AT_ONCE)
+
+        async def copy_large(first: Page, base: bytes) -> None:
+            async with slots:
+                if version := await self._copy_large(source, first, base):
+                    self._bases[first.obj] = version
+                    copied.append((first.obj, version))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._write, small)
+            for page in pages:
+                base = self._bases.pop(page.obj, UNCOPIED)
+                if page.stop is not None:
+                    nursery.start_soon(copy_large, page, base)
+        if copied:
+            await self._record(copied)
+        return len(pages)
+
+    async def _copy_large(self, source: Source, page: Page, base: bytes) -> bytes | None:
+        """Copy an object of several pages.  Return the version of the copy, or None if it is of no single one."""
+        if await self._patch(source, base, page):
+            return page.version
+        (page,) = await self._read(source, [page.obj])  # The replicas' row logs may only just have begun.
+        is_whole = True
+        while is_whole or self.needs_all_pages:
+            await self._write([page])
+            if page.stop is None:
+                break
+            version, (page,) = page.version, await self._read(source, [page.obj], page.stop)
+            if is_whole and page.version != version:
+                is_whole = await self._patch(source, version, page)
+        return page.copied_version() if is_whole else None
+
+    async def _patch(self, source: Source, base: bytes, page: Page) -> bool:
+        """Write the rows that differ between a version and that of a page.  Return whether that was possible."""
+        if not self.uses_differences or page.version == DEAD:
+            return False
+        rows = await self._difference(source, page.obj, base, page.version)
+        if rows is None or base == UNCOPIED:
+            return False
+        patches = []
+        for key, value in rows:
+            size = 3 * len(key) + len(value or b"") + 32
+            is_half_copied = key == page.start[0] and page.start[1] > 0
+            if key == FINAL_KEY or size > PAGE_BYTES or is_half_copied:
+                return False
+            chunks = [] if value is None else [(key, 0, value)]
+            patches.append(page._replace(start=(key, 0), stop=(key + b"\0", 0), chunks=chunks, size=size))
+        await self._write(patches)
+        return True
+
+    async def _difference(
+        self, source: Source, obj: int, base: bytes, target: bytes
+    ) -> Sequence[tuple[bytes, bytes | None]] | None:
+        """Return the changed rows on which more servers agree than can lie, or None."""
+        question = Sync(obj, unpack_timestamp(base), unpack_timestamp(target), b"", True)
+        replies = await self._ask_quorum(source, question, _ANSWER_S)
+        for reply in replies.values():
+            agreeing = mask_of([server for server, other in replies.items() if other == reply])
+            if isinstance(reply, SyncReply) and reply.known and self._quorums.exceeds_malevolent(agreeing):
+                return reply.rows
+        return None
+
+    async def _ask_quorum(self, source: Source, question: Question, timeout_s: float) -> dict[int, Reply]:
+        """Ask all servers, and return their replies once a quorum has replied or the time is up."""
+        replies: dict[int, Reply] = {}
+
+        async def ask(server: int) -> None:
+            if (reply := await source.ask(server, question, timeout_s)) is not None:
+                replies[server] = reply
+                if self._quorums.contains_quorum(mask_of(list(replies))):
+                    nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for server in range(self._quorums.n):
+                nursery.start_soon(ask, server)
+        return replies
+
+    async def _read(self, source: Source, objects: Sequence[int], start: Position = FIRST) -> list[Page]:
+        """Read a page of each object, from all preferred quorums at once."""
+        (name, protocol), pages = self.method, list[Page]()
+        groups: defaultdict[int, list[KeptAnswer]] = defaultdict(list)
+        for obj in objects:
+            call = Call(name, ((obj, ""),), pack(start), SUPERUSER, version=protocol)
+            groups[obj % self._quorums.n].append(KeptAnswer(call))
+
+        async def read(group: list[KeptAnswer]) -> None:
+            for answer in (await source.recheck(group))[0]:
+                chunks, stop = msgpack.unpackb(answer.value, use_list=False)
+                version = DEAD if answer.version is None else answer.version.pack()
+                pages.append(Page(answer.obj, version, start, stop, chunks, len(answer.value), answer.leases))
+
+        async with trio.open_nursery() as nursery:
+            for group in groups.values():
+                nursery.start_soon(read, group)
+        return pages
