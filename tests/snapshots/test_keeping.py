@@ -37,7 +37,7 @@ def test_all_servers_lose_their_disks_in_turn(site: Site) -> None:
 def test_a_drop_after_a_replacement_spares_older_snapshots(site: Site) -> None:
     before, old = site.planted(), site.take()
     time.sleep(1.01 - time.time() % 1)
-    since = time.strftime("%Y-%m-%d %H:%M:%S")
+    since = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time.time()))  # The default clock lags by a tick.
     site.lose_disk(0)
     site.json("contents scrub", "--quick")
     site.do(User.write, b"unwanted", os.urandom(100_000))
