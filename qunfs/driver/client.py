@@ -95,7 +95,7 @@ class QuClient(Driver[Client]):
     async def flush_lease(self, credentials: Credentials, lease: bytes) -> bool:
         """Wait until the replicas have what is queued under a lease.  Return whether the lease is over."""
         self._client.wall_ns = WALL.now()
-        return bool(await self._finish(self._client.submit_flush(credentials, lease, time.monotonic())))
+        return bool(await self._finish(self._client.submit_lease_flush(credentials, lease, time.monotonic())))
 
     def fastest_query_s(self) -> float:
         """Of late, at the replicas; 0 before the first.  Slower ones show load rather than distance."""

@@ -147,7 +147,7 @@ class Client:
         """Begin a recheck; the ticket of its completion."""
         return self._submit(recheck(self._context, kept), now)
 
-    def submit_flush(self, credentials: Credentials, lease: bytes, now: float) -> int:
+    def submit_lease_flush(self, credentials: Credentials, lease: bytes, now: float) -> int:
         """Begin to wait for a write-back holder's queue, and return the ticket."""
         return self._submit(Flush(self._context, credentials, lease).wait(), now)
 
