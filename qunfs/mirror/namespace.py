@@ -165,7 +165,7 @@ class Mirror(Copier):
         if self.totals and not self._quorums.contains_repairable(running):
             self._notes.forget()
             self._db.executescript("DELETE FROM row; DELETE FROM span")
-            self._bases, self.totals = {}, Counter()
+            self._bases, self._leases, self.totals = {}, {}, Counter()
             self.listener = Listener(self._quorums, self._notes.take_listed, self.who)
             await super()._listen(source, patience_s, rests)
         self._notes.forget_listed(ROOT + 1, RESERVED_MAX)

@@ -64,6 +64,7 @@ class Notes:
                     yield int.from_bytes(key)
                 else:
                     self.db.execute("UPDATE listed SET is_open = 0 WHERE id = ?", (key,))
+        self.db.commit()
 
     def listers_of(self, obj: int, version: bytes) -> int:
         """Return the bitmap of the servers that have listed a version which is not yet copied."""

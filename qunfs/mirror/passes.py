@@ -155,7 +155,7 @@ class Copier(ABC):
 
     async def _patch(self, source: Source, base: bytes, page: Page) -> bool:
         """Write the rows that differ between a version and that of a page.  Return whether that was possible."""
-        if not self.uses_differences or page.version == DEAD:
+        if not self.uses_differences or page.copied_version() == DEAD:
             return False
         rows = await self._difference(source, page.obj, base, page.version)
         if rows is None or base == UNCOPIED:

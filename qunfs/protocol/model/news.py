@@ -46,8 +46,9 @@ def news_untrusted(rows: bytes, cursor: bytes, more: bool, row_bytes: int) -> Ne
 
 
 def is_same_log(earlier: bytes, later: bytes) -> bool:
-    """Return whether two cursors of a server are from one log, which means that it has not restarted in between."""
-    return earlier != START and _CURSOR.unpack(earlier)[0] == _CURSOR.unpack(later)[0]
+    """Return whether two cursors of a server continue one log: it has neither restarted nor gone back."""
+    old, new = _CURSOR.unpack(earlier), _CURSOR.unpack(later)
+    return earlier != START and bool(old[0] == new[0] and old[1] <= new[1])
 
 
 class ChangeLog:

@@ -26,7 +26,7 @@ class RowLog:
 
     def watch(self, obj: int) -> None:
         """Log an object's changes from now on."""
-        self.watched[obj] = self.watched.pop(obj, None) or deque()
+        self.watched[obj] = self.watched.pop(obj, deque())
         self._sizes.setdefault(obj, 0)
         self._evict()
 
