@@ -22,7 +22,7 @@ from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.evidence import Finding, Ground
 from qunfs.snapshots.catalog import Catalog
 from qunfs.upkeep import collecting, notices, records, scrubbing
-from qunfs.upkeep.holders import Holders
+from qunfs.upkeep.holders import CONNECT_S, Holders
 from qunfs.upkeep.inventory import Inventory
 from qunfs.upkeep.presence import suspects_to_tell
 from qunfs.upkeep.survey import Survey
@@ -52,7 +52,7 @@ async def surveying(
     async with AsyncExitStack() as stack:
 
         async def connected(blocks: BlockClient) -> BlockClient:
-            await stack.enter_async_context(blocks.running())
+            await stack.enter_async_context(blocks.running(connect_s=CONNECT_S))
             return blocks
 
         others = None if source is None else Holders(await connected(BlockClient(source)))
@@ -142,5 +142,5 @@ def catalog_of(blocks: BlockClient, client: str) -> Catalog:
 async def open_catalog(loaded: Cluster, client: str, wait: float) -> AsyncIterator[Catalog]:
     """Provide the catalog.  Raises LocalError when a read waits for block servers for longer than ``wait``."""
     blocks = BlockClient(loaded, client)
-    async with blocks.running(), impatient(blocks, wait):
+    async with blocks.running(connect_s=CONNECT_S), impatient(blocks, wait):
         yield catalog_of(blocks, client)

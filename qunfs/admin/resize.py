@@ -43,7 +43,7 @@ from qunfs.protocol.model.quorum import mask_of
 from qunfs.resize.blocks import BlockMover
 from qunfs.resize.objects import ObjectMover
 from qunfs.snapshots.scrubbing import scrub_snapshots
-from qunfs.upkeep.holders import Holders, left_out_lines
+from qunfs.upkeep.holders import CONNECT_S, Holders, left_out_lines
 from qunfs.upkeep.inventory import Inventory
 from qunfs.upkeep.scrubbing import Scrubbed
 from qunfs.upkeep.survey import Survey
@@ -353,7 +353,7 @@ async def check_snapshots(
 
 async def _scrub(new: Cluster, client: str, source: Holders, show: Callable[[str], None]) -> Scrubbed:
     holders, core = Holders(BlockClient(new, client), source), QuClient(new, client, REGISTRY, OBJECTS_KEPT)
-    async with source.blocks.running(), holders.blocks.running():
+    async with source.blocks.running(connect_s=CONNECT_S), holders.blocks.running(connect_s=CONNECT_S):
         with Inventory(new.n) as inventory:
             seal = Seal(new.contents_key(client))
             return await scrub_snapshots(Survey(core, holders, seal, inventory, lambda *state: show(bar(*state))))

@@ -12,6 +12,8 @@ from qunfs.blocks.placing import is_gone
 from qunfs.protocol.model.errors import LocalError
 
 READ_TOGETHER: Final = 32
+CONNECT_S: Final = 10.0
+"""The timeout for the first connection.  A server that misses it is left out, and block servers have a low priority."""
 PATIENCE_S: Final = 60.0
 """A server may fall behind by so much.  Delays add up, so a liar gains nothing by answering each time just in time."""
 _SLOWER_MAX: Final = 4
