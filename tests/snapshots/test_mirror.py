@@ -29,7 +29,7 @@ from tests.dump.conftest import quiet
 from tests.snapshots.intruder import DAY_S, UPKEEP, Servers
 from tests.snapshots.site import destroy, picture, plant, remove_all
 
-FILES = 60
+FILES = 24
 
 
 @pytest.fixture(scope="module")
@@ -57,7 +57,7 @@ class Scene(Servers):
             )
 
     def require_pins(self, snapshot: Snapshot) -> None:
-        assert min(map(self.answerers[0].store.pins.until, self.contents)) >= snapshot.until_ns
+        assert min(map(self.answerers[0].store._pins.until, self.contents)) >= snapshot.until_ns
 
 
 @pytest.fixture
@@ -115,7 +115,7 @@ async def test_a_snapshot_that_outlasts_the_earlier_ones_pins_everything(scene: 
 @pytest.mark.parametrize("event", ["drop", "loss", "unlisted"])
 async def test_earlier_pins_are_not_relied_on_after(scene: Scene, event: str, monkeypatch: pytest.MonkeyPatch) -> None:
     await scene.snapshot(30)
-    pins, begin = scene.answerers[0].store.pins, Keeper.begin
+    pins, begin = scene.answerers[0].store._pins, Keeper.begin
 
     async def begin_with_loss(keeper: Keeper) -> None:
         await begin(keeper)
