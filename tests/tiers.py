@@ -157,6 +157,8 @@ TIERS: Final = {
     "nfs/test_placing.py": LONG,
     "nfsd/locks/test_cluster.py": FULL,
     "nfsd/locks/test_linux.py": LONG,
+    "nfsd/locks/test_model.py": FULL,
+    "nfsd/locks/test_model.py::test_many_more_random_events": LONG,
     "nfsd/locks/test_portmapper.py": LONG,
     "nfsd/test_connections.py::test_a_thousand_connections": FULL,
     "nfsd/test_new_addresses.py::test_the_kernel_tells_of_an_address": FULL,

@@ -179,10 +179,11 @@ class Connections:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, DATA_BYTES_MAX)  # or megabytes in the kernel
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            connection = self._enter(sock, *self._admission.judge(sock, sender))
+            (peer, refusal), local = self._admission.judge(sock, sender), address_of(sock.getsockname()[0])
+            connection = self._enter(sock, peer._replace(local=local), refusal)
             try:
                 with connection.scope:
-                    if (wait_s := opens_at(address_of(sock.getsockname()[0])) - trio.current_time()) > 0:
+                    if (wait_s := opens_at(local) - trio.current_time()) > 0:
                         await trio.sleep(wait_s)
                     self._activity.register(sock, select.EPOLLIN)
                     while await self._begin_call(connection):

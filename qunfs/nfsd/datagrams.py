@@ -1,20 +1,46 @@
 """RPC over UDP, for the portmapper and for locks: a rebooted Linux client announces itself in no other way."""
 
 import contextlib
+import logging
 import socket
 from collections.abc import Callable, Collection
 from typing import Final
 
 import trio
 
-from qunfs.nfsd.admission import Admission
+from qunfs.nfsd.admission import Admission, address_of
 from qunfs.nfsd.arrival import Late
 from qunfs.nfsd.rpc import Address, Dispatcher
 from qunfs.nfsd.xdr import Garbage
 
+log = logging.getLogger("qunfs.nfs")
+
+_IP_PKTINFO: Final = 8
+_ANCILLARY_BYTES: Final = 64
 _DATAGRAM_BYTES_MAX: Final = 8192
 _CALLS_MAX: Final = 64
 """At once: a lock may have to wait for a dead holder."""
+
+_Ancillary = list[tuple[int, int, bytes]]
+
+
+def report_destinations(sock: socket.socket) -> None:
+    """Have the kernel say to which address each datagram was sent."""
+    if sock.family == socket.AF_INET:
+        sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, True)
+    else:
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, True)
+
+
+def _destination(sock: socket.socket, ancillary: _Ancillary) -> tuple[Address, _Ancillary]:
+    """Return a datagram's destination, and the data that make it the reply's source.  Routing picks the interface."""
+    if not ancillary:
+        return address_of(sock.getsockname()[0]), []
+    level, kind, info = ancillary[0]
+    packed, source = (
+        (info[4:8], bytes(4) + info[4:]) if level == socket.IPPROTO_IP else (info[:16], info[:16] + bytes(4))
+    )
+    return address_of(socket.inet_ntop(sock.family, packed)), [(level, kind, source)]
 
 
 async def serve_datagrams(
@@ -27,9 +53,12 @@ async def serve_datagrams(
     async def answer(task_status: trio.TaskStatus[None]) -> None:
         task_status.started()
         with contextlib.suppress(OSError, Garbage, Late):
-            message, sender = sock.recvfrom(_DATAGRAM_BYTES_MAX)
-            peer, refusal = admission.judge(sock, sender)
-            sock.sendto(await dispatcher.answer_untrusted(message, peer, not refusal), sender)
+            message, ancillary, _, sender = sock.recvmsg(_DATAGRAM_BYTES_MAX, _ANCILLARY_BYTES)
+            (peer, refusal), (local, source) = admission.judge(sock, sender), _destination(sock, ancillary)
+            if refusal:
+                log.warning("calls over UDP are refused, because of their sender: %s", refusal)
+            reply = await dispatcher.answer_untrusted(message, peer._replace(local=local), not refusal)
+            sock.sendmsg([reply], source, 0, sender)
         slots.release()
 
     async with trio.open_nursery() as calls:

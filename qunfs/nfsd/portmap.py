@@ -87,8 +87,9 @@ class Portmapper:
         asked = read_entry(call.arguments)
         for entry in self._entries:
             if (entry.program, entry.netid) == (asked.program, asked.netid):
-                if asked.host and ipaddress.ip_address(entry.host.decode()).is_unspecified:
-                    entry = entry._replace(host=asked.host)  # the caller says under which address it knows us
+                listening, local = ipaddress.ip_address(entry.host.decode()), call.peer.local
+                if listening.is_unspecified and local is not None and local.version == listening.version:
+                    entry = entry._replace(host=str(local).encode())
                 return opaque(entry.universal_address)
         return opaque(b"")
 

@@ -53,6 +53,8 @@ class Peer(NamedTuple):
     port: int
     uid: int | None = None
     """The user of this machine who calls, where only some are served."""
+    local: Address | None = None
+    """The address of this machine that was called."""
 
     @property
     def is_privileged(self) -> bool:

@@ -11,7 +11,7 @@ import trio
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import Access
 from qunfs.nfsd.connections import DEFAULT_BOUNDS, Bounds, Connections
-from qunfs.nfsd.datagrams import serve_datagrams
+from qunfs.nfsd.datagrams import report_destinations, serve_datagrams
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.locks.manager import LockManager
 from qunfs.nfsd.locks.programs import LockPrograms
@@ -65,10 +65,10 @@ class NfsServer:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._data.report_idle)
-                if self._locks:
-                    nursery.start_soon(self._locks.run, self._admits)
                 addresses = NewAddresses()
                 await nursery.start(addresses.watch)
+                if self._locks:
+                    nursery.start_soon(self._locks.run, self._admits, addresses.old_at)
                 await self.connections.serve(listener, addresses.old_at)
         finally:
             with trio.move_on_after(FINAL_REPORT_S, shield=True):
@@ -122,6 +122,8 @@ def listen(host: str, port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, False)
             # With UDP this would let two servers share the port.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
+            if kind == socket.SOCK_DGRAM:
+                report_destinations(sock)
             sock.bind((host, port))
             if kind == socket.SOCK_STREAM:
                 sock.listen(socket.SOMAXCONN)
@@ -129,5 +131,7 @@ def listen(host: str, port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -
             return sock
     except OSError as error:
         remedies = _PORTMAP_REMEDIES if port == PORTMAP_PORT else _REMEDIES
-        remedy = remedies.get(error.errno or 0, "give --listen an address of this machine")
+        remedy = remedies.get(
+            error.errno or 0, "give --listen an address of this machine, or 0.0.0.0 if it comes later"
+        )
         raise LocalError(f"cannot listen on port {port} of {host}: {error.strerror}; {remedy}") from error

@@ -67,7 +67,8 @@ def require_no_ties(folder: Path) -> None:
 
 def _may_list_hosts(path: Path) -> bool:
     try:
-        return bool(json.loads(read_small(path))["hosts"])
+        found = json.loads(read_small(path))
+        return bool(found["hosts"] or found.get("clients"))
     except FileNotFoundError:
         return False
     except (OSError, ValueError, TypeError, LookupError, RecursionError):

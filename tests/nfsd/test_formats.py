@@ -35,13 +35,31 @@ def test_the_key_and_handles_of_6e3f9e7(tmp_path):
     assert handles.make(b"/home", 2, 0x0102030405060708) == handle
 
 
-def test_the_list_of_lock_holders_of_7d482ee(tmp_path):
+def test_the_list_of_lock_holders_of_7d482ee_and_9489ef97(tmp_path):
     text = b'{"format": 1, "state": %d, "hosts": [["192.0.2.7", "ann"], ["::1", "b\\u00ff"]]}\n'
     (path := tmp_path / "lock-clients.json").write_bytes(text % 2000000001)
     found = MonitorList(tmp_path, Quota("hosts", 9, 9))
     assert found.hosts == {Host(ip_address("192.0.2.7"), b"ann"), Host(ip_address("::1"), b"b\xff")}
-    found.write(found.hosts)
-    assert path.read_bytes() == text % 2000000003
+    found.renew_state()
+    assert path.read_bytes().startswith((text % found.state)[:-2]), "older programs still find their fields"
+
+
+def test_the_list_with_server_addresses_and_lost_locks(tmp_path):
+    text = (
+        b'{"format": 1, "state": %d, "hosts": [], "clients": [{"address": "192.0.2.7", "server": "192.0.2.1", '
+        b'"boot": [3, 4045], "names": ["ann"], "lost": [["ann", "0123456789abcdef", 7, 1000, 99, 10, 20, 3, true]]}]}\n'
+    )
+    (path := tmp_path / "lock-clients.json").write_bytes(text % 2000000001)
+    found, ann = (
+        MonitorList(tmp_path, Quota("hosts", 9, 9)),
+        Host(ip_address("192.0.2.7"), b"ann", ip_address("192.0.2.1")),
+    )
+    assert (found.hosts, found.boots) == ({ann}, {ann.link: (3, 4045)})
+    assert [(*lock[:4], lock.uid) for lock in found.lost] == [
+        (99, (ann, 7, bytes.fromhex("0123456789abcdef")), 10, 20, 1000)
+    ]
+    found.renew_state()
+    assert path.read_bytes() == text % found.state
 
 
 async def make_directory(site, xid=7):

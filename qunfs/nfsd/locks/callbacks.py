@@ -5,13 +5,14 @@ import errno
 import ipaddress
 import logging
 import math
+import socket
 from collections.abc import AsyncIterator
 from typing import Final
 
 import trio
 
 from qunfs.nfsd.locks.holdings import Waiter
-from qunfs.nfsd.locks.owners import address_of
+from qunfs.nfsd.locks.owners import Link, link_of
 from qunfs.nfsd.locks.wire import (
     NETOBJ_BYTES_MAX,
     NLM_PROGRAM,
@@ -19,10 +20,11 @@ from qunfs.nfsd.locks.wire import (
     NSM_PROGRAM,
     NSM_V1,
     SM_NOTIFY,
+    SM_STAT,
     nlm4_proc,
     nlm4_stats,
 )
-from qunfs.nfsd.portmap import ask_for_port
+from qunfs.nfsd.portmap import PORTMAP_PROGRAM, PORTMAP_V2, ask_for_port
 from qunfs.nfsd.rpc import Address
 from qunfs.nfsd.rpc_client import FAILURES, NotRun, RpcClient, reason
 from qunfs.nfsd.xdr import opaque, uint
@@ -36,30 +38,40 @@ PASSED_OVER_S: Final = 300.0
 
 Each offer keeps a free lock from all others, so a few silent clients could block it for ever.
 """
+NO_LOCKD: Final = 0
 _SILENT_KEPT: Final = 4096
 _NULL: Final = 0
 
 
 class Callbacks:
-    """Calls leave from ``host``, where the server listens, because clients believe only the address that they have
-    mounted.
-    """
+    """Calls leave from the address that a client has mounted, since it believes no other.  ``host`` is listened on."""
 
     def __init__(self, host: str, portmap_port: int) -> None:
         self._source = None if ipaddress.ip_address(host).is_unspecified else host
         self._portmap_port = portmap_port
         self._silent_until: Recent[Address, float] = Recent(_SILENT_KEPT)
 
+    def has_address(self, local: Address) -> bool:
+        """Return whether calls to an address come to this server."""
+        try:
+            with socket.socket(socket.AF_INET if local.version == 4 else socket.AF_INET6, socket.SOCK_DGRAM) as sock:
+                sock.bind((str(local), 0))
+                sock.connect(sock.getsockname())  # With ip_nonlocal_bind, only this fails.
+        except OSError as error:
+            return error.errno not in (errno.EADDRNOTAVAIL, errno.ENETUNREACH)
+        return self._source in (None, str(local))
+
     async def granted(self, waiter: Waiter) -> bool:
         """Tell a client of an offer, and return whether it may now believe that it has the lock.
 
         The call is never repeated, because a client that has taken the lock would refuse it the second time.
         """
-        address, is_sent = address_of(waiter.lock), False
+        link = link_of(waiter.lock)
+        address, is_sent = link.address, False
         if trio.current_time() < (self._silent_until.get(address) or -math.inf):
             return False
         try:
-            async with self._reach(address, NLM_PROGRAM, NLM_V4) as client:
+            async with self._reach(link, NLM_PROGRAM, NLM_V4) as client:
                 if not waiter.is_offered:
                     return False
                 is_sent = True
@@ -72,58 +84,75 @@ class Callbacks:
                 self._silent_until.put(address, trio.current_time() + PASSED_OVER_S)
             return is_sent and not isinstance(error, NotRun)
 
-    async def result(self, address: Address, procedure: int, result: bytes) -> None:
+    async def result(self, link: Link, procedure: int, result: bytes) -> None:
         """Answer a call of the form _MSG."""
         try:
-            async with self._reach(address, NLM_PROGRAM, NLM_V4) as client:
+            async with self._reach(link, NLM_PROGRAM, NLM_V4) as client:
                 await client.send(procedure, result)
         except FAILURES as error:
-            _warn(address, "the answer to a call", "lockd", error)
+            _warn(link.address, "the answer to a call", "lockd", error)
 
-    async def can_hear(self, address: Address) -> bool:
-        """Return whether a client could be told of a restart."""
-        try:
-            async with self._reach(address, NSM_PROGRAM, NSM_V1) as client:
+    async def state_of(self, link: Link) -> int | None:
+        """Return the state number of a client's rpc.statd, 0 if it tells none, or None if it does not answer."""
+        state = None
+        with contextlib.suppress(*FAILURES):
+            async with self._reach(link, NSM_PROGRAM, NSM_V1) as client:
                 await client.call(_NULL)
-        except FAILURES as error:
-            _warn(address, "of a restart, so it gets no locks", "rpc.statd", error)
-            return False
-        return True
+                state = 0
+                result = await client.call(SM_STAT, opaque(b"localhost"))  # It resolves the name, so spare it DNS.
+                _is_resolved, state = result.uint(), result.uint()
+        return state
 
-    async def runs_lockd(self, address: Address) -> bool:
-        """Return whether a client runs lockd, and so may have locks.  Linux runs none for mounts with ``nolock``."""
-        try:
-            async with self._reach(address, NLM_PROGRAM, NLM_V4) as client:
+    async def lockd_port(self, link: Link, last_port: int) -> int | None:
+        """Return the port at which a client's lockd answers, NO_LOCKD if it runs none, or None if that is unclear.
+
+        Linux runs none for mounts with ``nolock``.  The last port is tried too, since rpcbind may have been stopped.
+        """
+        with contextlib.suppress(*FAILURES), trio.fail_after(PATIENCE_S):
+            registered = 0
+            with contextlib.suppress(NotRun, ConnectionRefusedError):
+                registered = await self._port(link, NLM_PROGRAM, NLM_V4)
+            if port := registered or last_port:
+                with contextlib.suppress(NotRun, ConnectionRefusedError):
+                    async with self._reach(link, NLM_PROGRAM, NLM_V4, port) as client:
+                        await client.call(_NULL)
+                        return port
+            return None if registered else NO_LOCKD
+        return None
+
+    async def runs_portmapper(self, link: Link) -> bool:
+        with contextlib.suppress(*FAILURES):
+            async with self._reach(link, PORTMAP_PROGRAM, PORTMAP_V2, self._portmap_port) as client:
                 await client.call(_NULL)
-        except FAILURES:
-            return False
-        return True
+                return True
+        return False
 
-    async def restarted(self, address: Address, state: int, *, must_hear: bool = True) -> bool:
+    async def restarted(self, link: Link, state: int) -> bool:
         """Ask a client to reclaim its locks, and return whether it has heard that."""
         try:
-            async with self._reach(address, NSM_PROGRAM, NSM_V1) as client:
+            async with self._reach(link, NSM_PROGRAM, NSM_V1) as client:
                 await client.call(SM_NOTIFY, opaque(client.stream.socket.getsockname()[0].encode()) + uint(state))
         except FAILURES as error:
-            if must_hear:
-                _warn(address, "to reclaim its locks", "rpc.statd", error)
+            _warn(link.address, "to reclaim its locks", "rpc.statd", error)
             return False
         return True
 
     @contextlib.asynccontextmanager
-    async def _reach(self, address: Address, program: int, version: int) -> AsyncIterator[RpcClient]:
+    async def _reach(self, link: Link, program: int, version: int, port: int = 0) -> AsyncIterator[RpcClient]:
         with trio.fail_after(PATIENCE_S):
-            async with await self._connect(address, self._portmap_port) as stream:
-                port = await ask_for_port(stream, address, program, version)
-            async with await self._connect(address, port) as stream:
+            async with await self._connect(link, port or await self._port(link, program, version)) as stream:
                 yield RpcClient(stream, program, version)
 
-    async def _connect(self, address: Address, port: int) -> trio.SocketStream:
-        sock = trio.socket.socket(trio.socket.AF_INET if address.version == 4 else trio.socket.AF_INET6)
+    async def _port(self, link: Link, program: int, version: int) -> int:
+        async with await self._connect(link, self._portmap_port) as stream:
+            return await ask_for_port(stream, link.address, program, version)
+
+    async def _connect(self, link: Link, port: int) -> trio.SocketStream:
+        sock = trio.socket.socket(trio.socket.AF_INET if link.address.version == 4 else trio.socket.AF_INET6)
         try:
-            if self._source:
-                await sock.bind((self._source, 0))
-            await sock.connect((str(address), port))
+            if source := link.local or self._source:
+                await sock.bind((str(source), 0))
+            await sock.connect((str(link.address), port))
         except BaseException:
             sock.close()
             raise

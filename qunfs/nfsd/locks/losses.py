@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from qunfs.locks.ranges import Lock, without
-from qunfs.nfsd.locks.owners import Doomed, Host, Quota, address_of, is_doomed, owner_of
+from qunfs.nfsd.locks.owners import Doomed, Quota, address_of, is_doomed
 from qunfs.nfsd.rpc import Address
 
 
@@ -20,15 +20,19 @@ class Losses:
         self._lost: dict[Address, list[Lock]] = {}
 
     def at(self, address: Address) -> Sequence[Lock]:
-        """Return the lost locks of an address.  Later changes do not alter the result."""
+        """Return the lost locks of an address."""
         return self._lost.get(address, ())
 
-    def hosts(self) -> set[Host]:
-        return {owner_of(lock).host for locks in self._lost.values() for lock in locks}
+    def all(self) -> list[Lock]:
+        return [lock for locks in self._lost.values() for lock in locks]
+
+    def of_owner(self, lock: Lock) -> list[Lock]:
+        """Return what a lock's owner has lost of that file."""
+        return [one for one in self.at(address_of(lock)) if one.obj == lock.obj and one.owner == lock.owner]
 
     def add(self, lock: Lock) -> None:
-        address = address_of(lock)
-        self._store(address, [*self.at(address), lock] if lock not in self.at(address) else [*self.at(address)])
+        self._lost.setdefault(address_of(lock), []).append(lock)
+        self.quota.count(address_of(lock), 1)
 
     def unlock(self, gap: Lock) -> None:
         """Forget the lost locks in a range.  This may raise Full, since a hole makes two locks of one."""

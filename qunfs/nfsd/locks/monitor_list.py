@@ -2,22 +2,34 @@
 
 import ipaddress
 import json
+import logging
+import secrets
 import time
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 from qunfs.base.paths import read_small, sync_directory
 from qunfs.cluster.keys import replace
-from qunfs.nfsd.locks.owners import Host, Quota
+from qunfs.locks.ranges import Lock
+from qunfs.nfsd.locks.owners import Host, Link, Origin, Owner, Quota, origin_of, owner_of
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.belonging import LOCK_CLIENTS
 
+log = logging.getLogger("qunfs.nfs")
+
 FILE_NAME: Final = LOCK_CLIENTS
 FORMAT: Final = 1
-_FILE_BYTES_MAX: Final = 32 << 20
+_FILE_BYTES_MAX: Final = 512 << 20
 _STATES: Final = 1 << 31
 _NAME_ENCODING: Final = "latin-1"
 """This encoding has a character for every byte."""
+
+
+class Boot(NamedTuple):
+    """A client's state number and its lockd's port, or 0 for what is unknown.  A reboot usually changes both."""
+
+    state: int = 0
+    port: int = 0
 
 
 class MonitorList:
@@ -30,30 +42,57 @@ class MonitorList:
         """Raises LocalError."""
         self.path: Final = folder / FILE_NAME
         self._quota = quota
-        last, self.hosts = _read(self.path)
+        last, self.hosts, self.boots, self.lost = _read(self.path)
+        """The hosts may reclaim locks.  All clients that may believe in a lock have an entry in ``boots``."""
+        self._is_saved = True
         self.state = _after(last)
         """Clients are told this number with a restart."""
         for host in self.hosts:
             quota.count(host.address, 1)
 
-    def add(self, host: Host) -> None:
-        """Raises Full and OSError."""
+    def add(self, host: Host, boot: Boot) -> None:
+        """List a host, and make sure that the file is up to date.  Raises Full and OSError."""
         if host not in self.hosts:
             self._quota.require(host.address)
-            self.write(self.hosts | {host})
+            self.update(self.hosts | {host}, self.boots | {host.link: boot}, self.lost)
+        if not self._is_saved:
+            self._write()
 
     def renew_state(self) -> None:
-        """Choose a new state number.  The caller must write the list before it tells any client."""
-        self.state = _after(self.state)
+        """Choose a new state number.  The step is random, or two servers might count alike."""
+        self.state, self._is_saved = _after(_after(self.state) + secrets.randbelow(1 << 14)), False
+        self.update(self.hosts, self.boots, self.lost)
 
-    def write(self, hosts: frozenset[Host]) -> None:
-        """Raises OSError."""
-        rows = sorted([str(host.address), host.name.decode(_NAME_ENCODING)] for host in hosts)
-        replace(self.path, json.dumps({"format": FORMAT, "state": self.state, "hosts": rows}) + "\n")
+    def update(self, hosts: frozenset[Host], boots: dict[Link, Boot], lost: list[Lock]) -> None:
+        """Change the list.  If it cannot be written, log that, and try again at the next call."""
+        self._is_saved &= (hosts, boots, lost) == (self.hosts, self.boots, self.lost)
         for host in hosts ^ self.hosts:
             self._quota.count(host.address, 1 if host in hosts else -1)
-        self.hosts = hosts
+        self.hosts, self.boots, self.lost = hosts, boots, lost
+        try:
+            if not self._is_saved:
+                self._write()
+        except OSError as error:
+            log.warning("%s cannot be written: %s; look after that disk", self.path, error.strerror)
+
+    def _write(self) -> None:
+        clients: dict[Link, dict[str, Any]] = {
+            link: {"address": link.address, "server": link.local, "boot": boot, "names": [], "lost": []}
+            for link, boot in self.boots.items()
+        }
+        for host in self.hosts:
+            clients[host.link]["names"].append(host.name.decode(_NAME_ENCODING))
+        for lock in self.lost:
+            (host, svid, handle), origin = owner_of(lock), origin_of(lock)
+            numbers = (svid, lock.uid, lock.obj, lock.start, lock.end, origin.state, origin.secure)
+            clients[host.link]["lost"].append([host.name.decode(_NAME_ENCODING), handle.hex(), *numbers])
+        # Older programs read only "hosts", and would let those reclaim lost locks.
+        hosts = self.hosts - {owner_of(lock).host for lock in self.lost}
+        rows = sorted({(str(host.address), host.name.decode(_NAME_ENCODING)) for host in hosts})
+        whole = {"format": FORMAT, "state": self.state, "hosts": rows, "clients": list(clients.values())}
+        replace(self.path, json.dumps(whole, default=str) + "\n")
         sync_directory(self.path.parent)
+        self._is_saved = True
 
 
 def _after(state: int) -> int:
@@ -65,16 +104,32 @@ def _after(state: int) -> int:
     return max(state + 2, int(time.time()) // 4) % _STATES | 1
 
 
-def _read(path: Path) -> tuple[int, frozenset[Host]]:
+def _parse(found: dict[str, Any]) -> tuple[frozenset[Host], dict[Link, Boot], list[Lock]]:
+    older = [{"address": at, "server": None, "boot": (), "names": [name], "lost": ()} for at, name in found["hosts"]]
+    hosts, boots, lost = set[Host](), {}, []
+    for client in found.get("clients", older):
+        address = ipaddress.ip_address(client["address"])
+        local = None if client["server"] is None else ipaddress.ip_address(client["server"])
+        boots[Link(address, local)] = boot = Boot(*map(int, client["boot"]))
+        if not 0 <= boot.port < 1 << 16:
+            raise ValueError(boot.port)
+        hosts.update(Host(address, name.encode(_NAME_ENCODING), local) for name in client["names"])
+        for name, handle, *numbers in client["lost"]:
+            svid, uid, obj, start, end, state, secure = map(int, numbers)
+            owner = Owner(Host(address, name.encode(_NAME_ENCODING), local), svid, bytes.fromhex(handle))
+            lost.append(Lock(obj, owner, start, end, True, note=Origin(state, bool(secure)), uid=uid))
+    return frozenset(hosts), boots, lost
+
+
+def _read(path: Path) -> tuple[int, frozenset[Host], dict[Link, Boot], list[Lock]]:
     remedy = "remove it and restart the programs that hold locks on NFS clients"
     try:
         found = json.loads(read_small(path, _FILE_BYTES_MAX))
         if found["format"] != FORMAT:
             raise LocalError(f"{path} has format {found['format']!r}, not {FORMAT}: use a newer qunfs, or {remedy}")
-        hosts = [Host(ipaddress.ip_address(address), name.encode(_NAME_ENCODING)) for address, name in found["hosts"]]
-        return int(found["state"]), frozenset(hosts)
+        return int(found["state"]), *_parse(found)
     except FileNotFoundError:
-        return 0, frozenset()
+        return 0, frozenset(), {}, []
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}; make it a readable file, or {remedy}") from error
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError) as error:

@@ -34,11 +34,23 @@ class Quota:
             del self._used[address]
 
 
+class Link(NamedTuple):
+    """A client's address, and the server's address that it has mounted, if that is known."""
+
+    address: Address
+    local: Address | None = None
+
+
 class Host(NamedTuple):
     """A host is a client machine.  It chooses its own name, which only tells apart the machines behind one address."""
 
     address: Address
     name: bytes
+    local: Address | None = None
+
+    @property
+    def link(self) -> Link:
+        return Link(self.address, self.local)
 
 
 class Owner(NamedTuple):
@@ -56,6 +68,7 @@ class Origin(NamedTuple):
     """This is the number of the client's boot, or 0 if it has not told."""
     secure: bool = False
     """This is true if the export demands a privileged port."""
+    is_monitored: bool = True
 
 
 Doomed = Callable[[Host, Origin], bool]
@@ -71,6 +84,16 @@ def address_of(lock: Lock) -> Address:
     return owner_of(lock).host.address
 
 
+def link_of(lock: Lock) -> Link:
+    """Return the addresses between which a lock was asked for."""
+    return owner_of(lock).host.link
+
+
+def origin_of(lock: Lock) -> Origin:
+    """Return a lock's origin, which is kept as its note."""
+    return cast(Origin, lock.note)
+
+
 def is_doomed(doomed: Doomed, lock: Lock) -> bool:
-    """Apply a choice to a lock, whose note is its origin."""
-    return doomed(owner_of(lock).host, cast(Origin, lock.note))
+    """Apply a choice to a lock."""
+    return doomed(owner_of(lock).host, origin_of(lock))

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from qunfs.nfsd.locks.owners import Doomed, Host, Origin, Owner, Quota
+from qunfs.nfsd.locks.owners import Doomed, Origin, Owner, Quota
 
 READING: Final = 1
 WRITING: Final = 2
@@ -22,9 +22,6 @@ class Shares:
     def __init__(self, quota: Quota) -> None:
         self._quota = quota
         self._shares: dict[int, dict[Owner, Share]] = {}
-
-    def hosts(self) -> set[Host]:
-        return {owner.host for shares in self._shares.values() for owner in shares}
 
     def share(self, obj: int, owner: Owner, wanted: Share) -> bool:
         """Make or replace a reservation if none is in the way.  Raises Full."""

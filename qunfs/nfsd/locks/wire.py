@@ -1,6 +1,7 @@
 """Numbers and structures of NLM v4 (RFC 1813, appendix II) and NSM (X/Open XNFS, chapter 11)."""
 
 from enum import IntEnum
+from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from qunfs.locks.ranges import END, Kind, Lock
@@ -67,11 +68,12 @@ class nlm4_lock(NamedTuple):
 
         Clients send flock(2) as a lock of the whole file, so such a lock counts as both kinds.
         """
-        start, (host, svid, _) = min(self.offset, END - 1), self.owner
+        start, (host, svid, handle) = min(self.offset, END - 1), self.owner
         end = min(self.offset + self.length, END) if self.length else END
         kind = Kind.BOTH if (start, end) == (0, END) else Kind.RECORD
         where = str(host.address).encode() + b" " + host.name
-        return Lock(obj, self.owner, start, end, exclusive, kind, svid, origin, where)
+        owner = Owner(host, svid, blake2b(handle, digest_size=8).digest())  # This bounds the monitor list's size.
+        return Lock(obj, owner, start, end, exclusive, kind, svid, origin, where)
 
     def encoded(self) -> bytes:
         names = opaque(self.owner.host.name) + opaque(self.file) + opaque(self.owner.handle)
@@ -80,7 +82,7 @@ class nlm4_lock(NamedTuple):
 
 def read_names(call: RpcCall) -> tuple[Host, bytes, bytes]:
     """Read the host, the file handle and the owner's handle, with which locks and shares begin."""
-    host = Host(call.peer.address, call.arguments.opaque(NAME_BYTES_MAX))
+    host = Host(call.peer.address, call.arguments.opaque(NAME_BYTES_MAX), call.peer.local)
     return host, call.arguments.opaque(NETOBJ_BYTES_MAX), call.arguments.opaque(NETOBJ_BYTES_MAX)
 
 

@@ -1,5 +1,6 @@
 """A client of NLM and NSM, with the numbers and layouts of the standards and not those of the server."""
 
+import secrets
 import socket
 import struct
 from dataclasses import dataclass
@@ -27,10 +28,17 @@ class Client:
     uid: int = 0
     state: int = 3
     udp: bool = False
+    xid: int = 0
+    """With this, equal calls are repetitions."""
 
     def message(self, program: tuple[int, int], procedure: int, arguments: bytes) -> bytes:
         user = uints(0) + opaque(self.name) + uints(self.uid, self.uid, 0)
-        return uints(7, 0, 2, *program, procedure, 1) + opaque(user) + uints(0, 0) + arguments
+        return (
+            uints(self.xid or secrets.randbits(32), 0, 2, *program, procedure, 1)
+            + opaque(user)
+            + uints(0, 0)
+            + arguments
+        )
 
     async def call(self, program: tuple[int, int], procedure: int, arguments: bytes = b"", accepted: int = 0) -> Reader:
         message = self.message(program, procedure, arguments)
@@ -45,7 +53,7 @@ class Client:
             else:
                 sock.shutdown(socket.SHUT_WR)
                 reply = Reader(b"".join([part async for part in trio.SocketStream(sock)])[4:])
-        assert reply.fixed(24) == uints(7, 1, 0, 0, 0, accepted)
+        assert reply.fixed(24) == message[:4] + uints(1, 0, 0, 0, accepted)
         return reply
 
     async def nlm(self, procedure: int, arguments: bytes) -> Reader:

@@ -42,17 +42,24 @@ async def until(condition) -> None:
             await trio.sleep(0.005)
 
 
+async def regains(manager, client, *span) -> bool:
+    """Reclaim a lock, and return whether it is held again.  The answer does not tell."""
+    before = manager.table.held()
+    assert await client.lock(*span, reclaim=True) == GRANTED
+    return manager.table.held() != before
+
+
 class Daemons:
     """A client machine's portmapper, lockd and statd, on one port."""
 
     def __init__(self, port: int) -> None:
-        self.told_port = port
+        self.told_port, self.state, self.callers = port, 3, set()
         self.answer = opaque(b"") + uints(GRANTED)
         self.heard: list[tuple[int, bytes]] = []
         programs = [
             Program(*PORTMAP, {3: self._getport}),
             Program(*NLM, dict.fromkeys((5, 11, 12, 13, 14), self._hear)),
-            Program(*NSM, {6: self._hear}),
+            Program(*NSM, {1: self._stat, 6: self._hear}),
         ]
         self.serve = Connections(Dispatcher(programs), lambda _: True).serve
 
@@ -63,7 +70,11 @@ class Daemons:
     async def _getport(self, call: RpcCall) -> bytes:
         return uints(self.told_port)
 
+    async def _stat(self, call: RpcCall) -> bytes:
+        return uints(0, self.state)
+
     async def _hear(self, call: RpcCall) -> bytes:
+        self.callers.add(str(call.peer.address))
         self.heard.append((call.procedure, call.arguments.rest()))
         return self.answer
 
@@ -115,6 +126,7 @@ def _listeners_on_one_port():
 @pytest.fixture
 async def site(tmp_path, monkeypatch):
     monkeypatch.setattr("qunfs.nfsd.locks.callbacks.PATIENCE_S", PATIENCE_S)
+    monkeypatch.setattr("qunfs.nfsd.locks.monitor.RECLAIM_S", 0.01)
     hers, his = _listeners_on_one_port()
     with hers, his:
         made = Site(tmp_path, hers.getsockname()[1])

@@ -36,6 +36,7 @@ from tests.nfs.conftest import ROOT_USER, house_on
 from tests.nfsd.caller import Caller, ok
 from tests.nfsd.in_process import OPEN, exports_of, together
 from tests.nfsd.locks.client import BLOCKED, DEADLCK, DENIED, GRACE, GRANTED, Client
+from tests.nfsd.locks.conftest import regains
 from tests.nfsd.on_tcp import held
 from tests.nfsd.rfc1813 import FILE_SYNC, GUARDED
 from tests.support.local_qu import LocalQu
@@ -77,17 +78,21 @@ class Daemons:
         self.offered.append(str(address_of(waiter.lock)))
         return True
 
-    async def can_hear(self, address):
-        return str(address) not in self.deaf
+    def has_address(self, _local):
+        return True
 
-    async def runs_lockd(self, address):
-        return str(address) in self.lockers
+    async def state_of(self, link):
+        await trio.sleep(self.slow_s.get(str(link.address), 0))
+        return None if str(link.address) in self.deaf else 3
 
-    async def restarted(self, address, _state, must_hear=True):
-        await trio.sleep(self.slow_s.get(str(address), 0))
-        if str(address) in self.deaf:
-            return False
-        if reclaim := self.on_restart.pop(str(address), None):
+    async def lockd_port(self, link, _last_port):
+        return 4045 if str(link.address) in self.lockers else None
+
+    async def runs_portmapper(self, link):
+        return str(link.address) not in self.deaf
+
+    async def restarted(self, link, _state):
+        if reclaim := self.on_restart.pop(str(link.address), None):
             await reclaim()
         return True
 
@@ -113,6 +118,7 @@ class Cluster:
         self.house.core.state.now = time.time_ns()
         self.cores = {number: self.house.core.other_client(number) for number in (2, 3, 4)}
         self.access = Access(exports_of(OPEN), bytes(32))
+        self.opens_at = -math.inf
 
     def service(self, number):
         return MetadataService(self.cores[number], 6, Random().getrandbits)
@@ -133,7 +139,7 @@ class Cluster:
             ):
                 self.manager = LockManager(locks.locker, ROOT_USER, folder, callbacks or self.daemons, GRACE_S)
                 server = NfsServer(locks.service, self.access, locks.data, ROOT_USER, locks=self.manager)
-                tasks.start_soon(self.manager.run, lambda _: True)
+                tasks.start_soon(self.manager.run, lambda _: True, lambda _: self.opens_at)
                 tasks.start_soon(locks.data.report_idle)
                 ann = Program(0, self.access.handles.make(b"/", ROOT, self.obj), at=server)
                 yield ann, replace(ann, address="127.0.21.3", name=b"bob")
@@ -286,7 +292,7 @@ async def test_nobody_gets_a_lock_while_it_can_be_reclaimed(cluster, autojump_cl
         assert not await cluster.mount_gets()
         await trio.sleep(GRACE_S - 5)
         assert not await cluster.mount_gets()
-        assert await ann.lock(reclaim=True) == GRANTED
+        assert await regains(cluster.manager, ann)
         assert (await ann.save(b"hers"), await bob.save(b"his")) == ("JUKEBOX", "OK")
         await trio.sleep(10)
         assert not await cluster.mount_gets()
@@ -298,7 +304,7 @@ async def test_a_server_that_is_stopped_keeps_only_what_is_held(cluster, autojum
         await ann.lock(10, 5)
     assert brief(await cluster.admin().below(b"/")) == [("held", "fcntl", 10, 15, ann.svid, "127.0.21.2 ann")]
     async with cluster.serving() as (ann, _):
-        assert [await ann.lock(at, 5, reclaim=True) for at in (10, 20)] == [GRANTED, DENIED]
+        assert [await regains(cluster.manager, ann, at, 5) for at in (10, 20)] == [True, False]
 
 
 async def test_what_is_not_reclaimed_is_free_after_the_grace_period(cluster, autojump_clock):
@@ -317,7 +323,7 @@ async def test_a_lock_that_somebody_else_has_had_cannot_be_reclaimed(cluster, au
     await cluster.mount.close()
     async with cluster.serving() as (ann, _):
         assert await ann.save(b"hers") == "JUKEBOX"
-        assert await ann.lock(reclaim=True) == DENIED
+        assert not await regains(cluster.manager, ann)
         await trio.sleep(GRACE_S + 1)
         assert await ann.save(b"hers") == "IO"
 
@@ -329,7 +335,7 @@ async def test_a_broken_lock_cannot_be_reclaimed_under_a_later_claim(cluster, au
         await trio.sleep(5)
         assert await bob.lock() == await bob.unlock() == GRANTED
     async with cluster.serving() as (ann, _):
-        assert await ann.lock(reclaim=True) == DENIED
+        assert not await regains(cluster.manager, ann)
 
 
 async def test_the_grace_period_waits_for_the_replicas(cluster, autojump_clock):
@@ -343,7 +349,7 @@ async def test_the_grace_period_waits_for_the_replicas(cluster, autojump_clock):
             healed.set()
 
         calls.start_soon(heal)
-        assert await ann.lock(0, 1, reclaim=True) == await ann.lock(5, 1, reclaim=True) == GRANTED
+        assert [await regains(cluster.manager, ann, at, 1) for at in (0, 5)] == [True, True]
         assert await bob.lock(9, 1) == GRACE
 
 
@@ -366,8 +372,8 @@ async def test_a_client_that_brings_a_lock_from_another_server_is_fenced(cluster
     async with cluster.serving(2) as (ann, _):
         await ann.lock(0, 1)
     async with cluster.serving(3) as (ann, bob):
-        cluster.manager.is_advertised = True
         assert await bob.lock(1, 1) == GRANTED
+        cluster.manager.is_advertised = True
         cluster.daemons.on_restart[ann.address] = lambda: ann.lock(0, 1, reclaim=True)
         cluster.daemons.on_restart[bob.address] = lambda: bob.lock(1, 1, reclaim=True)
         assert (await ann.save(b"hers"), await bob.save(b"his")) == ("IO", "OK")
@@ -394,7 +400,7 @@ async def test_a_slow_statd_is_waited_for_once(cluster, autojump_clock):
         cluster.daemons.lockers, cluster.daemons.slow_s = {ann.address}, {ann.address: RECENT_S + 1}
         for _ in range(2):
             arrival = Arrival(trio.current_time(), math.inf, trio.current_time())
-            await cluster.manager.admit_change(ip_address(ann.address), ann.uid, cluster.obj, arrival)
+            await cluster.manager.admit_change(Peer(ip_address(ann.address), 700), ann.uid, cluster.obj, arrival)
         assert arrival.is_recent
 
 

@@ -7,13 +7,13 @@ from ipaddress import ip_address
 import pytest
 
 from qunfs.nfsd.locks.callbacks import Callbacks
-from qunfs.nfsd.locks.monitor_list import FILE_NAME, MonitorList
-from qunfs.nfsd.locks.owners import Host, Quota
+from qunfs.nfsd.locks.monitor_list import FILE_NAME, Boot, MonitorList
+from qunfs.nfsd.locks.owners import Host, Link, Quota
 from qunfs.nfsd.rpc import Peer
 from qunfs.nfsd.xdr import opaque, uints
 from qunfs.protocol.model.errors import LocalError
-from tests.nfsd.locks.client import BLOCKED, COOKIE, DENIED, FAILED, GRACE, GRANTED, NLM, NOLOCKS, NSM, ROFS
-from tests.nfsd.locks.conftest import until
+from tests.nfsd.locks.client import BLOCKED, COOKIE, DENIED, FAILED, GRACE, GRANTED, NLM, NOLOCKS, NSM
+from tests.nfsd.locks.conftest import regains, until
 
 
 def listed(site) -> list[str]:
@@ -62,18 +62,20 @@ async def test_after_restarts_only_former_holders_may_lock(site):
             assert await site.anns.next() == (6, opaque(b"127.0.0.1") + uints(site.locks.state | 1))
             assert (await ann.call(NSM, 1, opaque(b""))).rest() == uints(0, site.locks.state)
             assert await bob.lock() == await bob.test() == await bob.share(0, 1) == await ann.lock() == GRACE
-            assert await bob.lock(reclaim=True) == DENIED
+            assert not await regains(site.locks, bob)
             if reclaims:
-                assert await ann.lock(reclaim=True) == GRANTED
+                assert await regains(site.locks, ann)
 
 
 async def test_a_reclaim_needs_the_export_and_one_that_loses_is_logged(site, caplog):
     async with site.serving() as (ann, bob):
         assert await ann.lock(0, 1) == await bob.lock(1, 1) == GRANTED
     async with site.serving() as (ann, bob):
-        for export, status in ((b"/ro", ROFS), (b"/secure", FAILED), (b"/far", FAILED), (b"/", GRANTED)):
-            assert await replace(ann, file=site.handle(export)).lock(0, 1, reclaim=True) == status
-        assert await bob.lock(0, 1, reclaim=True) == DENIED
+        for export in (b"/secure", b"/far"):
+            assert await replace(ann, file=site.handle(export)).lock(0, 1, reclaim=True) == FAILED
+        assert not await regains(site.locks, replace(ann, file=site.handle(b"/ro"), svid=2), 0, 1)
+        assert await regains(site.locks, ann, 0, 1)
+        assert not await regains(site.locks, bob, 0, 1)
     assert f"{bob.address} has lost a lock" in caplog.text
 
 
@@ -93,11 +95,11 @@ async def test_who_misses_one_grace_period_cannot_reclaim_in_the_next(site):
         await ann.lock()
     async with site.serving(grace_s=0) as (ann, bob):
         await until(lambda: not site.locks.in_grace)
-        assert await ann.lock(reclaim=True) == DENIED
+        assert not await regains(site.locks, ann, 0, 1)
         assert await bob.lock() == GRANTED
         assert listed(site) == ["bob"]
     async with site.serving() as (ann, _):
-        assert await ann.lock(reclaim=True) == DENIED
+        assert not await regains(site.locks, ann, 1, 1)
 
 
 async def test_there_is_no_grace_period_when_nobody_had_locks(site, monkeypatch):
@@ -110,10 +112,11 @@ async def test_there_is_no_grace_period_when_nobody_had_locks(site, monkeypatch)
 
 
 async def test_a_lockd_is_known_by_its_answer(site):
-    callbacks, ann = Callbacks("127.0.0.1", site.anns.told_port), ip_address("127.0.21.2")
-    assert await callbacks.runs_lockd(ann)
+    port = site.anns.told_port
+    callbacks, ann = Callbacks("127.0.0.1", port), Link(ip_address("127.0.21.2"))
+    assert await callbacks.lockd_port(ann, 0) == port
     site.anns.told_port = 0
-    assert not await callbacks.runs_lockd(ann)
+    assert [await callbacks.lockd_port(ann, last) for last in (0, port)] == [0, port]
 
 
 async def test_a_client_that_could_not_be_told_of_a_restart_gets_no_lock(site, caplog):
@@ -135,7 +138,7 @@ async def test_no_lock_is_granted_that_could_not_be_reclaimed(site):
 def test_format_1_is_read_and_any_name_survives(tmp_path):
     (tmp_path / FILE_NAME).write_text('{"format": 1, "state": 2000000001, "hosts": [["::1", "ann"]]}')
     odd = Host(ip_address("192.0.2.1"), bytes(range(255)))
-    MonitorList(tmp_path, Quota("hosts", 9, 9)).add(odd)
+    MonitorList(tmp_path, Quota("hosts", 9, 9)).add(odd, Boot())
     again = MonitorList(tmp_path, Quota("hosts", 9, 9))
     assert (again.state, again.hosts) == (2000000005, {odd, Host(ip_address("::1"), b"ann")})
 
@@ -148,6 +151,7 @@ def test_format_1_is_read_and_any_name_survives(tmp_path):
         "{}",
         '{"format": 2}',
         '{"format": 1, "state": 1, "hosts": [["a", 1]]}',
+        '{"format": 1, "state": 1, "hosts": [], "clients": [{"address": "::1"}]}',
         pytest.param("[" * 9999, id="deep"),
     ],
 )

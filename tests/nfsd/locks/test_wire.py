@@ -32,7 +32,7 @@ async def test_ranges_hold_between_machines_processes_and_exports(site):
         assert await ann.lock(exclusive=False) == await bob.lock(exclusive=False) == GRANTED
 
 
-async def test_a_lock_needs_a_good_handle_and_permission(site):
+async def test_a_lock_needs_a_good_handle_and_permission(site, caplog):
     private = site.access.handles.make(b"/", ROOT, await site.house.make(ROOT, b"private", mode=0o600))
     async with site.serving() as (ann, _):
         for export, status in ((b"/ro", ROFS), (b"/secure", FAILED), (b"/far", FAILED)):
@@ -40,12 +40,14 @@ async def test_a_lock_needs_a_good_handle_and_permission(site):
         for forged in (b"", ann.file[:-4] + bytes(4)):
             assert await replace(ann, file=forged).lock() == await replace(ann, file=forged).unlock() == STALE
         assert await replace(ann, uid=5, file=private).lock(exclusive=False) == FAILED
-        assert await replace(ann, uid=5).lock() == FAILED
+        assert await replace(ann, uid=5).lock(0, 9) == FAILED
+        assert await replace(ann, uid=5).lock() == GRANTED, "flock needs no right to write"
         assert await replace(ann, uid=5).lock(exclusive=False) == GRANTED
         await site.house.service.remove(ROOT_USER, ROOT, b"file")
         assert await ann.lock() == STALE
         assert await ann.unlock() == GRANTED
         assert site.locks.table.held() == []
+    assert caplog.text.count("is refused a lock: the export or the file's mode") == 4
 
 
 async def test_those_who_wait_are_called_back_in_turn(site):
@@ -55,7 +57,7 @@ async def test_those_who_wait_are_called_back_in_turn(site):
         for client in (impatient, bob, last, bob):
             assert await client.lock(5, 7, block=True) == BLOCKED
         assert await impatient.cancel(5, 7) == GRANTED
-        assert await impatient.cancel(5, 7) == DENIED
+        assert await impatient.cancel(5, 7) == GRANTED, "DENIED would mean that it has the lock"
         for before, client in ((ann, bob), (bob, last)):
             await before.unlock()
             assert await site.bobs.next() == (5, opaque(bytes(4)) + uints(True) + client.span(5, 7))
@@ -90,8 +92,9 @@ async def test_an_upgrade_stays_only_if_the_client_may_count_on_it(site, what, v
 
 async def test_an_unlock_does_not_overtake_the_lock_before_it(site):
     async with site.serving() as (ann, _):
-        pair = marked(ann.message(NLM, 2, COOKIE + ann.locking())) + marked(ann.message(NLM, 4, COOKIE + ann.span()))
         for _ in range(20):
+            calls = ((2, ann.locking()), (4, ann.span()))
+            pair = b"".join(marked(ann.message(NLM, number, COOKIE + rest)) for number, rest in calls)
             async with await trio.open_tcp_stream(ann.server, ann.port, local_address=ann.address) as stream:
                 await stream.send_all(pair)
                 await stream.send_eof()

@@ -1,0 +1,195 @@
+"""The status monitor finds out which locks clients believe in (docs/internals/nfs-locks.md)."""
+
+import logging
+import math
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from functools import partial
+from typing import Final
+
+import trio
+
+from qunfs.locks.ranges import Lock, without
+from qunfs.nfsd.locks.callbacks import NO_LOCKD, Callbacks
+from qunfs.nfsd.locks.monitor_list import Boot, MonitorList
+from qunfs.nfsd.locks.owners import Link
+from qunfs.nfsd.rpc import Address
+
+log = logging.getLogger("qunfs.nfs")
+
+RECLAIM_S: Final = 1.0
+"""A client normally sends its next reclaim within this time."""
+REVIEW_S: Final = 15.0
+"""A client that has sent no reclaim for so long has no more locks."""
+UNREACHABLE_S: Final = 2.0
+"""A newcomer of which neither lockd nor rpc.statd has answered by then is taken for one without locks."""
+_CLIENTS_KEPT: Final = 16_384
+
+Job = Callable[[], Awaitable[None]]
+
+
+class State(Enum):
+    """The states of a client."""
+
+    UNKNOWN = auto()
+    NOTIFYING = auto()
+    MONITORED = auto()
+    LOCKLESS = auto()
+    UNREACHABLE = auto()
+
+
+@dataclass(eq=False, slots=True)
+class Client:
+    """What the server knows of one client at one of its own addresses."""
+
+    link: Link
+    boot: Boot = field(default_factory=Boot)
+    state: State = State.UNKNOWN
+    settled: trio.Event = field(default_factory=trio.Event)
+    seen_at: float = -math.inf
+    reclaims: int = 0
+    is_unaware: bool = False
+    """An earlier run has listed it, and it has not heard of the restart."""
+    is_suspect: bool = False
+    """It may have dropped locks without telling this server."""
+    needs_no_monitor: bool = False
+    """It has called SHARE or NM_LOCK."""
+    doubted: dict[int, list[Lock]] = field(default_factory=dict)
+    """By file, the ranges that it has yet to reclaim in a review."""
+    next_review: float = -math.inf
+
+    def moved(self) -> None:
+        """Note that the server's address has left or come.  A running review may have missed reclaims."""
+        self.state, self.is_suspect, self.doubted = State.UNKNOWN, True, {}
+
+    def reclaimed(self, lock: Lock) -> None:
+        self.reclaims += 1
+        if left := list(without(self.doubted.pop(lock.obj, ()), lock)):
+            self.doubted[lock.obj] = left
+
+
+class Monitor:
+    """Moves clients between their states.  ``start`` runs a job in the background."""
+
+    def __init__(
+        self,
+        listed: MonitorList,
+        callbacks: Callbacks,
+        start: Callable[[Job], None],
+        is_reclaiming: Callable[[Link], bool],
+    ) -> None:
+        self._listed, self._callbacks, self._start, self._is_reclaiming = listed, callbacks, start, is_reclaiming
+        self._clients: dict[Address, dict[Link, Client]] = {}
+        self.locals: Final[set[Address | None]] = set()
+        """The server addresses that clients have used."""
+        self.opens_at: Callable[[Address], float] = lambda _: -math.inf
+        for link, boot in listed.boots.items():
+            client = self.client(link)
+            client.boot, client.is_unaware = boot, True
+
+    def client(self, link: Link) -> Client:
+        known = self._clients.setdefault(link.address, {})
+        if link not in known:
+            known[link] = Client(link)
+            self.locals.add(link.local)
+        return known[link]
+
+    def at(self, address: Address) -> list[Client]:
+        return list(self._clients.get(address, {}).values())
+
+    def clients(self) -> list[Client]:
+        return [client for known in self._clients.values() for client in known.values()]
+
+    def prune(self) -> None:
+        """Forget the oldest unlisted clients if there are too many."""
+        for address in list(self._clients)[:-_CLIENTS_KEPT]:
+            if not any(link in self._listed.boots for link in self._clients[address]):
+                del self._clients[address]
+
+    def is_served(self, link: Link) -> bool:
+        """Return whether a client's reclaim would be read now."""
+        is_here = link.local is None or self._callbacks.has_address(link.local)
+        return is_here and self.opens_at(link.local or link.address) <= trio.current_time()
+
+    async def probe(self, client: Client, patience_s: float = math.inf) -> tuple[int | None, int | None]:
+        """Return a client's state number and its lockd's port, each None if there is no answer."""
+        state, port, own_state = None, None, self._listed.state
+
+        async def find_lockd() -> None:
+            nonlocal port
+            port = await self._callbacks.lockd_port(client.link, client.boot.port)
+            if port:
+                nursery.cancel_scope.deadline = math.inf  # Its rpc.statd may be slow.
+
+        async with trio.open_nursery() as nursery:
+            nursery.cancel_scope.deadline = trio.current_time() + patience_s
+            nursery.start_soon(find_lockd)
+            if (state := await self._callbacks.state_of(client.link)) is not None:
+                nursery.cancel_scope.deadline = trio.current_time() + UNREACHABLE_S
+        if state and own_state <= state <= self._listed.state:
+            state = 0  # For a client on this machine, the server itself has answered.
+        old, client.boot = client.boot, Boot(state or client.boot.state, port or client.boot.port)
+        has_changed = any(was and now not in (None, was) for was, now in zip(old, (state or None, port), strict=True))
+        client.is_suspect = client.link in self._listed.boots and (client.is_suspect or has_changed)
+        return state, port
+
+    def notify(self, client: Client) -> trio.Event:
+        """Have a client show its locks.  The event is set when it has left the state NOTIFYING."""
+        if client.state is not State.NOTIFYING:
+            client.state, client.settled = State.NOTIFYING, trio.Event()
+            self._start(partial(self._settle, client, client.settled))
+        return client.settled
+
+    async def _settle(self, client: Client, settled: trio.Event) -> None:
+        is_listed = client.link in self._listed.boots
+        number, port = await self.probe(client, math.inf if is_listed or client.boot.state else UNREACHABLE_S)
+        if number is not None and await self._send_notify(client.link):
+            await self._await_reclaims(client, RECLAIM_S)
+            state = State.MONITORED
+        else:
+            may_have_locks = port != NO_LOCKD if is_listed else bool(port) and not client.needs_no_monitor
+            state = State.UNREACHABLE if may_have_locks else State.LOCKLESS
+        if client.state is State.NOTIFYING and client.settled is settled:
+            client.state = state
+            client.is_unaware &= state is State.UNREACHABLE
+        client.seen_at = trio.current_time()  # Otherwise a call that is late by now would start over.
+        settled.set()
+
+    def review(self, client: Client, lost: list[Lock], held: list[Lock], end: Callable[[list[Lock]], None]) -> None:
+        """Start a review, which calls ``end`` with the ranges that the client no longer believes in."""
+        if lost or held:
+            for lock in (*lost, *held):
+                client.doubted.setdefault(lock.obj, []).append(lock)
+            client.next_review = math.inf
+            self._start(partial(self._review, client, lost, bool(held), end))
+        client.is_suspect = False
+
+    async def _review(self, client: Client, lost: list[Lock], holds: bool, end: Callable[[list[Lock]], None]) -> None:
+        number, port = await self.probe(client)
+        is_told = number is not None and await self._send_notify(client.link)
+        if is_told:
+            await self._await_reclaims(client, REVIEW_S)
+        if (is_told or port == NO_LOCKD) and await self._callbacks.runs_portmapper(client.link):
+            gaps = [lock for locks in client.doubted.values() for lock in locks]
+        else:  # A firewall may refuse all calls, which must not cost a held lock.
+            client.is_suspect |= holds
+            gaps = lost if port == NO_LOCKD and not is_told else []
+        if gaps:
+            log.info("%s no longer knows of some locks, as after a reboot: they have ended", client.link.address)
+            client.state = State.UNKNOWN
+            end(gaps)
+        client.doubted, client.next_review = {}, trio.current_time() + REVIEW_S
+
+    async def _send_notify(self, link: Link) -> bool:
+        await trio.sleep_until(self.opens_at(link.local or link.address))
+        self._listed.renew_state()
+        return await self._callbacks.restarted(link, self._listed.state)
+
+    async def _await_reclaims(self, client: Client, quiet_s: float) -> None:
+        """Wait until no reclaim has come for so long.  Steps are counted, since this process may be suspended."""
+        silent_s = 0.0
+        while silent_s < (quiet_s if client.doubted else RECLAIM_S):
+            before, was_busy = client.reclaims, self._is_reclaiming(client.link)
+            await trio.sleep(RECLAIM_S)
+            silent_s = 0.0 if was_busy or client.reclaims != before else silent_s + RECLAIM_S
