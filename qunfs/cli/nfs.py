@@ -36,7 +36,9 @@ def nfs(
         list[str] | None,
         typer.Option(metavar="LINE", help="'PATH CLIENT(OPTIONS)...', as in /etc/exports; may be repeated."),
     ] = None,
-    exports: Annotated[Path | None, typer.Option(metavar="FILE", help="A file of such lines.")] = None,
+    exports: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="A file of such lines; SIGHUP reloads it.")
+    ] = None,
     standby: Annotated[
         bool, typer.Option("--standby", help="Wait until the contents folder is free, then take over.")
     ] = False,
@@ -77,25 +79,31 @@ def nfs(
     from qunfs import cluster
     from qunfs.base.paths import absolute
     from qunfs.daemons.nfs_process import NfsRequest, serve
-    from qunfs.nfsd.exports import DEFAULT, Exports, default_exports, parse_line, read_file
+    from qunfs.nfsd.exports import DEFAULT, Export, Exports, default_exports, parse_line, read_file
     from qunfs.nfsd.server import parse_listen
     from qunfs.protocol.model.operation import Credentials
 
+    def from_options() -> list[Export]:
+        if not (export or exports):
+            return default_exports(Credentials(os.getuid(), os.getgid(), tuple(os.getgroups())))
+        found = [one for line in export or [] for one in parse_line(line)]
+        if not (found or exports):
+            raise LocalError(f"--export: exports nothing; give a line like: {DEFAULT}")
+        return found
+
+    def with_file(given: list[Export]) -> Exports:
+        every = Exports(given + (read_file(exports) if exports else []))
+        return every if snapshot is None and loaded.client(client).rights == "rw" else every.read_only()
+
     try:
         host, port = parse_listen(listen)
-        given = [one for line in export or [] for one in parse_line(line)]
+        given = from_options()
     except LocalError as error:
         raise typer.BadParameter(str(error)) from error
-    given += read_file(exports) if exports else []
-    if not (export or exports):
-        given = default_exports(Credentials(os.getuid(), os.getgid(), tuple(os.getgroups())))
-    if not given:
-        raise typer.BadParameter(f"--export: exports nothing; give a line like: {DEFAULT}")
     if snapshot is not None and (metrics or contents or standby):
         raise typer.BadParameter("--snapshot goes with none of --metrics, --contents and --standby; leave those out")
     loaded = cluster.load(directory)
     name = loaded.client(client).name
     folder = loaded.contents_directory(name) if contents is None else absolute(contents)
-    exported = Exports(given) if loaded.client(client).rights == "rw" else Exports(given).read_only()
     how = (standby, not nodeleg, portmapper, grace, metrics, snapshot)
-    serve(NfsRequest(loaded, name, folder, wait, host, port, exported, *how))
+    serve(NfsRequest(loaded, name, folder, wait, host, port, with_file(given), *how, lambda: with_file(from_options())))

@@ -64,9 +64,9 @@ def expected_error(group: BaseExceptionGroup[BaseException]) -> LocalError:
     return LocalError(in_words(main_error(expected)))
 
 
-async def stop_on_signals(scope: trio.CancelScope, doing: str) -> None:
+async def stop_on_signals(scope: trio.CancelScope, doing: str, *, on_hangup: bool = True) -> None:
     """Stop at the first signal; others that follow, as from a terminal that closes, must not cut that short."""
-    hangs_up = signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN  # it does not under nohup(1)
+    hangs_up = on_hangup and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN  # it does not under nohup(1)
     ending = (signal.SIGTERM, signal.SIGINT, *((signal.SIGHUP,) if hangs_up else ()))
     for number in ending:  # what the receiver restores when it is done
         signal.signal(number, signal.SIG_IGN)

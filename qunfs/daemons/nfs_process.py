@@ -7,6 +7,7 @@ import os
 import resource
 import secrets
 import shlex
+import signal
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
@@ -84,10 +85,12 @@ class NfsRequest:
     grace_seconds: float
     metrics: str | None = None
     snapshot: str | None = None
+    reread_exports: Callable[[], Exports] | None = None
 
 
 def serve(request: NfsRequest) -> None:
     """Until SIGTERM or SIGINT.  Raises LocalError."""
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # It must not kill a server that is starting or stopping.
     key = load_key(request.cluster.directory)
     with client_daemon(request.cluster, Announcer(None)) as throttle:
         raise_descriptor_limit()
@@ -100,11 +103,11 @@ def serve(request: NfsRequest) -> None:
 async def _run_snapshot(request: NfsRequest, name: str, key: bytes, throttle: Throttle) -> None:
     """Serve a snapshot, without locks.  Ids are the same in all snapshots, so each has its own key for handles."""
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(stop_on_signals, nursery.cancel_scope, "stopping")
+        nursery.start_soon(_handle_signals, request, nursery)
         nursery.start_soon(tell_counts, throttle)
         async with open_snapshot(request.cluster, request.client, name) as opened:
             log.info("showing snapshot %s", opened.snapshot)
-            access = Access(request.exports.read_only(), blake3(opened.snapshot.listing.name, key=key).digest())
+            access = Access(request.exports, blake3(opened.snapshot.listing.name, key=key).digest())
             with contextlib.closing(ContentStore(opened.folder)) as store:
                 async with store.serving(), replicating(opened.access, opened.folder) as replication:
                     data, own = (
@@ -122,7 +125,7 @@ async def _tend_snapshot(opened: Opened, record: mounts.MountRecord) -> None:
 async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
     core = HoldingClient(request.cluster, request.client, REGISTRY, HISTORIES_KEPT)
     async with core.running(outlasts_cancellation=True), trio.open_nursery() as nursery:
-        nursery.start_soon(stop_on_signals, nursery.cancel_scope, "stopping")
+        nursery.start_soon(_handle_signals, request, nursery)
         nursery.start_soon(tell_counts, throttle)
         service = MetadataService(core, request.cluster.n, secrets.randbits)
         await await_quorum(core, service, request.client, request.wait_seconds, Announcer(None))
@@ -146,6 +149,22 @@ async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
                 manager = LockManager(locks.locker, who, request.contents, callbacks, request.grace_seconds)
                 server = NfsServer(locks.service, access, locks.data, own, _bounds(), manager)
                 await _serve(request, server, partial(_tend, request, core, server, blocks))
+
+
+async def _handle_signals(request: NfsRequest, nursery: trio.Nursery) -> None:
+    """Reload the exports on SIGHUP, and cancel the nursery on SIGTERM or SIGINT."""
+    nursery.start_soon(partial(stop_on_signals, nursery.cancel_scope, "stopping", on_hangup=False))
+    read = request.reread_exports or (lambda: request.exports)
+    with trio.open_signal_receiver(signal.SIGHUP) as hangups:
+        async for _ in hangups:
+            try:
+                exports = await trio.to_thread.run_sync(read, abandon_on_cancel=True)  # DNS may be slow.
+            except LocalError as error:
+                log.warning("the old exports stay in force: %s", error)
+            else:
+                request.exports.update(exports.given)
+                _warn_of_exports(request)
+                log.info("exports reloaded")
 
 
 def _bounds() -> Bounds:
@@ -217,13 +236,25 @@ async def _serve(request: NfsRequest, server: NfsServer, tend: Callable[[mounts.
 
 async def _warn(request: NfsRequest, server: NfsServer) -> None:
     """Of what the operator may not have meant."""
-    exports = request.exports.given
     if not ipaddress.ip_address(request.host).is_loopback:
         log.warning(
             "%s is not loopback: NFS is not encrypted, and AUTH_SYS believes whichever user a client names; "
             "use it on a trusted network only",
             request.host,
         )
+    _warn_of_exports(request)
+    for path in request.exports.by_path:
+        try:
+            await server.mounts.root_of(path)
+        except StatusError as error:
+            log.warning("export %s cannot be mounted (%s): make it a directory", os.fsdecode(path), error)
+
+
+def _warn_of_exports(request: NfsRequest) -> None:
+    exports = request.exports.given
+    if ignored := sorted({option for export in exports for option in export.ignored}):
+        log.info("ignoring export options that have no effect here: %s", ", ".join(ignored))
+    if not ipaddress.ip_address(request.host).is_loopback:
         if all(export.network.is_loopback for export in exports):
             log.warning("nothing is exported to other machines: add --export '/ NETWORK(rw)'")
     elif not any(_is_for_loopback(export) for export in exports):
@@ -232,11 +263,6 @@ async def _warn(request: NfsRequest, server: NfsServer) -> None:
         log.info("any user of this machine can act as any other in these files; an export without insecure ends that")
     for surprise in surprises(exports):
         log.warning("%s", surprise)
-    for path in request.exports.by_path:
-        try:
-            await server.mounts.root_of(path)
-        except StatusError as error:
-            log.warning("export %s cannot be mounted (%s): make it a directory", os.fsdecode(path), error)
 
 
 def _is_for_loopback(export: Export) -> bool:

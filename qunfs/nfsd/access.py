@@ -41,6 +41,7 @@ class Access:
     def __init__(self, exports: Exports, key: bytes) -> None:
         self.exports: Final = exports
         self.handles: Final = Handles(key, exports.by_path)
+        exports.on_update.append(lambda: self.handles.accept(exports.by_path))
         self._groups: Recent[int, tuple[float, tuple[int, ...]]] = Recent(_USERS_KEPT)
 
     async def grant(self, call: RpcCall, handle: bytes, *, to_change: bool = False) -> Grant:

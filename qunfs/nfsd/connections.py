@@ -155,6 +155,13 @@ class Connections:
             for address in sorted(groups, key=str)
         ]
 
+    def review(self) -> None:
+        """Close the connections whose admission has changed.  Their clients reconnect, and are judged again."""
+        for crowd, was_admitted in ((self._clients, True), (self._strangers, False)):
+            for address in [one for one in crowd.groups if self._admission.admits(one) != was_admitted]:
+                for connection in list(crowd.groups[address]):
+                    self._drop(connection, "the exports have changed")
+
     async def serve(self, listener: socket.socket, opens_at: Callable[[Address], float] = lambda _: 0.0) -> None:
         """Until cancelled.  ``opens_at``: from when on a new connection to an address of this machine is read."""
         listener.setblocking(False)

@@ -3,9 +3,11 @@
 import codecs
 import difflib
 import ipaddress
+import logging
 import os
 import re
-from collections.abc import Iterable, Iterator
+import socket
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -14,6 +16,8 @@ from qunfs.nfsd.rpc import Address
 from qunfs.objects.attributes import ID_MAX
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
+
+log = logging.getLogger("qunfs.nfs")
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
@@ -29,6 +33,8 @@ _BEFORE_COMMENT: Final = re.compile(r'(?:"[^"]*"?|[^"#])*')
 _WORD: Final = re.compile(r'(?:"[^"]*"|[^"\s])+')
 _OCTAL: Final = re.compile(rb"\\([0-3][0-7]{2})")
 _CLIENT: Final = re.compile(r"([^()]+)(?:\(([^()]*)\))?")
+_HOST_NAME: Final = re.compile(r"([\w-]{1,63}\.)*(?!(\d+|0x[\da-f]+)\.?$)[\w-]{1,63}\.?", re.ASCII)
+"""The last label is not a number, because the resolver would read a mistyped 192.0.2 as 192.0.0.2."""
 _NUMBER: Final = re.compile(r"[0-9]{1,10}")
 _IDS: Final = ("anonuid", "anongid")
 _FLAGS: Final[dict[str, dict[str, bool]]] = {
@@ -45,6 +51,11 @@ _FLAGS: Final[dict[str, dict[str, bool]]] = {
     "no_subtree_check": {},
     "sec=sys": {},
 }
+_IGNORED: Final = re.compile(
+    r"async|subtree_check|nordirplus|(no_)?(wdelay|acl|pnfs|auth_nlm)|(no)?(hide|crossmnt)|(in)?secure_locks"
+    r"|(mp|mountpoint)(=.+)?|(fsid|refer|replicas|reexport)=.+"
+    r"|sec=(\w+:)*sys(:\w+)*|xprtsec=(\w+:)*none(:\w+)*"  # These offer a choice that includes plain AUTH_SYS.
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,19 +76,28 @@ class Export:
     """If set, only root and this user of the server's machine are served, and the user can act as nobody else."""
     client: str = field(default="", compare=False)
     """The network as it was written."""
+    ignored: tuple[str, ...] = field(default=(), compare=False)
+    """The options that have no effect here."""
 
 
 class Exports:
     """All exports of a server."""
 
     def __init__(self, exports: Iterable[Export]) -> None:
-        self.given: Final = list(exports)
+        self.on_update: Final[list[Callable[[], None]]] = []
+        self.update(exports)
         owners = [export.private_to.uid for export in self.given if export.private_to is not None]
         self.users: Final = frozenset([0, *owners] if owners else [])
         """If there are any, nobody else is served."""
-        self.by_path: Final[dict[bytes, list[Export]]] = {}
+
+    def update(self, exports: Iterable[Export]) -> None:
+        """Replace all exports, and call the functions in ``on_update``."""
+        self.given = list(exports)
+        self.by_path: dict[bytes, list[Export]] = {}
         for export in sorted(self.given, key=lambda one: -one.network.prefixlen):
             self.by_path.setdefault(export.path, []).append(export)
+        for callback in self.on_update:
+            callback()
 
     def find(self, path: bytes, address: Address) -> Export | None:
         """Of the exports of exactly this path to an address, that to the smallest network."""
@@ -127,58 +147,84 @@ def read_file(path: Path) -> list[Export]:
     if b"\0" in data:
         raise LocalError(f"{path}: not text; save it as UTF-8")
     exports: list[Export] = []
-    begun = ""
+    entry: list[tuple[str, str]] = []
     for number, raw in enumerate([*data.removeprefix(codecs.BOM_UTF8).splitlines(), b""], 1):
         line = _without_comment(os.fsdecode(raw))
-        if line.endswith("\\"):
-            begun += line[:-1] + " "
-        else:
-            exports += parse_line(begun + line, f"{path}, line {number}")
-            begun = ""
+        entry += _words(line.removesuffix("\\"), f"{path}, line {number}")
+        if not line.endswith("\\"):
+            exports += _exports_of(entry)
+            entry = []
     if not exports:
         raise LocalError(f"{path}: exports nothing; add a line like: {DEFAULT}")
     return exports
 
 
 def parse_line(line: str, where: str = "--export") -> list[Export]:
-    """``PATH CLIENT(OPTION,...) ...``.  Raises LocalError, which begins with ``where``."""
-    try:
-        words = _words(_without_comment(line))
-        return list(_exports_of(*words)) if words else []
-    except ValueError as error:
-        raise LocalError(f"{where}: {error}") from error
+    """Parse ``PATH [-OPTION,...] CLIENT(OPTION,...) ...``.  Raises LocalError, which begins with ``where``."""
+    return list(_exports_of(_words(_without_comment(line), where)))
 
 
 def _without_comment(line: str) -> str:
     return next(_BEFORE_COMMENT.finditer(line))[0].strip()
 
 
-def _words(line: str) -> list[str]:
+def _words(line: str, where: str) -> list[tuple[str, str]]:
+    """Split a line into words.  Each keeps its location, because an entry can span lines."""
     if line.count('"') % 2:
-        raise ValueError('a quotation does not end: add a "')
-    return [word.replace('"', "") for word in _WORD.findall(line)]
+        raise LocalError(f'{where}: a quotation does not end: add a "')
+    return [(word.replace('"', ""), where) for word in _WORD.findall(line)]
 
 
-def _exports_of(text: str, *clients: str) -> Iterator[Export]:
+def _exports_of(entry: list[tuple[str, str]]) -> Iterator[Export]:
+    if not entry:
+        return
+    (text, where), *clients = entry
+    try:
+        path, defaults = _path(text), ""
+        if all(word.startswith("-") for word, _ in clients):
+            raise ValueError(f"{text!r} is exported to nobody: add a client, such as 192.0.2.0/24(rw)")
+        for word, where in clients:
+            if word.startswith("-"):
+                defaults += word[1:].lower() + ","
+                _options(defaults)  # Report a mistake on this line, not on the client's.
+            elif found := _CLIENT.fullmatch(word.lower()):
+                options = _options(defaults + (found[2] or ""))
+                yield from (Export(path, one, client=found[1], **options) for one in _networks(found[1], where))
+            else:
+                raise ValueError(f"{word[:80]!r}: write CLIENT(OPTION,OPTION) without blanks, such as 192.0.2.0/24(rw)")
+        if word.startswith("-"):
+            raise ValueError(f"{word[:80]!r} applies to no client: put default options before the clients")
+    except ValueError as error:
+        raise LocalError(f"{where}: {error}") from error
+
+
+def _path(text: str) -> bytes:
     names = names_in(_OCTAL.sub(lambda digits: bytes([int(digits[1], 8)]), os.fsencode(text)))
     if not text.startswith("/") or b".." in names or len(joined(names)) > PATH_BYTES_MAX:
         raise ValueError(f"{text[:80]!r}: a path begins with /, has no .. and is at most {PATH_BYTES_MAX} bytes long")
-    if not clients:
-        raise ValueError(f"{text!r} is exported to nobody: add a client, such as 192.0.2.0/24(rw)")
-    for client in clients:
-        found = _CLIENT.fullmatch(client.lower())
-        if found is None:
-            raise ValueError(f"{client[:80]!r}: write CLIENT(OPTION,OPTION) without blanks, such as 192.0.2.0/24(rw)")
-        options = _options(found[2] or "")
-        for network in _NAMED.get(found[1], (found[1],)):
-            yield Export(joined(names), _network(network), client=found[1], **options)
+    return joined(names)
 
 
-def _network(text: str) -> Network:
+def _networks(client: str, where: str) -> list[Network]:
+    if client in _FLAGS:
+        raise ValueError(f"{client!r} is an option: write CLIENT({client})")
+    texts = _NAMED.get(client) or (_resolve(client, where) if _HOST_NAME.fullmatch(client) else [client])
     try:
-        return ipaddress.ip_network(text, strict=False)
+        return [ipaddress.ip_network(text, strict=False) for text in texts]
     except ValueError:
-        raise ValueError(f"{text[:80]!r}: give an address, a network, localhost or *; names are not resolved") from None
+        advice = "give a host name, an address, a network or *; wildcard names, netgroups and gss/ are not supported"
+        raise ValueError(f"{client[:80]!r}: {advice}") from None
+
+
+def _resolve(name: str, where: str) -> list[str]:
+    """Return a host's addresses.  A retired host must not stop the server, nor a DNS outage shut clients out."""
+    try:
+        return sorted({str(found[4][0]) for found in socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)})
+    except OSError as error:
+        if error.errno not in (socket.EAI_NONAME, socket.EAI_NODATA):
+            raise ValueError(f"cannot look up {name!r}: {error.strerror}; check DNS, or give an address") from None
+    log.warning("%s: skipping the unknown host %r; correct the name, or give an address", where, name)
+    return []
 
 
 def _options(text: str) -> dict[str, Any]:
@@ -191,6 +237,10 @@ def _options(text: str) -> dict[str, Any]:
             options[name] = int(value)
         elif option in _FLAGS:
             options |= _FLAGS[option]
+        elif _IGNORED.fullmatch(option):
+            options["ignored"] = (*options.get("ignored", ()), option)
+        elif name in ("sec", "xprtsec", "security_label"):
+            raise ValueError(f"{option[:80]}: qunfs has only sec=sys, without TLS or labels; remove it if that will do")
         else:
             known = [*_FLAGS, *_IDS]
             near = difflib.get_close_matches(name[:80], known, 1)

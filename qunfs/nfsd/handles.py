@@ -32,9 +32,14 @@ class Handles:
 
     def __init__(self, key: bytes, paths: Iterable[bytes]) -> None:
         self._key = key
-        self.fsid: Final = {path: int.from_bytes(blake2b(path, digest_size=8, key=key).digest()) for path in paths}
-        """To clients each export is a file system of its own."""
-        self._paths = {fsid: path for path, fsid in self.fsid.items()}
+        self.fsid: Final[dict[bytes, int]] = {}
+        """To clients each export is a file system of its own.  Removed exports stay here for calls in progress."""
+        self.accept(paths)
+
+    def accept(self, paths: Iterable[bytes]) -> None:
+        """Accept the handles of these paths, and no others."""
+        self._paths = {int.from_bytes(blake2b(path, digest_size=8, key=self._key).digest()): path for path in paths}
+        self.fsid.update({path: fsid for fsid, path in self._paths.items()})
 
     def make(self, path: bytes, root: int, obj: int) -> bytes:
         """The handle of an object that was reached from an export."""

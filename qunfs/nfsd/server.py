@@ -59,6 +59,7 @@ class NfsServer:
         self._programs = [nfs_program(service, access, data, locks), self.mounts.program, *self._lock_programs]
         self.dispatcher: Final = Dispatcher(self._programs)
         self.connections: Final = Connections(self.dispatcher, self._admits, bounds, self._users)
+        access.exports.on_update.append(self.connections.review)
 
     async def serve(self, listener: socket.socket) -> None:
         """Until cancelled."""

@@ -93,7 +93,27 @@ def test_it_warns_of_exports_that_nobody_can_mount(machine):
         server.mount_command()
         server.says("add --listen")
         server.says("export /missing cannot be mounted")
-        assert server.end(signal.SIGHUP) == 0
+        server.process.send_signal(signal.SIGHUP)
+        server.says("exports reloaded")
+        assert server.end() == 0
+
+
+async def test_sighup_reloads_the_exports_unless_the_file_is_bad(machine, tmp_path):
+    def reload(text, logged):
+        (tmp_path / "exports").write_text(text)
+        server.process.send_signal(signal.SIGHUP)
+        server.says(logged)
+
+    (tmp_path / "exports").write_text("/ -async localhost(rw,no_root_squash,insecure,fsid=0)")
+    with machine.nfs(*ANY_PORT, "--exports", tmp_path / "exports") as server, trio.socket.socket() as sock:
+        await sock.connect(("127.0.0.1", int(re.search(r"port=(\d+)", server.mount_command())[1])))
+        assert server.log().count("no effect here: async, fsid=0\n") == 1
+        link = Link(sock, Caller(None))
+        top = ok(await link.call("mnt", b"/")).handle
+        reload("/ localhost(insecure)\n/a *(wr)", f"stay in force: {tmp_path}/exports, line 2")
+        ok(await link.call("mkdir", top, b"before"))
+        reload("/ localhost(insecure)", "exports reloaded")
+        assert (await link.call("mkdir", top, b"after")).status == "ROFS"
 
 
 def test_it_warns_of_overlaps_and_of_trusting_all_users(machine):

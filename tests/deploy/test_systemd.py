@@ -33,7 +33,9 @@ def test_upkeep_with_a_unit_comes_and_goes_with_the_servers(hosts: Hosts) -> Non
     run = booted(hosts)
     run(deployed("-b 0 --contents replicated --times gc_every=1s") + "; qunfs up /srv/c")
     eventually(lambda: "gc: 0 files" in run("journalctl -u qunfs-upkeep"))
-    run("systemctl start qunfs-nfs; exec 3<>/dev/tcp/127.0.0.1/2049; systemctl stop qunfs-nfs")
+    run("systemctl start qunfs-nfs; exec 3<>/dev/tcp/127.0.0.1/2049; systemctl reload qunfs-nfs")
+    eventually(lambda: "exports reloaded" in run("journalctl -u qunfs-nfs"))
+    run("systemctl is-active qunfs-nfs; systemctl stop qunfs-nfs")
     run("qunfs down /srv/c; ! systemctl is-active qunfs-upkeep")
     eventually(lambda: "upkeep stops" in run("journalctl -u qunfs-upkeep"))
     assert run("find /srv/c ! -user daemon -o -name 'upkeep.*'") == ""

@@ -1,5 +1,6 @@
 """Files of exports as people save them, and the key of the handles."""
 
+import socket
 from ipaddress import ip_address
 
 import pytest
@@ -18,6 +19,36 @@ TEXT = """\
 
   /last localhost(rw)"""
 MEANT = ["/büro 192.0.2.0/24(rw) ::1", "/public *(ro,root_squash,secure,anonuid=65534)", "/last localhost(rw)"]
+HOSTS = {"ann": ["192.0.2.7", "2001:db8::7"], "3com.example.org": ["192.0.2.8"]}
+
+
+@pytest.fixture(autouse=True)
+def resolver(monkeypatch):
+    def getaddrinfo(name, *_, **__):
+        if name not in HOSTS:
+            raise socket.gaierror(socket.EAI_AGAIN if name == "outage" else socket.EAI_NONAME, "no answer")
+        return [(0, 0, 0, "", (address, 0)) for address in HOSTS[name]]
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+
+
+@pytest.mark.parametrize(
+    ("written", "meant"),
+    [
+        ("Ann(rw) 3com.example.org", "192.0.2.7(rw) 2001:db8::7(rw) 192.0.2.8"),
+        ("::1 -rw,async ::2 ::3(ro) -insecure ::4()", "::1 ::2(rw) ::3 ::4(rw,insecure)"),
+        ("*(rw,async,wdelay,no_wdelay,fsid=0,crossmnt,nohide,subtree_check,insecure_locks,mp,no_acl)", "*(rw)"),
+        ("*(fsid=root,mountpoint=/srv,sec=krb5p:sys,xprtsec=none:tls)", "*"),
+    ],
+)
+def test_entries_written_for_the_kernels_server(written, meant):
+    assert parse_line(f"/a {written}") == parse_line(f"/a {meant}")
+
+
+def test_an_unknown_host_is_skipped_with_a_warning(tmp_path, caplog):
+    (tmp_path / "exports").write_text("/a ::1\n/b retired(rw) ::2")
+    assert read_file(tmp_path / "exports") == exports_of("/a ::1", "/b ::2").given
+    assert "line 2: skipping the unknown host 'retired'" in caplog.text
 
 
 @pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
@@ -41,9 +72,18 @@ def test_paths(written, path):
         (b"\n/a\n", "line 2: .*exported to nobody"),
         (b"/a 192.0.2.1 (rw)", "without blanks"),
         (b"/a *(rw, insecure)", "without blanks"),
-        (b"/a laptop(rw)", "names are not resolved"),
+        (b"/a outage(rw)", "line 1: cannot look up 'outage'"),
+        (b"/a \\\n ::1(wr) \\\n ::2", "line 2: unknown option"),
+        (b"/a -wr \\\n ::1", "line 1: unknown option"),
+        (b"/a -rw", "exported to nobody"),
+        (b"/a ::1 -all_squash", "before the clients"),
+        (b"/a ::1 rw", "is an option"),
+        *[(b"/a " + client, "give a host name") for client in (b"192.0.2", b"192.0.2.256", b"0x7f", b"a..b")],
+        *[(b"/a " + client, "not supported") for client in (b"*.example.org", b"@staff", b"gss/krb5")],
         (b"/a *(no_rootsquash)", "did you mean no_root_squash"),
-        (b"/a *(sec=krb5)", "unknown option"),
+        (b"/a *(sec=krb5)", "only sec=sys"),
+        (b"/a *(sec=sys,ro,sec=krb5p,rw)", "only sec=sys"),
+        (b"/a -xprtsec=tls:mtls *", "without TLS"),
         (b"/a *(anonuid=4294967295)", "give a number"),
         (b"a *", "begins with /"),
         (b"/a/\\056. *", r"has no \.\."),
