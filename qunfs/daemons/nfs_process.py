@@ -50,6 +50,7 @@ from qunfs.nfsd.handles import load_key
 from qunfs.nfsd.locks.callbacks import Callbacks
 from qunfs.nfsd.locks.locking import server_locks
 from qunfs.nfsd.locks.manager import LockManager
+from qunfs.nfsd.locks.read_only import read_only_locks
 from qunfs.nfsd.overlaps import surprises
 from qunfs.nfsd.portmap import PORTMAP_PORT
 from qunfs.nfsd.server import NfsServer, listen
@@ -101,7 +102,7 @@ def serve(request: NfsRequest) -> None:
 
 
 async def _run_snapshot(request: NfsRequest, name: str, key: bytes, throttle: Throttle) -> None:
-    """Serve a snapshot, without locks.  Ids are the same in all snapshots, so each has its own key for handles."""
+    """Serve a snapshot.  Ids are the same in all snapshots, so each has its own key for handles."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_handle_signals, request, nursery)
         nursery.start_soon(tell_counts, throttle)
@@ -110,11 +111,10 @@ async def _run_snapshot(request: NfsRequest, name: str, key: bytes, throttle: Th
             access = Access(request.exports, blake3(opened.snapshot.listing.name, key=key).digest())
             with contextlib.closing(ContentStore(opened.folder)) as store:
                 async with store.serving(), replicating(opened.access, opened.folder) as replication:
-                    data, own = (
-                        FileData(opened.service, store, None, replication),
-                        Credentials(os.getuid(), os.getgid()),
-                    )
-                    server = NfsServer(opened.service, access, data, own, _bounds())
+                    data = FileData(opened.service, store, None, replication)
+                    own = Credentials(os.getuid(), os.getgid())
+                    locks = read_only_locks(access, Callbacks(request.host, PORTMAP_PORT))
+                    server = NfsServer(opened.service, access, data, own, _bounds(), lock_programs=[locks])
                     await _serve(replace(request, contents=opened.folder), server, partial(_tend_snapshot, opened))
 
 
@@ -226,10 +226,7 @@ async def _serve(request: NfsRequest, server: NfsServer, tend: Callable[[mounts.
                 log.info("locks are for other machines: a mount on this one needs nolock (docs/guides/nfs.md)")
             nursery.start_soon(tend, record)
             log.info("serving %s as %s, contents in %s", url, request.client, request.contents)
-            print(
-                mount_command(request.exports, request.host, port, bool(request.portmapper) and not request.snapshot),
-                flush=True,
-            )
+            print(mount_command(request.exports, request.host, port, bool(request.portmapper)), flush=True)
             tell_ready(f"serving {url}")
             await server.serve(listener)
 

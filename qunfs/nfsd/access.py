@@ -41,15 +41,22 @@ class Access:
     def __init__(self, exports: Exports, key: bytes) -> None:
         self.exports: Final = exports
         self.handles: Final = Handles(key, exports.by_path)
-        exports.on_update.append(lambda: self.handles.accept(exports.by_path))
+        self._ever_exported = Exports(exports.given)
+        exports.on_update.append(self._exports_changed)
         self._groups: Recent[int, tuple[float, tuple[int, ...]]] = Recent(_USERS_KEPT)
 
-    async def grant(self, call: RpcCall, handle: bytes, *, to_change: bool = False) -> Grant:
-        """Check a handle in a call."""
+    def _exports_changed(self) -> None:
+        self.handles.add(self.exports.by_path)
+        self._ever_exported.update(dict.fromkeys([*self.exports.given, *self._ever_exported.given]))
+
+    async def grant(self, call: RpcCall, handle: bytes, *, to_change: bool = False, or_removed: bool = False) -> Grant:
+        """Check a handle in a call.  ``or_removed`` lets a client report and end its lost locks on a removed export."""
         path, root, obj = self.handles.open_untrusted(handle)
         export = self.exports.find(path, call.peer.address)
+        if export is None and or_removed:
+            export = self._ever_exported.find(path, call.peer.address)
         if export is None:
-            raise StatusError(nfsstat3.NFS3ERR_ACCES)
+            raise StatusError(nfsstat3.NFS3ERR_ACCES if path in self.exports.by_path else nfsstat3.NFS3ERR_STALE)
         credentials = await self.user(call, export)
         if to_change and not export.writable:
             raise StatusError(nfsstat3.NFS3ERR_ROFS)

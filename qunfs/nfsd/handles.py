@@ -33,13 +33,13 @@ class Handles:
     def __init__(self, key: bytes, paths: Iterable[bytes]) -> None:
         self._key = key
         self.fsid: Final[dict[bytes, int]] = {}
-        """To clients each export is a file system of its own.  Removed exports stay here for calls in progress."""
-        self.accept(paths)
+        """To clients each export is a file system of its own."""
+        self.add(paths)
 
-    def accept(self, paths: Iterable[bytes]) -> None:
-        """Accept the handles of these paths, and no others."""
-        self._paths = {int.from_bytes(blake2b(path, digest_size=8, key=self._key).digest()): path for path in paths}
-        self.fsid.update({path: fsid for fsid, path in self._paths.items()})
+    def add(self, paths: Iterable[bytes]) -> None:
+        for path in paths:
+            self.fsid[path] = int.from_bytes(blake2b(path, digest_size=8, key=self._key).digest())
+        self._paths = {fsid: path for path, fsid in self.fsid.items()}
 
     def make(self, path: bytes, root: int, obj: int) -> bytes:
         """The handle of an object that was reached from an export."""

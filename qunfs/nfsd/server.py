@@ -4,6 +4,7 @@ import contextlib
 import errno
 import ipaddress
 import socket
+from collections.abc import Sequence
 from typing import Final
 
 import trio
@@ -20,7 +21,7 @@ from qunfs.nfsd.new_addresses import NewAddresses
 from qunfs.nfsd.nfs_program import nfs_program
 from qunfs.nfsd.portmap import PORTMAP_PORT, Entry, Portmapper, entries_of
 from qunfs.nfsd.portmap_registration import keep_registered
-from qunfs.nfsd.rpc import Dispatcher
+from qunfs.nfsd.rpc import Dispatcher, Program
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
 
@@ -50,12 +51,13 @@ class NfsServer:
         own: Credentials,
         bounds: Bounds = DEFAULT_BOUNDS,
         locks: LockManager | None = None,
+        lock_programs: Sequence[Program] = (),
     ) -> None:
         self._data, self._locks, self._admits = data, locks, access.exports.admits
         self._users = access.exports.users
         self._portmap_bounds = Bounds(connections=bounds.few, buffered_bytes=_PORTMAP_BYTES)
         self.mounts: Final = Mounts(service, access, own)
-        self._lock_programs = LockPrograms(service, access, locks).programs if locks else []
+        self._lock_programs = LockPrograms(service, access, locks).programs if locks else list(lock_programs)
         self._programs = [nfs_program(service, access, data, locks), self.mounts.program, *self._lock_programs]
         self.dispatcher: Final = Dispatcher(self._programs)
         self.connections: Final = Connections(self.dispatcher, self._admits, bounds, self._users)

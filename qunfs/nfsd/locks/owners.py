@@ -69,6 +69,8 @@ class Origin(NamedTuple):
     secure: bool = False
     """This is true if the export demands a privileged port."""
     is_monitored: bool = True
+    export: bytes = b""
+    """The exported path through which the lock was taken."""
 
 
 Doomed = Callable[[Host, Origin], bool]
