@@ -57,6 +57,7 @@ class Client:
     """It has called SHARE or NM_LOCK."""
     doubted: dict[int, list[Lock]] = field(default_factory=dict)
     """By file, the ranges that it has yet to reclaim in a review."""
+    last_review: float = -math.inf
     next_review: float = -math.inf
 
     def moved(self) -> None:
@@ -161,7 +162,7 @@ class Monitor:
         if lost or held:
             for lock in (*lost, *held):
                 client.doubted.setdefault(lock.obj, []).append(lock)
-            client.next_review = math.inf
+            client.last_review, client.next_review = trio.current_time(), math.inf
             self._start(partial(self._review, client, lost, bool(held), end))
         client.is_suspect = False
 

@@ -91,10 +91,10 @@ class Site:
         return self.access.handles.make(export, ROOT, self.obj)
 
     @contextlib.asynccontextmanager
-    async def serving(self, grace_s: float = math.inf, **bounds: tuple[int, int]):
+    async def serving(self, grace_s: float = math.inf, host: str = "127.0.0.1", **bounds: tuple[int, int]):
         """One life of the server; gives the clients ann and bob."""
-        with contextlib.closing(ContentStore(self.folder)) as store, listen("127.0.0.1", 0) as listener:
-            callbacks = Callbacks("127.0.0.1", self._portmap_port)
+        with contextlib.closing(ContentStore(self.folder)) as store, listen(host, 0) as listener:
+            callbacks = Callbacks(host, self._portmap_port)
             async with server_locks(self.house.service, self.house.core.client, store, FileData) as locks:
                 self.service = locks.service
                 self.locks = LockManager(locks.locker, ROOT_USER, self.folder, callbacks, grace_s, LockBounds(**bounds))

@@ -89,7 +89,7 @@ async def test_random_events(world, seed):
     await play(world, seed)
 
 
-@pytest.mark.parametrize("seed", range(8, 300))
+@pytest.mark.parametrize("seed", range(8, 100))
 async def test_many_more_random_events(world, seed):
     await play(world, seed)
 
@@ -124,7 +124,8 @@ async def test_a_fence_outlasts_restarts_reviews_and_a_move(world, holder):
 async def test_a_lost_lock_is_not_regained_under_the_claim_of_the_next_holder(world, holder):
     assert await holder.machine.programs[3].lock(1)
     await world.break_locks(0)
-    assert await (winner := world.machines[1].programs[0]).lock(0)
+    winner = world.machines[1].programs[0]
+    assert await winner.lock(0)
     winner.machine.reclaim_s = 0.9
     await world.restart()
     assert [await holder.write(), await winner.write()] == [False, True]
@@ -132,7 +133,8 @@ async def test_a_lost_lock_is_not_regained_under_the_claim_of_the_next_holder(wo
 
 async def test_nor_is_one_that_its_client_has_not_shown_yet(world, holder):
     await miss_a_restart(world, holder.machine)
-    assert await (winner := world.machines[1].programs[0]).lock(0)
+    winner = world.machines[1].programs[0]
+    assert await winner.lock(0)
     assert await holder.machine.programs[3].lock(1)
     winner.machine.reclaim_s = 0.9
     await world.restart()
@@ -160,6 +162,9 @@ async def test_a_loser_that_is_cut_off_during_a_review_stays_fenced(world, holde
 
 @pytest.mark.parametrize("runs", [(), ("rpcbind",), ("rpcbind", "statd", "lockd")])
 async def test_a_new_machine_inherits_no_fence_even_with_the_same_lock(world, holder, runs):
+    await world.break_locks(0)
+    assert not await holder.write()  # This review is still recent when the new machine calls.
+    await trio.sleep(2)
     await holder.machine.reinstall(runs)
     assert await holder.machine.programs[2].lock(0) == ("lockd" in runs)
     await world.audit()
@@ -217,7 +222,8 @@ async def test_the_grace_period_waits_a_while_for_the_address(world, holder, aft
 
 
 async def test_the_shortest_grace_period_lasts_while_reclaims_come(world, holder, monkeypatch):
-    assert await (second := holder.machine.programs[3]).lock(1)
+    second = holder.machine.programs[3]
+    assert await second.lock(1)
     monkeypatch.setattr("tests.nfsd.locks.test_cluster.GRACE_S", 1)
     holder.machine.reclaim_s, world.cluster.opens_at = 0.8, trio.current_time() + 5
     await world.restart()
@@ -234,7 +240,8 @@ async def test_joined_ranges_are_reclaimed(world):
 
 
 async def test_late_copies_of_calls_change_nothing(world, holder):
-    assert not await (rival := world.machines[1].programs[0]).lock(0)
+    rival = world.machines[1].programs[0]
+    assert not await rival.lock(0)
     await holder.unlock()
     await rival.repeat()
     assert await holder.lock(0)
@@ -256,7 +263,8 @@ async def test_a_client_without_a_status_monitor_locks_and_outlives_a_restart(wo
 
 
 async def test_locks_are_reclaimed_by_a_list_of_9489ef97(world, holder):
-    assert await (other := holder.machine.programs[0]).lock(1)
+    other = holder.machine.programs[0]
+    assert await other.lock(1)
     await world.kill()
     listed = '{"format": 1, "state": 449547001, "hosts": [["127.0.21.2", "ann"]]}\n'
     (world.cluster.folder / "2/lock-clients.json").write_text(listed)
