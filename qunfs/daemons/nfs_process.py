@@ -2,6 +2,7 @@
 
 import contextlib
 import ipaddress
+import itertools
 import logging
 import os
 import resource
@@ -154,7 +155,7 @@ async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
 async def _handle_signals(request: NfsRequest, nursery: trio.Nursery) -> None:
     """Reload the exports on SIGHUP, and cancel the nursery on SIGTERM or SIGINT."""
     nursery.start_soon(partial(stop_on_signals, nursery.cancel_scope, "stopping", on_hangup=False))
-    read = request.reread_exports or (lambda: request.exports)
+    read, versions = request.reread_exports or (lambda: request.exports), itertools.count(2)
     with trio.open_signal_receiver(signal.SIGHUP) as hangups:
         async for _ in hangups:
             try:
@@ -164,7 +165,7 @@ async def _handle_signals(request: NfsRequest, nursery: trio.Nursery) -> None:
             else:
                 request.exports.update(exports.given)
                 _warn_of_exports(request)
-                log.info("exports reloaded")
+                log.info("exports reloaded (version %d)", next(versions))  # The log holds back equal lines.
 
 
 def _bounds() -> Bounds:

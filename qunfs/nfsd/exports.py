@@ -84,7 +84,7 @@ class Exports:
     """All exports of a server."""
 
     def __init__(self, exports: Iterable[Export]) -> None:
-        self.on_update: Final[list[Callable[[], None]]] = []
+        self.on_update: Final[list[Callable[[], object]]] = []
         self.update(exports)
         owners = [export.private_to.uid for export in self.given if export.private_to is not None]
         self.users: Final = frozenset([0, *owners] if owners else [])

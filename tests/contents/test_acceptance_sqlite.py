@@ -10,14 +10,12 @@ import pytest
 from qunfs.block_server.supervisor import pid_file
 from qunfs.host import processes
 from tests.contents import sqlite_writer
-from tests.nfsd.guest import HOST, booted, require
+from tests.nfsd.guest import HOST, booted
 from tests.nfsd.guest_python import PYTHON, interpreter
-from tests.nfsd.locks.machine import machine_apart
-from tests.nfsd.locks.test_linux import DAEMONS, FILES, LOCKD, PROGRAMS, SEEN_AS, STATD, let_the_guest_be_seen
+from tests.nfsd.locks.test_linux import DAEMONS, FILES, PROGRAMS, SERVER, server_machine
 from tests.support.programs import PATIENCE_S, QUNFS, eventually, needs_fuse
 
 SCRIPT = Path(sqlite_writer.__file__)
-SERVER = ("--client", "client-3", "--portmapper", "serve", "--export", "/ localhost(rw,no_root_squash,insecure)")
 ROWS = 5
 """In one order.  SQLite's waiters have no queue, so writers without an end would starve the slowest."""
 
@@ -127,22 +125,19 @@ def writing(*writers):
 
 @pytest.fixture
 def machine(tmp_path):
-    require(*PROGRAMS)
-    with machine_apart(tmp_path, b=1, t=1, clients=3, contents="replicated") as made:
-        let_the_guest_be_seen(made)
+    with server_machine(tmp_path, b=1, t=1, clients=3, contents="replicated") as made:
         yield made
 
 
 @needs_fuse
 def test_every_acknowledged_row_is_kept(machine):
-    forwards = [f"tcp:{SEEN_AS}:{port}-:{port}" for port in (111, LOCKD, STATD)]
     with contextlib.ExitStack() as stack:
-        server = stack.enter_context(machine.nfs(*SERVER))
+        server = stack.enter_context(machine.nfs(*SERVER, "--client", "client-3", "--export", "/ *(rw,no_root_squash)"))
         one, two = (Mount(machine, stack, client) for client in ("client-1", "client-2"))
         one.run("create")
         server.mount_command()
         programs = [*PROGRAMS, *interpreter(), SCRIPT]
-        nfs = Client(stack.enter_context(booted(programs, files=FILES, prefix=machine.prefix, forwards=forwards)))
+        nfs = Client(stack.enter_context(booted(programs, files=FILES, prefix=machine.prefix)))
         for writer in (everybody := (nfs, one, two)):
             writer.write()
 

@@ -1,7 +1,7 @@
 """Debian's kernel in QEMU: a real NFS client, on a machine that need not have one.
 
-QEMU runs in a network namespace of its own, whose loopback the guest knows as ``HOST``.  So the guest reaches nothing
-but what a test has put there.  The processor is emulated, which works everywhere.
+The guest has its own address on a tap device, whose other end is ``HOST``.  The device is in a private network
+namespace, so the guest reaches only what a test has put there.  The processor is emulated, which works everywhere.
 """
 
 import base64
@@ -27,10 +27,14 @@ HOST: Final = "10.0.2.2"
 ADDRESS: Final = "10.0.2.15"
 """The guest's own."""
 PATIENCE_S: Final = 300.0
+MAKE_TAP: Final = f"ip link set lo up; ip tuntap add tap0 mode tap; ip addr add {HOST}/24 dev tap0; ip link set tap0 up"
+"""This script prepares a private network namespace for one guest at a time."""
 
 _QEMU: Final = "qemu-system-x86_64"
 _ALWAYS: Final = ("busybox", "dash")
-_OWN_NETWORK: Final = ("unshare", "--net", "sh", "-c", 'busybox ip link set lo up && exec "$@"', "sh")
+_OWN_NETWORK: Final = ("unshare", "--net", "sh", "-ec", f'{MAKE_TAP}; exec "$@"', "sh")
+_TAP: Final = "tap,id=net,ifname=tap0,script=no,downscript=no"
+_ISOLATED: Final = "user,id=net,restrict=on"
 _KERNEL_OPTIONS: Final = (
     "console=ttyS0 quiet panic=-1",
     "mitigations=off cryptomgr.notests init_on_alloc=0",  # for speed
@@ -76,7 +80,7 @@ class Guest:
             with open(f"/proc/{self._qemu.pid}/ns/net") as network:
                 entered = ctypes.CDLL(None, use_errno=True).setns(network.fileno(), 0)
                 assert entered == 0, os.strerror(ctypes.get_errno())
-            return socket.create_server(("127.0.0.1", 0))
+            return socket.create_server((HOST, 0))
 
         with ThreadPoolExecutor(1) as thread:  # only that thread changes its network
             return thread.submit(in_its_network).result()
@@ -106,10 +110,11 @@ def require(*programs: str | Path) -> None:
     assert tier_of(test) > QUICK, "the quick tier needs no QEMU: give this test an entry in tests/tiers.py"
     if platform.machine() != "x86_64":
         pytest.skip("the guest runs this machine's programs, which are not for x86-64")
-    if missing := [str(needed) for needed in (_QEMU, KERNEL, *_ALWAYS, *programs) if find(needed) is None]:
+    if missing := [str(needed) for needed in (_QEMU, KERNEL, "ip", *_ALWAYS, *programs) if find(needed) is None]:
         pytest.skip(f"the guest needs {', '.join(missing)}: run scripts/setup --for-tests")
-    if subprocess.run([*_OWN_NETWORK, "true"], capture_output=True, check=False).returncode != 0:
-        pytest.skip("the guest needs a network namespace, which only root may make")
+    tried = subprocess.run([*_OWN_NETWORK, "true"], capture_output=True, text=True, check=False)
+    if tried.returncode != 0:
+        pytest.skip(f"the guest's network needs root and /dev/net/tun: {tried.stderr.strip()}")
 
 
 @contextmanager
@@ -118,20 +123,20 @@ def booted(
     *,
     files: Mapping[str, str | bytes] | None = None,
     prefix: Sequence[str] = _OWN_NETWORK,
-    forwards: Sequence[str] = (),
     name: str = "guest",
 ) -> Iterator[Guest]:
     """A guest with busybox, ``programs`` (names, or absolute paths of files and folders) and ``files`` (contents).
 
-    ``prefix`` is a command that becomes QEMU in a network namespace of the test's own.  ``forwards`` lead from there
-    into the guest, and are written as for QEMU: ``udp:127.0.0.1:4045-:4045``.
+    ``prefix`` is a command that becomes QEMU in a network namespace where ``MAKE_TAP`` has run.  With an empty prefix
+    the guest reaches nothing, since this machine's own network must stay untouched.
     """
     require(*programs)
     ours, its = socket.socketpair()
     with ours, its, tempfile.TemporaryDirectory(prefix="qunfs-guest-") as folder:
         archive, console = Path(folder, "initramfs"), Path(folder, "console")
         _image(programs, files or {}, name).write(archive)
-        command = [*prefix, "setpriv", "--pdeathsig", "KILL", *_qemu_command(archive, its, forwards)]
+        network = _TAP if prefix else _ISOLATED
+        command = [*prefix, "setpriv", "--pdeathsig", "KILL", *_qemu_command(archive, its, network)]
         with console.open("wb") as log:
             qemu = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=[its.fileno()])
         its.close()
@@ -159,12 +164,11 @@ def _image(programs: Sequence[str | Path], files: Mapping[str, str | bytes], nam
     return image
 
 
-def _qemu_command(archive: Path, line: socket.socket, forwards: Sequence[str]) -> list[str]:
-    network = ["user", "id=net", "ipv6=off", *(f"hostfwd={forward}" for forward in forwards)]
+def _qemu_command(archive: Path, line: socket.socket, network: str) -> list[str]:
     return [
         *(_QEMU, "-nodefaults", "-no-reboot", "-display", "none"),
         *("-accel", "tcg", "-cpu", "qemu64,+rdrand", "-m", "768"),
         *("-kernel", str(KERNEL), "-initrd", str(archive), "-append", " ".join(_KERNEL_OPTIONS)),
-        *("-netdev", ",".join(network), "-device", "virtio-net-pci,netdev=net,romfile="),
+        *("-netdev", network, "-device", "virtio-net-pci,netdev=net,romfile="),
         *("-serial", "stdio", "-chardev", f"socket,id=scripts,fd={line.fileno()}", "-serial", "chardev:scripts"),
     ]
