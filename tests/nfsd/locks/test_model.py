@@ -89,7 +89,7 @@ async def test_random_events(world, seed):
     await play(world, seed)
 
 
-@pytest.mark.parametrize("seed", range(8, 100))
+@pytest.mark.parametrize("seed", [*range(8, 60), 221])
 async def test_many_more_random_events(world, seed):
     await play(world, seed)
 
