@@ -259,6 +259,7 @@ TIERS: Final = {
     "test_native.py::test_no_compiled_function_catches_two_kinds_of_errors_under_one_name": FULL,
     "test_reference.py::test_the_program_has_each_message_of_the_troubleshooting_page": FULL,
     "test_tiers.py::test_a_file_that_is_named_runs_whole_unless_a_tier_is_given": FULL,
+    "snapshots/test_daemons.py": FULL,
     "snapshots/test_intruder_commands.py": FULL,
     "snapshots/test_intruder_servers.py": FULL,
     "snapshots/test_busy.py": FULL,

@@ -45,6 +45,7 @@ def mount(
     Mount options for -o, with defaults in parentheses:
       subdir=PATH          mount only this directory of the tree
       snapshot=ID          show a snapshot, read-only: an id, label or "latest"
+      snapshot=all         show a directory for each snapshot
       ro                   mount read-only
       noexec               do not allow programs to be executed
       noatime              do not update access times

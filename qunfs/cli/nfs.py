@@ -56,7 +56,7 @@ def nfs(
     wait: Wait = 30.0,
     metrics: MetricsAddress = None,
     snapshot: Annotated[
-        str | None, typer.Option(metavar="ID", help='Serve this snapshot, read-only; also a label or "latest".')
+        str | None, typer.Option(metavar="ID", help='Serve this snapshot, read-only; also a label, "latest" or "all".')
     ] = None,
 ) -> None:
     """Serve a cluster over NFS.

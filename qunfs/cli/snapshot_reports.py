@@ -67,7 +67,7 @@ def tell_listed(loaded: Cluster, found: Sequence[Snapshot], before_s: float | No
     rows = [("id", "time", "kept until", "by", "files", "label")]
     for one in snapshots:
         times = moment_text(one.listing.at_ns), moment_text(one.until_ns)[:-3]
-        marks = [*["(one moment)"] * one.head.moment, *["(incomplete)"] * (any(one.head.flaws()))]
+        marks = [*["(not crash-consistent)"] * (not one.head.moment), *["(incomplete)"] * (any(one.head.flaws()))]
         label = " ".join(filter(None, [one.head.label, *marks]))
         rows.append(
             (one.id, *times, ",".join(takers_of(loaded, one.listing.takers)) or "?", f"{one.head.files:,}", label)

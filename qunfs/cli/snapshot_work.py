@@ -22,7 +22,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.passes import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import QueryUpdate
-from qunfs.snapshots.catalog import Catalog, Snapshot, choose
+from qunfs.snapshots.catalog import Catalog, Snapshot
 from qunfs.snapshots.restoring import Pinned, Restore, Restored
 from qunfs.snapshots.taking import Taken, Taker
 from qunfs.snapshots.trees import FROM_THE_ROOT, Path, Tree, changes, follow, path_text
@@ -72,8 +72,8 @@ def diff(loaded: Cluster, client: str, wait: float, wanted: Wanted, against: str
 
     async def compare(live: QueryUpdate | None, catalog: Catalog) -> bool:
         found = await _snapshots_in(catalog)
-        first = choose(found, wanted.name, wanted.before_s)
-        second = None if against is None else choose(found, against)
+        first = catalog.select(found, wanted.name, wanted.before_s, say)
+        second = None if against is None else catalog.select(found, against, None, say)
         other = live if second is None else catalog.open(second)
         assert other is not None
         with Tree(catalog.open(first), loaded.n, show) as old, Tree(other, loaded.n, show) as new:
@@ -103,7 +103,7 @@ def restore(
         async with surveying(core, client, show) as survey, impatient(survey.holders.blocks, wait):
             catalog = Catalog(survey.holders, survey.seal)
             found = await _snapshots_in(catalog)
-            snapshot = choose(found, wanted.name, wanted.before_s)
+            snapshot = catalog.select(found, wanted.name, wanted.before_s, say)
             frozen, pinned = catalog.open(snapshot), Pinned(catalog, snapshot, loaded.times.full_grace_s)
             along = await follow(frozen, wanted.path)
             if len(along) <= len(wanted.path):
@@ -121,7 +121,7 @@ def dump(loaded: Cluster, client: str, wait: float, name: str, file: BinaryIO, s
     """Write a snapshot as a dump.  Raises what stops it."""
 
     async def work(catalog: Catalog) -> Written:
-        snapshot = choose(await _snapshots_in(catalog), name)
+        snapshot = catalog.select(await _snapshots_in(catalog), name, None, say)
         with Tree(catalog.open(snapshot), loaded.n, show) as tree:
             say(f"snapshot {snapshot}; its blocks are kept until {moment_text(snapshot.until_ns)}")
             await tree.read(ROOT)
@@ -131,10 +131,10 @@ def dump(loaded: Cluster, client: str, wait: float, name: str, file: BinaryIO, s
 
 
 async def _snapshots_in(catalog: Catalog) -> list[Snapshot]:
-    """Return the snapshots that can be opened, and name the others.  Without them, ``latest`` means an older one."""
+    """Return the snapshots that can be opened, and name the others."""
     found = await catalog.snapshots()
     for lost in catalog.headless:
-        say(f"snapshot {lost.id} of {moment_text(lost.at_ns)} is lost: no block server has served its head")
+        say(f"snapshot {lost} is lost: no block server has served its head")
     return found
 
 

@@ -169,6 +169,8 @@ def _doing(loaded: Cluster, record: MountRecord, waiting: str | None) -> str:
         return f"{ends}; waits:" if record.waiting else ends
     if record.waiting:
         return "waits:"
+    if record.statistics.get(mounts.EXPIRED):
+        return "has lost its snapshot"
     if waiting is not None:
         return "would wait, too"
     unreached = set(record.unreached)

@@ -98,7 +98,7 @@ def _value_of(name: str, value: str | None) -> float | bool:
         return bool(parse(value or ""))
     if name == "snapshot":
         if not value:
-            raise LocalError('-o snapshot: give an id, a label or "latest", as in snapshot=latest')
+            raise LocalError('-o snapshot: give an id, a label, "latest" or "all", as in snapshot=latest')
         return True
     if name == "subdir":
         if not value or ".." in value.split("/"):

@@ -145,35 +145,34 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
 
 
 async def _serve_snapshot(request: MountRequest, announce: Announce, throttle: Throttle) -> bool:
-    """Do as :func:`_serve` does, for a snapshot.  Nothing in it changes, so the kernel may cache all."""
+    """Do as :func:`_serve` does, for a snapshot."""
     import qunfs.fuse_client.mount
-    from qunfs.daemons.snapshot_access import open_snapshot
+    from qunfs.daemons.snapshot_access import ALL, open_snapshot
 
-    usual, mounted = _fuse_options(request), False
-    options = dataclasses.replace(
-        usual,
-        attr_timeout=TIMEOUT_SECONDS_MAX,
-        entry_timeout=TIMEOUT_SECONDS_MAX,
-        revalidate=False,
-        flags=usual.flags | {"ro", "noatime", "nosuid", "nodev"},
-    )
-    name = request.options["snapshot"] or ""
+    def warn(line: str) -> None:
+        log.warning("%s", line)
+        announce(NOTE, line)
+
+    usual, mounted, name = _fuse_options(request), False, request.options["snapshot"] or ""
+    options = dataclasses.replace(usual, revalidate=False, flags=usual.flags | {"ro", "noatime", "nosuid", "nodev"})
+    if name != ALL:  # Nothing changes, so the kernel may cache everything.
+        options = dataclasses.replace(options, attr_timeout=TIMEOUT_SECONDS_MAX, entry_timeout=TIMEOUT_SECONDS_MAX)
     async with trio.open_nursery() as outer:
         outer.start_soon(stop_on_signals, outer.cancel_scope, "unmounting")
         outer.start_soon(tell_counts, throttle)
         async with (
-            open_snapshot(request.cluster, request.client, name, _cache_bytes(request)) as opened,
+            open_snapshot(request.cluster, request.client, name, warn, _cache_bytes(request)) as opened,
             trio.open_nursery() as nursery,
         ):
             request = dataclasses.replace(request, contents=opened.folder)
-            announce(NOTE, f"snapshot {opened.snapshot}")
+            announce(NOTE, str(opened))
 
             def on_ready() -> None:
                 nonlocal mounted
                 mounted = True
                 nursery.start_soon(_try_mountpoint, request, opened.blocks, announce)
 
-            nursery.start_soon(opened.keep_record, _record_of(request))
+            nursery.start_soon(opened.run, _record_of(request))
             await qunfs.fuse_client.mount.serve(
                 opened.service,
                 request.mountpoint,

@@ -102,9 +102,10 @@ async def _run_snapshot(request: NfsRequest, name: str, key: bytes, throttle: Th
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_on_signals, nursery.cancel_scope, "stopping")
         nursery.start_soon(tell_counts, throttle)
-        async with open_snapshot(request.cluster, request.client, name) as opened:
-            log.info("showing snapshot %s", opened.snapshot)
-            access = Access(request.exports.read_only(), blake3(opened.snapshot.listing.name, key=key).digest())
+        async with open_snapshot(request.cluster, request.client, name, log.warning) as opened:
+            log.info("showing %s", opened)
+            shown = opened.snapshot.listing.name if opened.snapshot else name.encode()
+            access = Access(request.exports.read_only(), blake3(shown, key=key).digest())
             with contextlib.closing(ContentStore(opened.folder)) as store:
                 async with store.serving(), replicating(opened.access, opened.folder) as replication:
                     data, own = (
@@ -116,7 +117,7 @@ async def _run_snapshot(request: NfsRequest, name: str, key: bytes, throttle: Th
 
 
 async def _tend_snapshot(opened: Opened, record: mounts.MountRecord) -> None:
-    await opened.keep_record(replace(record, nfs_clients=[]))
+    await opened.run(replace(record, nfs_clients=[]))
 
 
 async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:

@@ -2,15 +2,17 @@
 
 import contextlib
 import dataclasses
+import logging
 import secrets
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final
 
 import trio
 
 from qunfs.admin.contents import catalog_of, snapshot_client
+from qunfs.base.exception_groups import main_error
 from qunfs.blocks.cache import DISK_BYTES
 from qunfs.blocks.client import BlockClient
 from qunfs.cluster import Cluster
@@ -18,26 +20,64 @@ from qunfs.daemons.block_access import block_access
 from qunfs.daemons.client_process import RECORD_SECONDS
 from qunfs.host import mounts
 from qunfs.nfs.service import MetadataService
-from qunfs.snapshots.catalog import Snapshot, choose
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.snapshots.browsing import AllSnapshots
+from qunfs.snapshots.catalog import Catalog, Snapshot
 from qunfs.vfs.replication import BlockAccess
 
+log = logging.getLogger("qunfs.mount")
 
-class Opened(NamedTuple):
-    """This is all that a front end needs to show a snapshot."""
+ALL: Final = "all"
+REFRESH_S: Final = 10.0
 
-    snapshot: Snapshot
+
+@dataclasses.dataclass
+class Opened:
+    """All that a front end needs to show one snapshot, or all if ``snapshot`` is None."""
+
+    snapshot: Snapshot | None
+    listed: list[Snapshot]
     service: MetadataService
     blocks: BlockClient
     access: BlockAccess
     folder: Path
     """This contents folder is temporary.  The client's own has today's local files, which are not the snapshot's."""
 
-    async def keep_record(self, record: mounts.MountRecord) -> None:
-        """Let status know of the process, and of what its reads wait for."""
+    def __str__(self) -> str:
+        return f"snapshot {self.snapshot}" if self.snapshot else "all snapshots"
+
+    @property
+    def has_expired(self) -> bool:
+        """True if the one snapshot is no longer listed."""
+        return self.snapshot is not None and all(one.id != self.snapshot.id for one in self.listed)
+
+    async def run(self, record: mounts.MountRecord) -> None:
+        """Follow the catalog, and keep the record that status reads."""
+        poller = BlockClient(self.blocks.cluster, record.client)  # Its waits must not show as those of reads.
+        poller.follows = True
+        async with poller.running(), trio.open_nursery() as nursery:
+            nursery.start_soon(self._keep_record, record)
+            while True:
+                await trio.sleep(REFRESH_S)
+                try:
+                    await self._refresh(catalog_of(poller, record.client))
+                except* (QunfsError, OSError) as errors:
+                    log.warning("the list of snapshots may be out of date: %s", main_error(errors))
+
+    async def _refresh(self, catalog: Catalog) -> None:
+        had_expired = self.has_expired
+        self.listed = await catalog.snapshots(known=self.listed)
+        if isinstance(self.service.core, AllSnapshots):
+            await self.service.core.show(self.listed)
+        elif self.has_expired and not had_expired:
+            log.warning("%s has expired or was dropped: reads fail once gc has deleted its blocks", self)
+
+    async def _keep_record(self, record: mounts.MountRecord) -> None:
         shown = None
         while True:
-            cluster = self.blocks.cluster
-            now = dataclasses.replace(record, waiting=self.blocks.waiting(), file_version=cluster.version)
+            cluster, waiting = self.blocks.cluster, self.blocks.waiting()
+            counters = {mounts.EXPIRED: 1} if self.has_expired else {}
+            now = dataclasses.replace(record, waiting=waiting, statistics=counters, file_version=cluster.version)
             with contextlib.suppress(OSError):  # A full disk must not end the mount.
                 if now != shown:
                     mounts.write_record(cluster, now)
@@ -47,15 +87,24 @@ class Opened(NamedTuple):
 
 @contextlib.asynccontextmanager
 async def open_snapshot(
-    cluster: Cluster, client: str, name: str, cache_bytes: int = DISK_BYTES
+    cluster: Cluster, client: str, name: str, warn: Callable[[str], None], cache_bytes: int = DISK_BYTES
 ) -> AsyncIterator[Opened]:
-    """Provide the snapshot with an id or a label, or the latest.  Raises LocalError."""
+    """Provide the snapshot with an id or a label, the latest, or all.  Raises LocalError."""
     snapshot_client(cluster, client)
     async with block_access(cluster, client, cache_bytes) as (blocks, access):
         assert blocks is not None
         assert access is not None
+        access = dataclasses.replace(access, may_write=lambda: False)
         catalog = catalog_of(blocks, client)
-        snapshot = choose(await catalog.snapshots(), name)
-        service = MetadataService(catalog.open(snapshot), cluster.n, secrets.randbits)
-        with tempfile.TemporaryDirectory(prefix="qunfs-snapshot-") as folder:
-            yield Opened(snapshot, service, blocks, dataclasses.replace(access, may_write=lambda: False), Path(folder))
+        found = await catalog.snapshots()
+        snapshot = None if name == ALL else catalog.select(found, name, None, warn)
+        with tempfile.TemporaryDirectory(prefix="qunfs-snapshot-") as folder, contextlib.ExitStack() as stack:
+            if snapshot is not None:
+                core = catalog.open(snapshot)
+            else:
+                core = every = stack.enter_context(contextlib.closing(AllSnapshots(blocks, access.seal)))
+                await every.show(found)
+                for labelled in (one for one in found if one.head.label == ALL):
+                    warn(f"snapshot {labelled} has the label {ALL!r}; to show only that one, give its id")
+            service = MetadataService(core, cluster.n, secrets.randbits)
+            yield Opened(snapshot, found, service, blocks, access, Path(folder))

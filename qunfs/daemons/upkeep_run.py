@@ -31,21 +31,17 @@ from qunfs.fsck.findings import FINDINGS_MAX
 from qunfs.health import collect as health
 from qunfs.health.asking import answers_of
 from qunfs.health.codes import Code
-from qunfs.health.problems import problems
+from qunfs.health.problems import LOST_NAMESPACE, problems
 from qunfs.health.replicas import ClusterStatus
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.task_dump import dump_on_signal
-from qunfs.nfs.calls import query_call
 from qunfs.nfs.service import MetadataService
-from qunfs.objects.ids import ROOT
-from qunfs.objects.state import ATTRIBUTES_ROW, DIRECTORY_ROW, FIRST_COOKIE, unpack_header
 from qunfs.protocol.client.passes import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.scan.histories import PATIENCE_S
-from qunfs.scan.walk import SUPERUSER, replies
 from qunfs.snapshots import schedule
-from qunfs.snapshots.catalog import Snapshot
+from qunfs.snapshots.catalog import SKEW_NS, Catalog, Snapshot
 from qunfs.snapshots.schedule import period_of
 from qunfs.snapshots.scrubbing import scrub_all
 from qunfs.snapshots.taking import Taken, Taker, why_inconsistent
@@ -124,9 +120,14 @@ def _look_at_snapshots(loaded: Cluster, client: str, every_s: float) -> Record:
 
     async def work(core: QuClient, _: MetadataService) -> Taken:
         async with surveying(core, client, lambda _: None) as survey:
+            if await schedule.has_never_had_files(core):
+                found = await Catalog(survey.holders, survey.seal).snapshots(known=own)
+                if not all(one.head.is_empty for one in found):
+                    raise LocalError(f"{LOST_NAMESPACE}; {Code.NAMESPACE_LOST.remedy}")
             return await Taker(survey).take(keep_s)
 
     own, began = trio.run(list_own), time.time()
+    own = [one for one in own if one.claimed_ns <= began * 1e9 + SKEW_NS]
     last_s = max(one.claimed_ns for one in own) / 1e9 // every_s * every_s if own else schedule.changed_at(loaded)
     record = Record(int(last_s), int(began), has_run=bool(own))
     if not (keep_s := schedule.due_keep_s(loaded, own, began)):
@@ -158,18 +159,9 @@ async def _require_same_file(core: QuClient) -> None:
         )
 
 
-async def _has_never_had_files(core: QuClient) -> bool:
-    """So it is when all replicas have lost their data.  Blocks that are there then belong to a dump."""
-    (top,) = await replies(core, [query_call(SUPERUSER, "fsck.rows", ROOT, (ATTRIBUTES_ROW, 1))])
-    if top is None or not top.ok:
-        raise LocalError("the root directory cannot be read, so no block is taken for garbage: see qunfs fsck")
-    header = dict(top.result[0]).get(DIRECTORY_ROW)
-    return header is not None and unpack_header(header).next_cookie == FIRST_COOKIE
-
-
 async def _collect(survey: Survey, shortage: Shortage, last: Record) -> str:
     await _require_same_file(survey.core)
-    if await _has_never_had_files(survey.core):
+    if await schedule.has_never_had_files(survey.core):  # Blocks that are there belong to a dump.
         log.info("gc: 0 files, and there never were any: no block is taken for garbage")
         return ""
     times = survey.core.cluster.times

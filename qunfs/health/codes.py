@@ -63,6 +63,8 @@ class Code(Enum):
     UPKEEP_FAILED = WARNING, NONE, "see the log of upkeep"
     UPKEEP_LATE = WARNING, NONE, "see its log, or start: qunfs upkeep DIR"
     SNAPSHOT_MISSED = WARNING, NONE, "see the log of upkeep, or start: qunfs upkeep DIR"
+    SNAPSHOT_INCONSISTENT = WARNING, NONE, "finish any upgrade, then run: qunfs snapshot take DIR"
+    NAMESPACE_LOST = WARNING, NONE, "before the snapshots expire, restore one of: qunfs snapshot list DIR"
     RESIZE_UNFINISHED = WARNING, NONE, "bring it here, or if there is none yet, run where it began: qunfs resize DIR"
     BLOCKS_UNKNOWN = UNKNOWN, BLOCKS, "upgrade it, or run this command on a client's machine"
     SCRUB_UNKNOWN = UNKNOWN, NONE, "when operations work, run: qunfs contents scrub DIR --quick"
@@ -74,6 +76,7 @@ class Code(Enum):
     RESIZE_RUNNING = NOTICE, NONE, "see: qunfs resize DIR"
     MOUNT_KILLED = NOTICE, NONE, "unmount it, and mount again"
     MOUNT_WAITING = NOTICE, NONE, "bring back the servers that it waits for"
+    MOUNT_EXPIRED = NOTICE, NONE, "unmount it, and choose another snapshot"
     UPDATES_REFUSED = NOTICE, NONE, "see the mount's log"
 
     def __init__(self, severity: Severity, impact: Impact, remedy: str) -> None:

@@ -1,4 +1,4 @@
-"""Collect a view of the cluster.  All questions are asked at once, so that their timeouts do not add up."""
+"""Collect a view of the cluster.  Independent questions are asked at once, so that their timeouts do not add up."""
 
 import time
 from contextlib import suppress
@@ -9,16 +9,23 @@ import trio
 
 from qunfs.base.exception_groups import main_error
 from qunfs.blocks import messages
+from qunfs.blocks.client import BlockClient
+from qunfs.blocks.sealing import Seal
 from qunfs.cluster import Cluster
+from qunfs.driver.client import open_client
 from qunfs.driver.registers import open_registers
 from qunfs.health import dial
 from qunfs.health.probe import run_probe
-from qunfs.health.replicas import CLOSED, SEALED, ClusterStatus, cut_off
+from qunfs.health.replicas import CLOSED, SEALED, ClusterStatus, cut_off, what_is_missing
 from qunfs.health.view import BlockServer, ClusterView, Probe, Records, Resize, Stage
 from qunfs.host import mounts
 from qunfs.net.tls import TlsIdentity
+from qunfs.objects import REGISTRY
+from qunfs.protocol.client.passes import View
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, QunfsError
 from qunfs.protocol.model.protocols import RESIZING
+from qunfs.snapshots.catalog import SKEW_NS, Head, Listing, parse_head_untrusted
+from qunfs.snapshots.schedule import has_never_had_files
 from qunfs.upkeep import collecting, notices, presence, records, scrubbing
 from qunfs.upkeep.schedule import jobs_on
 
@@ -81,6 +88,12 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
                 if client is not None:
                     nursery.start_soon(_read_records, cluster, client, seconds, view.records, bool(view.probe))
             await trio.to_thread.run_sync(ask_replicas, abandon_on_cancel=True)
+        if client is not None and cluster.client(client).may_act_for_root and (listings := view.snapshots()):
+            try:
+                with trio.move_on_after(seconds):
+                    await _inspect_snapshots(view, client, listings)
+            except* QunfsError:  # Other problems cover a missing root and a resize.
+                pass
 
     try:
         trio.run(ask_all)
@@ -112,6 +125,30 @@ def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> 
     calls = dial.Calls([bytes((messages.QUESTION, verb)) + question for verb in verbs], parse, seconds)
     calls.run(cluster, keys, range(cluster.n), to_blocks=True)
     return {server: result(server) for server in range(cluster.n)}
+
+
+async def _inspect_snapshots(view: ClusterView, client: str, listings: list[Listing]) -> None:
+    """Note whether the newest snapshot is crash-consistent, and whether only snapshots know of any file."""
+    blocks, seal = BlockClient(view.cluster, client), Seal(view.cluster.contents_key(client))
+    blocks.wait_for_no_last_copy()
+
+    async def head_of(listing: Listing) -> Head | None:
+        with suppress(OSError):  # A scrub reports lost heads.
+            return parse_head_untrusted(seal.open((await blocks.get([listing.name]))[0]))
+        return None
+
+    async with blocks.running():
+        newest = max((one for one in listings if one.at_ns < view.now * 1e9 + SKEW_NS), default=listings[-1])
+        if (head := await head_of(newest)) and not head.moment:
+            view.inconsistent_snapshot = newest
+        if what_is_missing(view.status):
+            return
+        async with open_client(view.cluster, client, REGISTRY, view=View.REPLICAS, follows=False) as core:
+            is_unused = await has_never_had_files(core)
+        for listing in reversed(listings) if is_unused else ():
+            if (head := await head_of(listing)) and not head.is_empty:
+                view.has_lost_namespace = True
+                return
 
 
 async def _read_records(cluster: Cluster, client: str, seconds: float, found: Records, is_check: bool) -> None:

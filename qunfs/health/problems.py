@@ -14,7 +14,7 @@ from qunfs.health import replicas
 from qunfs.health.codes import CRITICAL, UNKNOWN, WARNING, Code, Problem
 from qunfs.health.replicas import REMEDIES, ClusterStatus
 from qunfs.health.view import ClusterView, Stage, level_of
-from qunfs.host.mounts import REFUSED
+from qunfs.host.mounts import EXPIRED, REFUSED
 from qunfs.protocol.model.evidence import Ground
 from qunfs.protocol.model.quorum import mask_of, servers_of
 from qunfs.snapshots.schedule import is_missed
@@ -22,6 +22,7 @@ from qunfs.upkeep.schedule import period_s
 from qunfs.upkeep.scrubbing import WITHHOLDS
 from qunfs.upkeep.shortage import shortage_of
 
+LOST_NAMESPACE: Final = "the replicas have lost their data: they know of no file, but snapshots have some"
 _LIES: Final = (Ground.WRONG_BLOCK.value, Ground.MALFORMED.value)
 _UNACKNOWLEDGED: Final = "serves, but too few others have noted how recent its data is"
 
@@ -176,6 +177,8 @@ def _of_clients(view: ClusterView) -> Iterator[Problem]:
     for record in view.mounts:
         if record.waiting:
             yield Problem(Code.MOUNT_WAITING, None, f"{record.mountpoint}: {record.waiting}")
+        if record.statistics.get(EXPIRED):
+            yield Problem(Code.MOUNT_EXPIRED, None, f"{record.mountpoint}: its snapshot has expired or was dropped")
         if refused := int(record.statistics.get(REFUSED, 0)):
             text = f"{record.mountpoint}: replicas refused {counted(refused, 'acknowledged update')}"
             yield Problem(Code.UPDATES_REFUSED, None, text)
@@ -238,6 +241,10 @@ def _of_upkeep(view: ClusterView) -> Iterator[Problem]:
         elif up_s > min(every_s, 3600) + 3 * record.took_s and now > record.late(every_s):
             remedy = f"{record.runner} is still at it" if record.runner and now < record.due(every_s) else ""
             yield Problem(Code.UPKEEP_LATE, None, f"no {job} has ended since {date(record.since)}", remedy=remedy)
+    if view.has_lost_namespace:
+        yield Problem(Code.NAMESPACE_LOST, None, LOST_NAMESPACE)
+    if newest := view.inconsistent_snapshot:
+        yield Problem(Code.SNAPSHOT_INCONSISTENT, None, f"the newest snapshot, {newest}, is not crash-consistent")
     if (snapshots := view.snapshots()) is not None:
         newest_s = max((one.at_ns // 10**9 for one in snapshots if one.at_ns / 1e9 < now + 600), default=0)
         if is_missed(view.cluster, newest_s, now, up_s):

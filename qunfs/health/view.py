@@ -88,6 +88,9 @@ class ClusterView:
     records: Records = field(default_factory=Records)
     resize: Resize | None = None
     probe: Probe | None = None
+    inconsistent_snapshot: Listing | None = None
+    """The newest snapshot, if it is not crash-consistent."""
+    has_lost_namespace: bool = False
 
     @property
     def cluster(self) -> Cluster:

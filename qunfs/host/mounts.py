@@ -30,6 +30,8 @@ OURS: Final = ("fuse.qunfs", "fuse")
 UNMOUNT_STEP_SECONDS: Final = 1.0
 REFUSED: Final = "updates refused"
 """The name of a mount's counter of acknowledged updates that the replicas refused."""
+EXPIRED: Final = "snapshot expired"
+"""The name of a counter that is 1 if a mount's snapshot has expired or was dropped."""
 _PATHS: Final = ("mountpoint", "contents", "log")
 """A record's file has their bytes as UTF-8: who reads it may have another locale than the mount."""
 

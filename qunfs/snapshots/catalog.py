@@ -2,9 +2,9 @@
 
 import json
 import re
-import time
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from statistics import median_low
 from typing import Final, NamedTuple
 
 from qunfs.base.words import counted, moment_text
@@ -23,6 +23,8 @@ _ID: Final = re.compile(f"[0-9a-fA-F]{{{ID_DIGITS},64}}")
 _PREFIX_MIN: Final = 4
 _LABEL_MAX: Final = 100
 _NAMED_MAX: Final = 5
+SKEW_NS: Final = 600 * 10**9
+"""A snapshot counts as dated in the future if its time is further ahead than this."""
 
 
 class Head(NamedTuple):
@@ -48,9 +50,16 @@ class Head(NamedTuple):
     """So many files lack a block that t+1 servers have pinned."""
     lost_blocks: int
     """These files lack so many blocks together."""
+    after_ns: int = 0
+    """The time of the newest snapshot that was dated in the future when this one was taken.  Stored only if set."""
 
     def pack(self) -> bytes:
-        return json.dumps(self._asdict()).encode()
+        return json.dumps({key: value for key, value in self._asdict().items() if value or key != "after_ns"}).encode()
+
+    @property
+    def is_empty(self) -> bool:
+        """True if the snapshot has nothing but the root directory."""
+        return not self.files and self.directories <= 1
 
     def flaws(self) -> Iterator[str]:
         """Yield what the snapshot lacks."""
@@ -77,6 +86,9 @@ class Listing(NamedTuple):
     def id(self) -> str:
         return self.name.hex()[:ID_DIGITS]
 
+    def __str__(self) -> str:
+        return f"{self.id} of {moment_text(self.at_ns)}"
+
 
 class Snapshot(NamedTuple):
     """A snapshot is a listing whose head can be read."""
@@ -98,8 +110,13 @@ class Snapshot(NamedTuple):
         """Return when its taker says that the tree was read."""
         return max(0, self.head.until_ns - self.head.keep_s * 10**9)
 
+    @property
+    def top(self) -> tuple[int, bytes]:
+        """The depth and the name of the top of its table."""
+        return self.head.depth, bytes.fromhex(self.head.top)
+
     def __str__(self) -> str:
-        return f"{self.id} of {moment_text(self.listing.at_ns)}"
+        return str(self.listing)
 
 
 def believed(b: int, catalogs: Mapping[int, Sequence[Entered]]) -> list[Listing]:
@@ -122,8 +139,8 @@ def believed(b: int, catalogs: Mapping[int, Sequence[Entered]]) -> list[Listing]
 def parse_head_untrusted(plain: bytes) -> Head | None:
     """Return None for a block that is no head."""
     try:
-        fields = notices.shaped(json.loads(plain), Head.__annotations__)
-    except (ValueError, RecursionError):
+        fields = notices.shaped(Head._field_defaults | json.loads(plain), Head.__annotations__)
+    except (ValueError, TypeError, RecursionError):
         return None
     is_head = fields and fields["format"] == FORMAT and fields["depth"] <= DEPTH_MAX
     return Head(**fields) if is_head and re.fullmatch("[0-9a-f]{64}", fields["top"]) else None
@@ -146,13 +163,17 @@ class Catalog:
         """This is what each server listed when it was last asked."""
         self.headless: list[Listing] = []
         """The last call of :meth:`snapshots` has found these listed, and their heads lost."""
+        self.now_ns = 0
+        """The servers' time when they were last asked.  This machine's clock may be wrong."""
 
     async def listings(self) -> list[Listing]:
         """Return what is listed, oldest first."""
         rows: dict[int, list[Entered]] = {}
+        clocks: list[int] = []
 
         async def ask(server: int) -> None:
             rows[server] = await self._holders.blocks.catalog(server)
+            clocks.append((await self._holders.blocks.usage(server)).now_ns)
 
         await self._holders.each(ask)
         if not rows:
@@ -161,25 +182,87 @@ class Catalog:
                 "or without their replicas with: qunfs contents serve DIR"
             )
         self._holders.require_enough()
-        self.rows = rows
+        self.rows, self.now_ns = rows, median_low(clocks)
         return believed(self._holders.quorums.b, rows)
 
-    async def snapshots(self, taker: int | None = None) -> list[Snapshot]:
-        """Return the snapshots of all clients or of one, oldest first.  A listed block that is no head is skipped."""
+    async def future_ns(self) -> int:
+        """Return the time of the newest snapshot that is dated in the future, or 0."""
+        return max((one.at_ns for one in await self.listings() if self._is_future(one)), default=0)
+
+    async def snapshots(self, taker: int | None = None, known: Sequence[Snapshot] = ()) -> list[Snapshot]:
+        """Return the snapshots of all clients or of one, oldest first.
+
+        A listed block that is no head is skipped.  The heads of ``known`` snapshots are not read again.
+        """
         listings = [one for one in await self.listings() if taker is None or taker in one.takers]
-        found, self.headless = [], []
+        heads = {one.listing.name: one.head for one in known}
+        found, self.headless = [Snapshot(one, heads[one.name]) for one in listings if one.name in heads], []
+        listings = [one for one in listings if one.name not in heads]
         for start in range(0, len(listings), READ_TOGETHER):
             some = listings[start : start + READ_TOGETHER]
             for listing, copies in zip(some, await self._holders.read([one.name for one in some]), strict=True):
                 if head := self._head_in(copies.sealed):
                     found.append(Snapshot(listing, head))
-                elif copies.sealed is None and listing.until_ns > time.time_ns():
+                elif copies.sealed is None and listing.until_ns > self.now_ns:
                     self.headless.append(listing)
-        return [one for one in found if one.until_ns > time.time_ns()]
+        return sorted(one for one in found if one.until_ns > self.now_ns)
+
+    def select(
+        self, found: Sequence[Snapshot], name: str, before_s: float | None, warn: Callable[[str], None]
+    ) -> Snapshot:
+        """Return the snapshot that a user means, given the result of :meth:`snapshots`, and warn of its faults.
+
+        Raises LocalError if there is none, or if ``latest`` is in doubt.
+        """
+        if name.lower() == LATEST:
+            found = self._check_latest(found, before_s, warn)
+        snapshot = choose(found, name, before_s)
+        if doubt := self._doubt(snapshot.listing):
+            warn(f"warning: snapshot {snapshot} {doubt}")
+        if not snapshot.head.moment:
+            warn(f"warning: snapshot {snapshot} is not crash-consistent, so its files may not fit together")
+        return snapshot
+
+    def _check_latest(
+        self, found: Sequence[Snapshot], before_s: float | None, warn: Callable[[str], None]
+    ) -> list[Snapshot]:
+        """Return the snapshots without those whose future date is known to be false.  Refuse a doubtful newest one."""
+        listed = sorted([*(one.listing for one in found), *self.headless])
+        listed = [one for one in listed if before_s is None or one.at_ns < before_s * 1e9]
+        after_ns = max((one.head.after_ns for one in found if not self._doubt(one.listing)), default=0)
+        misdated = [one for one in listed if self._is_future(one) and one.at_ns < after_ns + SKEW_NS]
+        if misdated:
+            warn(f"warning: {counted(len(misdated), 'older snapshot')} dated in the future left out of {LATEST!r}")
+        listed = [one for one in listed if one not in misdated]
+        # After a break-in the good snapshots are often by a removed client too, so a time in the past overrides that.
+        has_time = before_s is not None and before_s * 1e9 <= self.now_ns
+        if listed and (doubt := self._doubt(listed[-1])) and (listed[-1] in self.headless or not has_time):
+            readable = [one for one in reversed(listed) if one not in self.headless]
+            candidates = dict.fromkeys([*readable[:2], *[one for one in readable if not self._doubt(one)][:1]])
+            named = "; ".join(f"{one} ({self._doubt(one) or 'not in doubt'})" for one in candidates)
+            remedy = f"give an id, such as: {named}" if named else "there is no older one"
+            raise LocalError(f"{LATEST!r} is in doubt, since snapshot {listed[-1]} {doubt}; {remedy}")
+        return [one for one in found if one.listing not in misdated]
+
+    def _is_future(self, listing: Listing) -> bool:
+        return listing.at_ns > self.now_ns + SKEW_NS
+
+    def _doubt(self, listing: Listing) -> str:
+        """Return why a snapshot must not be taken for the latest, or an empty string."""
+        if listing in self.headless:
+            return "has lost its head"
+        if self._is_future(listing):
+            return "is dated in the future"
+        clients = {client.index for client in self._holders.blocks.cluster.clients}
+        # An intruder can enter a snapshot as a scrub's copy, which leaves it without a taker.
+        entrants = (row.client for rows in self.rows.values() for row in rows if row.head == listing.name)
+        if clients.isdisjoint(listing.takers) and not clients.issuperset(listing.takers or entrants):
+            return "comes from a removed client"
+        return ""
 
     def open(self, snapshot: Snapshot) -> Frozen:
         """Return what answers queries as the replicas did then."""
-        return Frozen(self._holders.blocks, self._seal, snapshot.head.depth, bytes.fromhex(snapshot.head.top))
+        return Frozen(self._holders.blocks, self._seal, *snapshot.top)
 
     def _head_in(self, sealed: bytes | memoryview | None) -> Head | None:
         try:

@@ -119,14 +119,17 @@ class Builder:
             self.add(rows[0][0], self._store(msgpack.packb(rows)), depth + 1)
 
 
+NodeSource = Callable[[int, bytes], Node]
+
+
 class _NotFetched(Exception):
     """A method cannot wait.  So the node that it needs is fetched, and it runs again."""
 
 
-class _View:
+class TableView:
     """This implements ObjectView on the nodes that are at hand."""
 
-    def __init__(self, obj: int, top: tuple[int, bytes], node: Callable[[int, bytes], Node]) -> None:
+    def __init__(self, obj: int, top: tuple[int, bytes], node: NodeSource) -> None:
         self._id, self._top, self._node = obj.to_bytes(ID_BYTES), top, node
 
     def get(self, key: bytes) -> bytes | None:
@@ -212,7 +215,10 @@ class Frozen:
     async def update(self, call: Call) -> bytes:  # noqa: ARG002
         return _READ_ONLY
 
-    def _run(self, call: Call, node: Callable[[int, bytes], Node]) -> bytes:
+    def _view(self, obj: int, node: NodeSource) -> TableView:
+        return TableView(obj, self._top, node)
+
+    def _run(self, call: Call, node: NodeSource) -> bytes:
         method, objects = REGISTRY.find(call.method, call.version), tuple(obj for obj, _ in call.objects)
         if method is None or method.kind is not MethodClass.QUERY:
             raise OperationRefused(f"{call.method} is no query")
@@ -220,7 +226,9 @@ class Frozen:
             objects, msgpack.unpackb(call.argument, use_list=False), call.credentials, 0, protocol=PROTOCOL
         )
         try:
-            answer = method.body({obj: _View(obj, self._top, node) for obj in objects}, context)
+            answer = method.body({obj: self._view(obj, node) for obj in objects}, context)
+        except OSError:
+            raise
         except Exception as error:  # A node is lacking, or the rows are such as no method has written.
             raise Forged from error
         return answer.answer if isinstance(answer, MethodFailed) else answer

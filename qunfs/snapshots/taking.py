@@ -254,6 +254,7 @@ class Taker:
             self._survey.progress("blocks pinned", done, total)
 
     async def _enter(self, head: Head) -> Snapshot:
+        head = head._replace(after_ns=await Catalog(self._holders, self._survey.seal).future_ns())
         sealed = self._survey.seal.seal(head.pack())
         name = name_of(sealed)
         for server in await self._keeper.enter(name, sealed, head.until_ns, range(self._holders.quorums.n), False):

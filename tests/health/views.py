@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from qunfs.blocks.messages import Entered, Usage
 from qunfs.health.replicas import ClusterStatus
 from qunfs.health.view import BlockServer, ClusterView, Probe, Records, Resize, Stage
+from qunfs.snapshots.catalog import Listing
 from qunfs.upkeep.schedule import Record
 
 NOW, DAY = 4_000_000_000, 86400
@@ -62,6 +63,8 @@ CASES = {
     "UPKEEP_FAILED": {"records": Records(True, upkeep={"gc": Record(NOW, failures=1)})},
     "UPKEEP_LATE": {"records": Records(True, upkeep={"gc": Record(NOW - 4 * DAY)})},
     "SNAPSHOT_MISSED": {"blocks": everywhere(catalog=[])},
+    "SNAPSHOT_INCONSISTENT": {"inconsistent_snapshot": Listing(SNAPSHOT.at_ns, SNAPSHOT.head, SNAPSHOT.until_ns, (1,))},
+    "NAMESPACE_LOST": {"has_lost_namespace": True},
     "RESIZE_UNFINISHED": {"resize": Resize(Stage.SWITCHED, [])},
     "BLOCKS_UNKNOWN": {"blocks": {0: {"losses": None}}},
     "SCRUB_UNKNOWN": {"records": Records()},
@@ -73,5 +76,6 @@ CASES = {
     "RESIZE_RUNNING": {"resize": Resize(Stage.COPYING, [2])},
     "MOUNT_KILLED": {"killed_mounts": [(mount(), "qunfs umount '/part I'")]},
     "MOUNT_WAITING": {"mounts": [mount(waiting="1 operation waiting")]},
+    "MOUNT_EXPIRED": {"mounts": [mount(statistics={"snapshot expired": 1})]},
     "UPDATES_REFUSED": {"mounts": [mount(statistics={"updates refused": 2})]},
 }

@@ -1,7 +1,10 @@
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
+from qunfs import cluster
+from tests.snapshots.intruder import Servers
 from tests.snapshots.site import Site, running
 from tests.upkeep.conftest import patient_status
 
@@ -17,6 +20,13 @@ def six() -> Iterator[Site]:
 @pytest.fixture(scope="module")
 def one() -> Iterator[Site]:
     with running(0) as made:
+        yield made
+
+
+@pytest.fixture
+def stores(tmp_path) -> Iterator[Servers]:
+    """Provide six block servers in this process, without replicas."""
+    with closing(Servers(cluster.create(tmp_path / "c", b=1, contents="replicated"), tmp_path / "stores")) as made:
         yield made
 
 

@@ -101,7 +101,7 @@ def test_a_snapshot_is_read_after_all_was_destroyed_with_a_liar_and_without_repl
         with mounted(made, tmp_path / "m") as live:
             before, first, second = seen(live), site.take("--still"), site.take()
             (live / "d/large").write_bytes(b"pay")
-        assert "(one moment)" in site.text("snapshot list")
+        assert "crash-consistent" not in site.text("snapshot list").splitlines()[1]
         assert site.wreck()
     assert "qunfs contents serve" in said("snapshot", "list", made.directory, code=1)
     own = sorted(made.contents_directory("client-1").rglob("*"))

@@ -13,9 +13,11 @@ from tests.mutants.patching import replace, returns, wrap
 
 SERVER = "docs/internals/snapshots.md, what a block server does"
 SAFE = "docs/internals/snapshots.md, why that is safe"
+READING = "docs/internals/snapshots.md, reading and scrubbing"
 LOSS = "docs/internals/blocks.md, losses"
 PINS = "tests/blocks/test_pins.py::test_"
 LOSSES = "tests/blocks/test_losses.py::test_"
+LATEST = "tests/snapshots/test_latest.py::test_"
 CATALOG = "tests/snapshots/test_catalog.py::test_"
 
 
@@ -105,11 +107,24 @@ def one_server_is_believed() -> None:
     wrap(catalog.believed, lambda real, _, catalogs: real(0, catalogs))
 
 
-@mutant("no endless tables", "docs/internals/snapshots.md, reading and scrubbing", "tests/snapshots/test_table.py")
+@mutant("a doubtful latest is refused", READING, f"{LATEST}a_removed_clients_snapshot_must_be_chosen_explicitly")
+def latest_is_never_in_doubt() -> None:
+    """A restore brings back an intruder's files."""
+    returns(catalog.Catalog._doubt, "")
+
+
+@mutant("a future date is not believed", READING, f"{LATEST}a_future_date_is_refused_until_a_later_snapshot_is_taken")
+def future_dates_are_believed() -> None:
+    """An old snapshot stays the latest."""
+    returns(catalog.Catalog._is_future, False)
+
+
+@mutant("no endless tables", READING, "tests/snapshots/test_table.py")
 def nodes_lie_anywhere() -> None:
     """A false snapshot has more rows than anybody can read."""
     wrap(
-        table._View._below, lambda real, self, depth, name, _, *more: real(self, depth, name, (b"", table._END), *more)
+        table.TableView._below,
+        lambda real, self, depth, name, _, *more: real(self, depth, name, (b"", table._END), *more),
     )
 
 

@@ -1,0 +1,145 @@
+"""Show all snapshots as one read-only tree, with a directory for each."""
+
+import errno
+import logging
+import sqlite3
+import time
+from collections.abc import Iterator, Sequence
+from hashlib import blake2b
+from itertools import count
+from typing import Final, NamedTuple
+
+import trio
+
+from qunfs.blocks.sealing import Seal
+from qunfs.blocks.vault import Servers
+from qunfs.nfs.calls import parse_answer, query_call
+from qunfs.objects import state
+from qunfs.objects.codes import ftype3
+from qunfs.objects.ids import ROOT, is_directory, new_id
+from qunfs.scan.walk import SUPERUSER
+from qunfs.snapshots.catalog import Snapshot
+from qunfs.snapshots.table import ID_BYTES, Forged, Frozen, Node, NodeSource, Row, TableView
+
+log = logging.getLogger("qunfs.mount")
+
+_OPEN_S: Final = 10.0
+
+
+class _Shown(NamedTuple):
+    """A snapshot's entry in the top directory."""
+
+    snapshot: Snapshot
+    name: bytes
+    cookie: int
+    attributes: bytes
+    """Those of its root.  They stay in memory, so that one damaged snapshot cannot fail the listing of all."""
+
+
+class _Inodes:
+    """Map ids, which repeat from snapshot to snapshot, to inode numbers and back.
+
+    The numbers are hashes, so an NFS handle never means another file after a restart.  The map is in a temporary file.
+    """
+
+    def __init__(self) -> None:
+        self.db = sqlite3.connect("", isolation_level=None)
+        self.db.execute("CREATE TABLE inode (number INTEGER PRIMARY KEY, cookie, obj)")
+
+    def number(self, shown: _Shown, obj: int) -> int:
+        digest = int.from_bytes(blake2b(obj.to_bytes(ID_BYTES), key=shown.snapshot.listing.name).digest())
+        number = new_id(0, 1, is_directory(obj), lambda bits: digest % (1 << bits))
+        self.execute("INSERT OR IGNORE INTO inode VALUES (?, ?, ?)", number, shown.cookie, obj)
+        if self.find(number) != (shown.cookie, obj):
+            raise OSError(errno.EIO, f"two files have one inode number: mount snapshot {shown.snapshot.id} alone")
+        return number
+
+    def find(self, number: int) -> tuple[int, ...]:
+        return self.execute("SELECT cookie, obj FROM inode WHERE number = ?", number).fetchone() or (0, 0)
+
+    def execute(self, statement: str, *values: int) -> sqlite3.Cursor:
+        try:
+            return self.db.execute(statement, values)
+        except sqlite3.Error as error:
+            raise OSError(errno.EIO, f"a temporary file failed ({error}): free space, or set TMPDIR") from error
+
+
+class _Renumbered(TableView):
+    """An object of one snapshot, with inode numbers in place of the ids in its rows."""
+
+    def __init__(self, inodes: _Inodes, shown: _Shown, obj: int, node: NodeSource) -> None:
+        super().__init__(obj, shown.snapshot.top, node)
+        self._inodes, self._shown, self._is_root = inodes, shown, obj == ROOT
+
+    def get(self, key: bytes) -> bytes | None:
+        if self._is_root and key == state.ATTRIBUTES_ROW:
+            return self._shown.attributes
+        return super().get(key)
+
+    def scan(self, start: bytes, stop: bytes | None = None) -> Iterator[Row]:
+        for key, value in super().scan(start, stop):
+            if key.startswith(state.ENTRY_ROWS):
+                entry = state.unpack_entry(value)
+                yield key, state.pack_entry(self._inodes.number(self._shown, entry.obj), entry.type, entry.cookie)
+            elif key == state.DIRECTORY_ROW:
+                header = state.unpack_header(value)
+                header.parent = ROOT if self._is_root else self._inodes.number(self._shown, header.parent)
+                yield key, header.pack()
+            else:
+                yield key, value
+
+
+class AllSnapshots(Frozen):
+    """Answer queries on many snapshots, which share one cache.  Objects of those no longer shown are stale."""
+
+    def __init__(self, servers: Servers, seal: Seal) -> None:
+        super().__init__(servers, seal, 0, b"")
+        self._inodes, self._cookies, self._changed_ns = _Inodes(), count(state.FIRST_COOKIE), 0
+        self._build_root({})
+
+    def close(self) -> None:
+        self._inodes.db.close()
+
+    async def show(self, snapshots: Sequence[Snapshot]) -> None:
+        """Show exactly these snapshots, except for any whose root cannot be read now."""
+        new = {one.listing.name: one for one in snapshots}
+        shown = {cookie: one for cookie, one in self._shown.items() if new.pop(one.snapshot.listing.name, None)}
+        for snapshot in new.values():
+            name = time.strftime("%Y-%m-%d_%H-%M-%S", time.localtime(snapshot.listing.at_ns // 10**9)).encode()
+            if any(one.name == name for one in shown.values()):
+                name += f"_{snapshot.id}".encode()
+            cookie = next(self._cookies)
+            try:
+                shown[cookie] = _Shown(snapshot, name, cookie, await self._read_root(snapshot))
+            except (OSError, trio.TooSlowError) as error:
+                log.warning("snapshot %s is not shown: %s", snapshot, str(error) or "the block servers are slow")
+        for cookie in self._shown.keys() - shown.keys():
+            self._inodes.execute("DELETE FROM inode WHERE cookie = ?", cookie)
+        if shown != self._shown:
+            self._build_root(shown)
+
+    async def _read_root(self, snapshot: Snapshot) -> bytes:
+        call = query_call(SUPERUSER, "fsck.rows", ROOT, (b"", 1))
+        with trio.fail_after(_OPEN_S):
+            reply = parse_answer((await Frozen(self._servers, self._seal, *snapshot.top).query(call))[0].value)
+        row: bytes | None = dict(reply.result[0]).get(state.ATTRIBUTES_ROW) if reply.ok else None
+        if not row or not state.unpack_attributes(row).is_directory:
+            raise Forged
+        return row
+
+    def _build_root(self, shown: dict[int, _Shown]) -> None:
+        now = self._changed_ns = max(time.time_ns(), self._changed_ns + 1)  # Caches notice a change by a later ctime.
+        links, size = state.DIRECTORY_LINKS + len(shown), state.DIRECTORY_BYTES
+        attributes = state.Attributes(ftype3.NF3DIR, 0o555, links, 0, 0, size, (0, 0), now, now, now, b"", 0)
+        rows = {state.ATTRIBUTES_ROW: attributes.pack(), state.DIRECTORY_ROW: state.DirectoryHeader(ROOT).pack()}
+        for cookie, one in shown.items():
+            rows[state.entry_key(one.name)] = state.pack_entry(self._inodes.number(one, ROOT), ftype3.NF3DIR, cookie)
+            rows[state.cookie_key(cookie)] = one.name
+        self._shown, keys = shown, sorted(rows)
+        self._root = Node([ROOT.to_bytes(ID_BYTES) + key for key in keys], [rows[key] for key in keys], 0)
+
+    def _view(self, obj: int, node: NodeSource) -> TableView:
+        cookie, inner = self._inodes.find(obj)
+        if cookie in self._shown:
+            return _Renumbered(self._inodes, self._shown[cookie], inner, node)
+        return TableView(obj, self._top, lambda *_: self._root)  # Any object but the root has no rows there.
