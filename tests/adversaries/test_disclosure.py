@@ -26,6 +26,7 @@ from qunfs.protocol.model.messages import (
     AskTurns,
     Begin,
     ClockQuestion,
+    Hold,
     Query,
     QueryItem,
     Recall,
@@ -130,6 +131,7 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "fsck.relink": (one, (0, 1)),
         "fsck.attach": ((DIR, obj), (DIR, obj, 0, None)),
         "move.read": (one, (b"", 0)),
+        "move.namespace": (one, (b"", 0)),
         "move.put": (one, ((obj, b"", b"", ()),)),
         "load.put": (one, (((obj, None, b"", (), 0, 0, ()),),)),
     }
@@ -195,7 +197,7 @@ class Spy:
                 yield Sync(obj, ZERO.lt, record.src, b"", True).pack(1)
         yield from [one.pack(1) for one in (Roll(0, 100), StatusQuery(), ClockQuestion(), Begin(0, 0, False))]
         yield Recall(0, 100, ()).pack(1)
-        yield AskNews(START).pack(1)
+        yield from [one.pack(1) for one in (AskNews(START), Hold(True), Hold(False))]
         yield AskTurns((NEW + SERVERS,), True).pack(1)
 
     def _query(self, method: str, objects: tuple[int, ...], argument: bytes, who: Credentials) -> None:

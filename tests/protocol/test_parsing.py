@@ -24,6 +24,7 @@ from qunfs.protocol.model.messages import (
     ClockReply,
     Culled,
     Followed,
+    Hold,
     Listed,
     Query,
     QueryItem,
@@ -74,6 +75,7 @@ TO_SERVER: list[ToServer] = [
     Vouch(A, LT),
     Sync(A, ZERO.lt, LT, b"after", True),
     Roll(A, 512),
+    Hold(True),
     AskTurns((B, A), True),
     ClockQuestion(),
 ]

@@ -4,6 +4,7 @@ import os
 import shutil
 import threading
 from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
 from random import Random
 from unittest.mock import Mock
 
@@ -241,12 +242,15 @@ def test_replicas_run_raw_methods_only_for_the_keys(sets, call):
     assert isinstance(at_a_replica(new.client())[1](call).error, OperationRefused)
 
 
-def test_replicas_tell_news_only_to_the_keys(sets):
+def test_replicas_tell_news_only_to_the_keys_and_to_root(sets):
     old, _ = sets
     question = AskNews(START).pack(1)
     assert len(at_a_replica(old.resize.copy)[0].step(0, Origin(False, 1, 2), question)) == 1
+    harness = at_a_replica(old.client())[0]
+    assert len(harness.step(0, Origin(False, 1, 2), question)) == 1
+    harness.rights[1] = replace(harness.rights[1], uids=(1, 1))
     with pytest.raises(MalformedMessage):
-        at_a_replica(old.client())[0].step(0, Origin(False, 1, 2), question)
+        harness.step(0, Origin(False, 1, 2), question)
 
 
 def test_no_chain_can_hold_a_raw_update():
@@ -357,7 +361,6 @@ def test_a_client_with_all_rights_can_do_nothing_that_the_keys_can(running):
                 await core.query(READING)
             with pytest.raises(OperationRefused):
                 await core.update(WRITING)
-            assert await core.ask(0, AskNews(START), 0.5) is None
         blocks = BlockClient(one, "client-1")
         async with blocks.running():
             await blocks.put({name: block})

@@ -49,7 +49,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--workload",
         choices=sorted(WORKLOADS),
-        help="what clients work on (default ledgers; in a campaign all but locks, outages and resizes)",
+        help="what clients work on (default ledgers; in a campaign all but locks, outages, resizes and mirrors)",
     )
     parser.add_argument("--malevolent", type=int, help="exactly so many servers lie; more than b should be caught")
     parser.add_argument("--jobs", type=int, default=1, help="processes to use")

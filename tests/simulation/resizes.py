@@ -54,13 +54,12 @@ class ResizeWorld:
         self.clock, self.time = Clock(), SimulatedTime(self)
         self.seen: Counter[str] = Counter()
         self.limits = replace(DEFAULT_LIMITS, bury_after_s=0.001)
-        self.genesis = two_files()[0]
         self.delay_s = chance.choice((0.0003, 0.001))
-        self.journal = self.ledgers = Ledgers(chance)
+        self._populate()
         self.old = ServerSet(
             self, recursive_threshold(plan.levels) if plan.levels else threshold(plan.b, plan.t), False
         )
-        self.new = ServerSet(self, threshold(*chance.choice(NEW_SETS[min(plan.b, 2)])), True)
+        self.new = self._new_servers()
         self.is_sealing = False
         self._writers = [Mount(self, index) for index in range(1, chance.choice((3, 3, 4)))]
         self._lease = Lease(self) if chance.random() < 0.25 else None
@@ -74,6 +73,13 @@ class ResizeWorld:
         self._to_rebuild = list(self.old.rebuilt)
         self._swept: set[tuple[str, int]] = set()
         self._stage = "before the passes"
+
+    def _populate(self) -> None:
+        self.genesis = two_files()[0]
+        self.journal = self.ledgers = Ledgers(self.chance)
+
+    def _new_servers(self) -> ServerSet:
+        return ServerSet(self, threshold(*self.chance.choice(NEW_SETS[min(self.plan.b, 2)])), True)
 
     def trace(self, line: str) -> None:
         if self._trace is not None:
@@ -186,7 +192,8 @@ class ResizeWorld:
     def _judge(self) -> None:
         reader = Mount(self, LAST_READER)
         self._mounts.append(reader)
-        reader.follow()
+        if self.new is not self.old:
+            reader.follow()
         reader.run(self._read_all)
         for part in self._on_files:
             part.judge()
@@ -202,7 +209,8 @@ class ResizeWorld:
         """The first read settles what a dead client has left half done."""
         for _ in range(2):
             work = self.ledgers.begin(self.ledgers.objects)
-            self.ledgers.fetched(work, unpack((await Core().query(reading(self.ledgers.objects)))[0].value))
+            (answer,) = await Core().query(reading(self.ledgers.objects, self.ledgers.kind))
+            self.ledgers.fetched(work, unpack(answer.value))
             work.ended = self.clock.now
 
     def _check_rows(self) -> None:

@@ -57,7 +57,7 @@ class Lease:
         self._holder, self._reader = Mount(world, HOLDER, Holder), Mount(world, READER)
         self._visitor = Mount(world, VISITOR)
         self.mounts = [self._holder, self._reader, self._visitor]
-        self._counts = {"mtime": 0, "atime": 0}
+        self.counts = {"mtime": 0, "atime": 0}
         self._log: list[str] = []
         self._holder.now()
         session = world.chance.randbytes(16)
@@ -73,13 +73,13 @@ class Lease:
             await sleep(10 * self._world.delay_s)
 
     async def _count(self, which: str) -> None:
-        least = dict(self._counts)
+        least = dict(self.counts)
         result = await self._service.setattr(CRED, self._file, sattr3(**{which: least[which] + 1}))
-        self._counts[which] += 1
+        self.counts[which] += 1
         self._require(least, result.obj_wcc.after)
 
     async def _look(self) -> None:
-        least = dict(self._counts)
+        least = dict(self.counts)
         self._require(least, (await self._service.getattr(CRED, self._file)).obj_attributes)
 
     def _require(self, least: dict[str, int], seen: fattr3) -> None:

@@ -43,14 +43,16 @@ def with_ledgers(production: Registry) -> Registry:
     return registry
 
 
-def writing(objects: Sequence[int], name: bytes, removed: int = 0, padded: int = 0, length: int = 0) -> Call:
+def writing(
+    objects: Sequence[int], name: bytes, removed: int = 0, padded: int = 0, length: int = 0, kind: str = LEDGER
+) -> Call:
     """Return an append that is at home in the first of its objects."""
     argument = pack((name, sorted(objects).index(removed) if removed else None, padded, length))
-    return Call(WRITE, tuple((obj, LEDGER) for obj in objects), argument, CREDENTIALS, objects[0])
+    return Call(WRITE, tuple((obj, kind) for obj in objects), argument, CREDENTIALS, objects[0])
 
 
-def reading(objects: Sequence[int]) -> Call:
-    return Call("ledger.fetch", tuple((obj, LEDGER) for obj in objects), pack(None), CREDENTIALS)
+def reading(objects: Sequence[int], kind: str = LEDGER) -> Call:
+    return Call("ledger.fetch", tuple((obj, kind) for obj in objects), pack(None), CREDENTIALS)
 
 
 @dataclass(eq=False)
@@ -69,6 +71,8 @@ class Work:
 class Ledgers:
     """This draws the work, and keeps what clients know.  Its methods raise Violation."""
 
+    kind = LEDGER
+
     def __init__(self, chance: Random) -> None:
         self._chance = chance
         self.objects = sorted((2 << 60) + chance.getrandbits(60) for _ in range(chance.choice((2, 3, 4, 5))))
@@ -85,16 +89,18 @@ class Ledgers:
         chance = self._chance
         objects = chance.sample(self.objects, min(len(self.objects), chance.choice((1, 1, 2, 2, 3))))
         if chance.random() < 0.2:
-            return self.begin(objects), reading(objects)
+            return self.begin(objects), reading(objects, self.kind)
         work, removed = self.begin(objects), chance.choice(objects)
         work.is_update = True
         work.removed = removed if removed != self._immortal and chance.random() < self._removing else 0
         length = PAGE_BYTES + chance.randrange(PAGE_BYTES // 2)
-        return work, writing(objects, work.name, work.removed, self.padded, length)
+        return work, writing(objects, work.name, work.removed, self.padded, length, self.kind)
+
+    def _lengths(self, objects: Sequence[int]) -> dict[int, int | None]:
+        return {obj: None if obj in self.dead else max(self._entries[obj], default=-1) + 1 for obj in sorted(objects)}
 
     def begin(self, objects: Sequence[int]) -> Work:
-        least = {obj: None if obj in self.dead else max(self._entries[obj], default=-1) + 1 for obj in sorted(objects)}
-        self.operations.append(Work(b"u%d" % len(self.operations), least))
+        self.operations.append(Work(b"u%d" % len(self.operations), self._lengths(objects)))
         return self.operations[-1]
 
     def updated(self, work: Work, answer: Any) -> None:

@@ -11,7 +11,7 @@ from qunfs.protocol.client.passes import View
 from qunfs.protocol.client.recheck import KeptAnswer
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.messages import Reply
-from qunfs.protocol.model.operation import Answer, Call
+from qunfs.protocol.model.operation import Answer, Call, Credentials
 from tests.simulation.resizes_clients import Process
 from tests.simulation.resizes_servers import ServerSet
 
@@ -52,7 +52,7 @@ class SimulatedTime(trio.abc.Clock):
         async def main() -> None:
             self.is_running = True
             try:
-                with self._scope:
+                with trio.CancelScope() as self._scope:
                     await task()
             finally:
                 self.is_running = False
@@ -77,6 +77,9 @@ class Key(Process):
 
     async def recheck(self, kept: Sequence[KeptAnswer]) -> tuple[list[KeptAnswer], set[int]]:
         return await self._finish(self.client.submit_recheck(kept, self.now()))
+
+    async def flush_lease(self, credentials: Credentials, lease: bytes) -> bool:
+        return await self._finish(self.client.submit_lease_flush(credentials, lease, self.now()))
 
     async def query(self, *calls: Call) -> list[Answer]:
         return await self._finish(self.client.submit_query(calls, self.now()))

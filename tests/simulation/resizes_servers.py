@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Final
 
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.history import ZERO_TIMESTAMP
-from qunfs.protocol.model.messages import NewsReply, Type
-from qunfs.protocol.model.news import DEAD, ID_BYTES, OBJECT_BYTES, News
-from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.messages import NewsReply, StatusReply, SyncReply, Type
+from qunfs.protocol.model.news import DEAD, HOLD_S, ID_BYTES, OBJECT_BYTES, News
+from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 from qunfs.protocol.replica.admission import Rights, Squash
 from qunfs.protocol.replica.state_machine import Replica, Send
@@ -29,6 +29,8 @@ MOVES: Final = Rights(True, Squash.NONE, (0, 1 << 31), (0, 1 << 31), moves=True)
 RIGHTS: Final = {**dict.fromkeys(range(1, COPY), READ_WRITE), **dict.fromkeys(KEYS, MOVES)}
 METHODS: Final = with_ledgers(REGISTRY)
 TALES: Final = ("hidden news", "invented news", "endless news", "no news")
+FALSE_DIFFERENCE: Final = SyncReply(True, b"", ((b"forged", b"row"),), False)
+"""All liars agree on it."""
 
 
 class ServerSet:
@@ -169,12 +171,21 @@ class TwoFaced(Gated):
         self._twin_store, self._twin = self._replica_on(MemoryRows())
         self._honesty = self.chance.choice((0.3, 0.8, 1.0))
         self._tale = self.chance.choice(("hidden news", *TALES))
+        self._silent_until = 0.0
 
     def admits(self, client: int) -> bool:
         return True
 
     def _step(self, link: Link, payload: bytes) -> list[Send]:
-        origin, sends = self.origin(link), super()._step(link, payload)
+        origin = self.origin(link)
+        if payload[0] == Type.HOLD:
+            return [Send(origin, -1, self._feign_hold(payload))]
+        if self.world.clock.now < self._silent_until:
+            return []
+        if payload[0] == Type.SYNC and not origin.is_server:
+            self.world.seen["false differences"] += 1
+            return [Send(origin, -1, FALSE_DIFFERENCE.pack(number_untrusted(payload)))]
+        sends = super()._step(link, payload)
         if payload[0] == Type.NEWS:
             return [send for true in sends for send in self._tell_tale(true)]
         if origin.is_server or self._honesty == 1.0 or self.chance.random() < 0.3:
@@ -185,6 +196,14 @@ class TwoFaced(Gated):
             return sends
         self.world.seen[f"answers of twins among the {self.world.name}"] += 1
         return other
+
+    def _feign_hold(self, payload: bytes) -> bytes:
+        """Confirm a hold, and then either go on accepting updates or fall silent to make it expire."""
+        number, hold = parse_to_server_untrusted(payload, 0)
+        is_silent = hold.begin and self.chance.random() < 0.3
+        self._silent_until = self.world.clock.now + HOLD_S * is_silent
+        self.world.seen["silence in a hold" if is_silent else "ignored holds"] += hold.begin
+        return StatusReply({"holding": hold.begin}).pack(number)
 
     def _tell_tale(self, send: Send) -> list[Send]:
         if send.payload[0] != Type.NEWS_REPLY:

@@ -19,6 +19,7 @@ from tests.simulation.delegations import DelegationsWorld
 from tests.simulation.disks import DisksWorld
 from tests.simulation.files import FilesWorld
 from tests.simulation.locks import LocksWorld
+from tests.simulation.mirrors import MirrorWorld
 from tests.simulation.oracles import Violation
 from tests.simulation.outages import OutagesWorld
 from tests.simulation.receipts import ReceiptsWorld
@@ -44,6 +45,7 @@ WORKLOADS: Final[dict[str, Callable[..., World | ResizeWorld]]] = {
     "locks": LocksWorld,
     "outages": OutagesWorld,
     "resizes": ResizeWorld,
+    "mirrors": MirrorWorld,
 }
 
 

@@ -132,6 +132,17 @@ _OF_RESIZES: Final = (
     "pauses at a move",
     "lost answers",
 )
+_OF_MIRRORS: Final = (
+    *("hidden news", "invented news", "endless news", "no news"),
+    *("false differences", "ignored holds", "silence in a hold"),
+    *("patches of a copy", "patches between pages", "pages of different versions"),
+    *("burials during a pass", "burials between passes"),
+    *("server crashes", "disks lost", "client crashes"),
+    "moments in a hold",
+    "mirrors started over",
+    "repairs by the mirror",
+    "queues at the start",
+)
 PATHS: Final = {
     "ledgers": SOMETIMES,
     "files": SOMETIMES + _OF_FILES,
@@ -144,6 +155,7 @@ PATHS: Final = {
     "locks": _OF_LOCKS,
     "outages": _OF_OUTAGES,
     "resizes": _OF_RESIZES,
+    "mirrors": _OF_MIRRORS,
 }
 """Rare paths by workload."""
 _OF_LIARS: Final = (*(vice for vice in VICES if vice != "sync"), *PERSONAS)
@@ -202,6 +214,7 @@ LIES: Final = {
     "locks": ("forge", "answer", "claim", "breaking", "squatting", "flooding", "grabbing", "posing", "trespassing"),
     "outages": ("gone", "false tombstones", "false closings"),
     "resizes": (),
+    "mirrors": (),
 }
 """By workload, the lies that must take effect in it.  Each lie that there is belongs to one at least."""
 

@@ -23,7 +23,7 @@ from qunfs.protocol.client.recall import WAIT_S
 from qunfs.protocol.client.recheck import KeptAnswer
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model import lease
-from qunfs.protocol.model.errors import LocalError, MalformedMessage, OperationRefused, OutcomeUnknown
+from qunfs.protocol.model.errors import LocalError, OperationRefused, OutcomeUnknown
 from qunfs.protocol.model.history import ZERO_HISTORY
 from qunfs.protocol.model.messages import AskNews, NewsReply, Reply, Type
 from qunfs.protocol.model.news import DEAD, ID_BYTES, OBJECT_BYTES, START, News
@@ -51,7 +51,7 @@ class User:
     """This is a client whose messages arrive at once."""
 
     def __init__(self, servers: Harness, index: int) -> None:
-        self.servers, self._origin = servers, Origin(False, index, 1)
+        self.servers, self._origin = servers, Origin(False, index, index)
         servers.operations += 1
         self.client = servers.new_client(Identity(index, servers.operations.to_bytes(16)), Random(index))
         servers.connect(self.client)
@@ -95,19 +95,26 @@ class User:
 class Way(User):
     """The mover reaches a set this way.  ``tale`` may change a server's news, and ``late`` servers take a second."""
 
-    def __init__(self, servers: Harness) -> None:
-        super().__init__(servers, COPY)
+    def __init__(self, servers: Harness, index: int = COPY) -> None:
+        super().__init__(servers, index)
         self.late: Collection[int] = ()
         self.tale: Callable[[int, News], News | None] = lambda _server, news: news
         self.reads: list[int] = []
         self.after_read: Callable[[], None] = lambda: None
 
     def news(self, server: int, cursor: bytes) -> News:
-        return parse_reply_untrusted(self.send(server, AskNews(cursor).pack(1))[0])[1].news
+        return self.reply(server, AskNews(cursor)).news
+
+    def reply(self, server: int, question: Question) -> Reply:
+        return parse_reply_untrusted(self.send(server, question.pack(1))[0])[1]
 
     async def ask(self, server: int, question: Question, timeout_s: float) -> Reply | None:
         await trio.sleep(1.0 if server in self.late else 0.01)
-        news = None if server in self.servers.down else self.tale(server, self.news(server, question.cursor))
+        if server in self.servers.down:
+            return None
+        if not isinstance(question, AskNews):
+            return self.reply(server, question)
+        news = self.tale(server, self.news(server, question.cursor))
         return news and NewsReply(news)
 
     async def recheck(self, kept: Sequence[KeptAnswer]) -> tuple[list[KeptAnswer], set[int]]:
@@ -126,8 +133,8 @@ class Way(User):
 class Scene:
     """Six old servers move to one new server."""
 
-    def __init__(self) -> None:
-        genesis, self.file, _ = two_files()
+    def __init__(self, genesis: dict[int, dict[bytes, bytes]] | None = None) -> None:
+        genesis, self.file = genesis or two_files()[0], two_files()[1]
         self.old, self.new = (Harness(threshold(b), METHODS, genesis, clients=(1, 2)) for b in (1, 0))
         self.old.rights[COPY] = self.new.rights[COPY] = MOVES
         self.user, self.way, self.notes = User(self.old, 1), Way(self.old), Notes(":memory:")
@@ -215,9 +222,9 @@ def test_a_pass_reads_its_list_once_and_shows_the_total(scene: Scene) -> None:
     shown: list[str] = []
     scene.mover = ObjectMover(scene.old.quorums, Way(scene.new), scene.notes, shown.append)
     scene.user.do(writing([A, B], b"one"))
-    with patch.object(scene.notes, "listers", wraps=scene.notes.listers) as listers:
+    with patch.object(scene.notes, "pending", wraps=scene.notes.pending) as pending:
         scene.one_pass(rests=1.0)
-    assert (listers.call_count, shown[-1], scene.way.reads) == (1, "0 of 2 objects copied", [A, B])
+    assert (pending.call_count, shown[-1], scene.way.reads) == (1, "0 of 2 objects copied", [A, B])
 
 
 def test_a_server_that_may_lack_objects_tells_no_news(scene: Scene) -> None:
@@ -315,8 +322,9 @@ def test_a_copy_of_several_pages_is_of_one_version(scene: Scene) -> None:
     scene.user.do(writing([A], b"one", padded=A, length=3 * PAGE_BYTES))
     scene.one_pass()
     scene.user.do(writing([A], b"two", padded=A, length=3 * PAGE_BYTES))
-    changes = [writing([A], b"three", padded=A, length=2 * PAGE_BYTES)]
-    scene.way.after_read = lambda: changes and scene.user.do(changes.pop())
+    change = writing([A], b"three", padded=A, length=2 * PAGE_BYTES)
+    scene.way.reads.clear()
+    scene.way.after_read = lambda: len(scene.way.reads) == 2 and scene.user.do(change)  # The first page is read twice.
     scene.one_pass()
     assert scene.moved(A) == ((b"one", b"two", b"three"),)
     assert _rows(scene.new, A) == _rows(scene.old, A)
@@ -349,11 +357,6 @@ def test_only_the_keys_write_raw_rows(scene: Scene) -> None:
     assert _rows(scene.old, A) == {}
     scene.way.do(call)
     assert _rows(scene.old, A) == {b"key": b"value"}
-
-
-def test_only_the_keys_get_news(scene: Scene) -> None:
-    with pytest.raises(MalformedMessage, match="only a resize"):
-        scene.user.send(0, AskNews(START).pack(1))
 
 
 # ---- These scenes are about clients that follow.

@@ -5,6 +5,7 @@ import math
 from qunfs.admin import resize
 from qunfs.mirror import listener
 from qunfs.mirror.notes import Notes
+from qunfs.mirror.passes import FIRST
 from qunfs.objects import moving
 from qunfs.objects.state import CLAIM_ROWS
 from qunfs.protocol.model import news
@@ -17,7 +18,6 @@ from qunfs.protocol.replica import news as listing
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.protocol.store.versions import VersionStore
-from qunfs.resize import objects
 from qunfs.resize.objects import ObjectMover
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -84,13 +84,13 @@ def one_sealed_pass_is_enough() -> None:
 @mutant("b+1 listers are enough", COPYING, LISTERS)
 def objects_need_a_repairable_set_of_listers() -> None:
     """An update is lost if a server that had it is rebuilding."""
-    replace(QUORUMS.exceeds_malevolent, QUORUMS.contains_repairable, inside=ObjectMover._doubted)
+    replace(QUORUMS.exceeds_malevolent, QUORUMS.contains_repairable, inside=ObjectMover._is_due)
 
 
 @mutant("b listers are not enough", COPYING, LISTERS)
 def one_lister_has_an_object_read() -> None:
     """A liar stretches the pause with objects that it invents."""
-    returns(QUORUMS.exceeds_malevolent, True, inside=ObjectMover._doubted)
+    returns(QUORUMS.exceeds_malevolent, True, inside=ObjectMover._is_due)
 
 
 @mutant("a server notes each history that changes", COPYING, f"{CHANGES}[from the log]")
@@ -203,14 +203,10 @@ def copies_keep_deleted_rows() -> None:
 def pages_are_of_any_version() -> None:
     """A copy that is half old is noted as the new version."""
 
-    async def put_all(mover, old, page):
-        await mover._put([page])
-        while page.stop is not None:
-            (page,) = await objects._read(old, [(page.obj, page.stop)])
-            await mover._put([page])
-        return page
+    async def patch(real, copier, source, base, page):
+        return page.start != FIRST or await real(copier, source, base, page)
 
-    replace(ObjectMover._put_all, put_all)
+    wrap(ObjectMover._patch, patch)
 
 
 @mutant(
@@ -233,9 +229,3 @@ def anybody_reads_raw_rows() -> None:
 def anybody_writes_raw_rows() -> None:
     """Any client overwrites any object."""
     returns(admission.may_move, True, inside=Replica._method)
-
-
-@mutant("only the keys get news", KEYS, f"{TESTS}only_the_keys_get_news")
-def anybody_gets_news() -> None:
-    """Any client learns all ids, and makes a server drop the changes that the resize has not fetched."""
-    returns(admission.may_move, True, inside=Replica._news)

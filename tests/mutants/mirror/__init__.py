@@ -1,0 +1,1 @@
+"""Mutants of the mirror (docs/internals/mirror.md)."""
