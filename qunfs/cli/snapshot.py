@@ -133,7 +133,7 @@ def diff(
     """Show what has changed since a snapshot.
 
     Each line begins with + for added, - for removed or M for changed.  Contents are compared by their hashes, so a file
-    that was rewritten shows even if its time was set back.  Paths begin at the root of the file system.
+    that was rewritten shows even if its time was set back.  PATH is as for "restore".
 
     \b
     Example:
@@ -149,7 +149,8 @@ def diff(
 
     if path is None:
         name, path = ("latest", name) if name.startswith("/") else (name, "/")
-    wanted = work.Wanted(name, _before_s(before), _parsed(parse_path, path, "PATH") or ())
+    _parsed(parse_path, path, "PATH")
+    wanted = work.Wanted(name, _before_s(before), path)
     loaded = cluster.load(directory)
     work.diff(loaded, snapshot_client(loaded, client), wait, wanted, against, as_json)
 
@@ -158,11 +159,12 @@ def diff(
 def restore(
     directory: ClusterDirectory,
     name: Name,
-    path: Annotated[
-        str | None, typer.Argument(metavar="PATH", help="A file or directory, from the root of the file system.")
-    ] = None,
+    path: Annotated[str | None, typer.Argument(metavar="PATH", help="A file or directory.")] = None,
+    exact: Annotated[bool, typer.Option("--exact", help="Make PATH what it was, and keep what is replaced.")] = False,
     to: Annotated[str | None, typer.Option(metavar="PATH", help="Restore it under this path instead.")] = None,
-    overwrite: Annotated[bool, typer.Option("--overwrite", help="Replace files that exist and differ.")] = False,
+    overwrite: Annotated[bool, typer.Option("--overwrite", help="When merging, replace files that differ.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list what would be done.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask, even on a terminal.")] = False,
     before: Before = None,
     client: ClientName = None,
     as_json: AsJson = False,
@@ -170,13 +172,15 @@ def restore(
 ) -> None:
     """Get a file or a directory back from a snapshot.
 
-    It comes with its owners, modes, times, links and extended attributes, and no bytes are copied.  Files that exist
-    are left alone unless you give --overwrite, and newer names always stay.  If it is cut short, run it again.  With
-    --before, SNAPSHOT may be left out.
+    --exact builds the old tree, swaps it in, and prints where it keeps the replaced one.  Otherwise the snapshot is
+    merged into what exists: missing names come back and newer ones stay.  If that mixes two times, the command warns,
+    and on a terminal it asks first.  If it is interrupted, run it again.
+
+    Paths begin at the root of the file system, or lead through a mount point.  With --before, SNAPSHOT may be left out.
 
     \b
     Example:
-      qunfs snapshot restore c latest /home/ann/thesis.tex
+      qunfs snapshot restore c latest /home/ann/project --exact
       qunfs snapshot restore c --before '2026-12-24 18:00' /home/ann --to /home/ann.old
 
     Exit codes: 0 restored, 4 some names were left as they are or cannot be read, 1 failed (one line says why),
@@ -191,14 +195,18 @@ def restore(
     if path is None and before is None:
         raise typer.BadParameter("give a snapshot and a path, such as: latest /home/ann (or / for everything)")
     name, path = ("latest", name) if path is None else (name, path)
-    wanted = work.Wanted(name, _before_s(before), _parsed(parse_path, path, "PATH") or ())
+    _parsed(parse_path, path, "PATH")
+    wanted = work.Wanted(name, _before_s(before), path)
     if to is not None and not re.fullmatch("/|/.*[^/]", to, re.DOTALL):
         raise typer.BadParameter("give the whole new path from the root, such as /home/bob/thesis", param_hint="--to")
-    target, loaded = _parsed(parse_path, to, "--to"), cluster.load(directory)
-    snapshot, done = work.restore(
-        loaded, snapshot_client(loaded, client, changes=True), wait, wanted, target, overwrite
-    )
-    reports.tell_restored(snapshot, done, to is None, as_json)
+    if exact and overwrite:
+        raise typer.BadParameter("--exact replaces everything and --overwrite merges; give only one")
+    _parsed(parse_path, to, "--to")
+    how, loaded = work.How(to, overwrite, exact, dry_run, not (yes or as_json)), cluster.load(directory)
+    snapshot, done = work.restore(loaded, snapshot_client(loaded, client, changes=not dry_run), wait, wanted, how)
+    if exact and not snapshot.head.moment:
+        say(f"warning: snapshot {snapshot.id} is not crash-consistent, so its files may not fit together")
+    reports.tell_restored(snapshot, done, to is None, dry_run, as_json)
     if done.reasons:
         raise typer.Exit(EXIT_INCOMPLETE)
 

@@ -3,6 +3,7 @@
 import json
 import os
 import shlex
+import sys
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict
@@ -14,14 +15,15 @@ from qunfs.cli.screen import columns, tell
 from qunfs.cluster import Cluster
 from qunfs.cluster.times import time_text
 from qunfs.snapshots.catalog import Snapshot
-from qunfs.snapshots.restoring import DIFFERS, Restored
+from qunfs.snapshots.restoring import DIFFERS, Plan, Restored
 from qunfs.snapshots.taking import Taken, why_inconsistent
-from qunfs.snapshots.trees import Change, path_text
+from qunfs.snapshots.trees import Change
 from qunfs.upkeep.holders import left_out_lines
 
 _SIGNS: Final = {"added": "+", "removed": "-", "changed": "M"}
 _LATE_NS: Final = 600 * 10**9
 _REASONS_SHOWN: Final = 20
+_MIXES: Final = "warning: this mixes files of two times, which can damage a database or a repository"
 _COUNTS: Final = ("directories", "files", "size", "left_out", "set_aside", "local_files", "unprotected_files")
 
 
@@ -96,8 +98,7 @@ def tell_changes(first: Snapshot, second: Snapshot | None, changes: Iterable[Cha
             fields = {"change": change.kind, "path": path, "directory": change.is_directory, "what": change.what}
             print("," * bool(counts), json.dumps(fields), sep="\n  ", end="")
         else:
-            path = path_text(change.path) + "/" * (change.is_directory and bool(change.path))
-            print(f"{_SIGNS[change.kind]} {path}" + f"  ({', '.join(change.what)})" * bool(change.what))
+            print(f"{_SIGNS[change.kind]} {change}" + f"  ({', '.join(change.what)})" * bool(change.what))
         counts[change.kind] += 1
     if as_json:
         print("\n]}")
@@ -105,18 +106,39 @@ def tell_changes(first: Snapshot, second: Snapshot | None, changes: Iterable[Cha
         say(f"since snapshot {first}: {', '.join(f'{counts[kind]:,} {kind}' for kind in _SIGNS)}")
 
 
-def tell_restored(snapshot: Snapshot, done: Restored, is_in_place: bool, as_json: bool) -> None:
-    """Print the outcome of a restore."""
+def warn_of_mixing(plan: Plan) -> None:
+    """Name what a merge brings back and what it leaves, beginning with the names nearest the top."""
+    say("\r\033[K" * sys.stderr.isatty() + _MIXES)  # Erase the progress line.
+    for action, paths in plan.names.items():
+        for path in sorted(paths, key=lambda path: path.rstrip("/").count("/"))[:_REASONS_SHOWN]:
+            say(f"  {action:8}{path}")
+        if len(paths) > _REASONS_SHOWN:
+            say(f"  {action:8}{len(paths) - _REASONS_SHOWN:,} more; --dry-run and --json list all")
+    say("to get only the snapshot's files, use --exact, or --to with a new path")
+
+
+def tell_restored(snapshot: Snapshot, done: Restored, is_in_place: bool, dry_run: bool, as_json: bool) -> None:
+    """Print the outcome of a restore, or the plan of a dry run."""
     if as_json:
-        print(json.dumps({"snapshot": snapshot.id, **asdict(done)}, indent=2))
+        plan = {"plan": done.plan.names, "mixed": done.plan.mixes, "dry_run": dry_run}
+        print(json.dumps({"snapshot": snapshot.id, **asdict(done), **plan}, indent=2))
         return
+    if dry_run:
+        sys.stdout.writelines(f"{action:8}{path}\n" for action, paths in done.plan.names.items() for path in paths)
+        say(f"{_MIXES}\n" * done.plan.mixes + f"dry run from snapshot {snapshot}: nothing was changed")
+        return
+    for path in done.unlinked[:_REASONS_SHOWN]:
+        say(f"warning: {path} is no longer a hard link to its names outside the restored path")
     for path, why in list(done.reasons.items())[:_REASONS_SHOWN]:
         print(f"{path}: {why}")
     outcome = f"{done.made:,} restored, {done.replaced:,} replaced, {done.unchanged:,} unchanged, {done.left:,} left"
     print(f"from snapshot {snapshot}: {outcome}")
-    if DIFFERS in done.reasons.values() and is_in_place:
-        print("to replace what differs, add --overwrite; to have both, add --to with a new path")
-    if not (done.made or done.replaced or done.left):
+    if done.kept:
+        print(f"what was replaced is kept as {done.kept}")
+        print("programs, shells and mounts that had it open still use that: restart them before you remove it")
+    elif DIFFERS in done.reasons.values() and is_in_place:
+        print("to replace what differs, add --exact or --overwrite; to have both, add --to with a new path")
+    elif not (done.made or done.replaced or done.left):
         print("nothing was missing, so this snapshot may be from after the loss: go further back with --before TIME")
 
 

@@ -1,5 +1,6 @@
 """This module runs the work of the commands on snapshots, with progress."""
 
+import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import BinaryIO, NamedTuple, TypeVar
@@ -23,7 +24,9 @@ from qunfs.protocol.client.passes import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import QueryUpdate
 from qunfs.snapshots.catalog import Catalog, Snapshot
-from qunfs.snapshots.restoring import Pinned, Restore, Restored
+from qunfs.snapshots.exact import ExactRestore
+from qunfs.snapshots.locating import locate, mounted_directories
+from qunfs.snapshots.restoring import Pinned, Plan, Restore, Restored
 from qunfs.snapshots.taking import Taken, Taker
 from qunfs.snapshots.trees import FROM_THE_ROOT, Path, Tree, changes, follow, path_text
 
@@ -36,7 +39,17 @@ class Wanted(NamedTuple):
 
     name: str
     before_s: float | None
-    path: Path
+    path: str
+
+
+class How(NamedTuple):
+    """The options of a restore."""
+
+    to: str | None
+    overwrite: bool
+    exact: bool
+    dry_run: bool
+    may_ask: bool
 
 
 def take(loaded: Cluster, client: str, wait: float, keep_s: float, label: str, still_s: float | None) -> Taken:
@@ -77,11 +90,12 @@ def diff(loaded: Cluster, client: str, wait: float, wanted: Wanted, against: str
         other = live if second is None else catalog.open(second)
         assert other is not None
         with Tree(catalog.open(first), loaded.n, show) as old, Tree(other, loaded.n, show) as new:
-            tops = await _read(old, wanted.path), await _read(new, wanted.path)
+            path = await locate(loaded, wanted.path, [other, old.core], say)
+            tops = await _read(old, path), await _read(new, path)
             if tops == (None, None):
-                raise LocalError(f"{path_text(wanted.path)} is on neither side; {FROM_THE_ROOT}")
+                raise LocalError(f"{path_text(path)} is on neither side; {FROM_THE_ROOT}")
             show("")
-            reports.tell_changes(first, second, changes(old, new, wanted.path, tops), as_json)
+            reports.tell_changes(first, second, changes(old, new, path, tops, {}), as_json)
         return True
 
     async def with_replicas(core: QuClient, _: MetadataService) -> bool:
@@ -94,10 +108,18 @@ def diff(loaded: Cluster, client: str, wait: float, wanted: Wanted, against: str
             trio.run(_with_catalog, loaded, client, wait, partial(compare, None))
 
 
-def restore(
-    loaded: Cluster, client: str, wait: float, wanted: Wanted, to: Path | None, overwrite: bool
-) -> tuple[Snapshot, Restored]:
+def restore(loaded: Cluster, client: str, wait: float, wanted: Wanted, how: How) -> tuple[Snapshot, Restored]:
     """Restore a path."""
+
+    async def approve(plan: Plan) -> bool:
+        if plan.mixes and not how.dry_run:
+            reports.warn_of_mixing(plan)
+            if how.may_ask and len(plan.names) > 1 and sys.stdin.isatty() and sys.stderr.isatty():
+                print("Merge them? [y/N] ", end="", file=sys.stderr, flush=True)
+                await trio.lowlevel.wait_readable(sys.stdin)  # A blocking read would ignore Ctrl-C.
+                if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+                    raise LocalError("nothing was restored")
+        return not how.dry_run
 
     async def work(core: QuClient, service: MetadataService) -> tuple[Snapshot, Restored]:
         async with surveying(core, client, show) as survey, impatient(survey.holders.blocks, wait):
@@ -105,13 +127,18 @@ def restore(
             found = await _snapshots_in(catalog)
             snapshot = catalog.select(found, wanted.name, wanted.before_s, say)
             frozen, pinned = catalog.open(snapshot), Pinned(catalog, snapshot, loaded.times.full_grace_s)
-            along = await follow(frozen, wanted.path)
-            if len(along) <= len(wanted.path):
-                hint = await _where_else(catalog, found[: found.index(snapshot)], wanted.path)
-                raise LocalError(f"snapshot {snapshot} has no {path_text(wanted.path)}; {hint}")
+            path = await locate(loaded, wanted.path, [core, frozen], say, strict=True)
+            to = None if how.to is None else await locate(loaded, how.to, [core], say, is_new=True)
+            along = await follow(frozen, path)
+            if len(along) <= len(path):
+                hint = await _where_else(catalog, found[: found.index(snapshot)], path)
+                raise LocalError(f"snapshot {snapshot} has no {path_text(path)}; {hint}")
             with Tree(frozen, loaded.n, show) as old, Tree(core, loaded.n, show) as live:
-                restoring = Restore(survey, old, live, service, pinned, snapshot.listing.name, overwrite, show)
-                return snapshot, await restoring.run(wanted.path, along, to)
+                kind = ExactRestore if how.exact else Restore
+                restoring = kind(survey, old, live, service, pinned, snapshot.listing.name, how.overwrite, show)
+                if isinstance(restoring, ExactRestore):
+                    restoring.mounted = set(mounted_directories(loaded))
+                return snapshot, await restoring.run(path, along, to, approve)
 
     with working(1) as show:
         return finished(run_as(loaded, client, wait, show, work, View.START))

@@ -146,6 +146,12 @@ def source_at(mountpoint: Path) -> str | None:
     return found
 
 
+def mount_of(path: Path) -> tuple[Path, str]:
+    """Return the innermost mount point at or above an absolute path, and its file system's type."""
+    table = dict(_mount_table())
+    return next(((above, table[str(above)]) for above in (path, *path.parents) if str(above) in table), (path, ""))
+
+
 def mounted_below(directory: Path) -> list[Path]:
     """Every mount point in or at a directory, the innermost first."""
     top = canonical(directory)

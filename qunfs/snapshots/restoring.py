@@ -4,8 +4,9 @@ Each file and each missing directory is made under the name of a draft, and gets
 whatever has a final name is whole, and a restore that was killed finds its drafts when it is run again.
 """
 
+import stat
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -23,7 +24,18 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.catalog import Catalog, Snapshot
 from qunfs.snapshots.table import Forged
-from qunfs.snapshots.trees import FROM_THE_ROOT, Path, Tree, differences, follow, pairs, path_text
+from qunfs.snapshots.trees import (
+    FROM_THE_ROOT,
+    Change,
+    Pair,
+    Path,
+    Tree,
+    changes,
+    differences,
+    follow,
+    pairs,
+    path_text,
+)
 from qunfs.upkeep.scrubbing import Scrub
 from qunfs.upkeep.survey import Survey
 
@@ -38,6 +50,22 @@ _OK: Final = nfsstat3.NFS3_OK
 
 
 @dataclass(slots=True)
+class Plan:
+    """The paths that a restore will ``restore``, ``replace``, ``remove`` or ``leave`` as they are now."""
+
+    names: dict[str, list[str]] = field(default_factory=dict)
+    mixes: bool = False
+    """Whether the result has names of two times."""
+    _whole: Path | None = None
+
+    def add(self, action: str, change: Change) -> None:
+        """Record a change, unless it lies in a directory that was recorded as a whole."""
+        if self._whole is None or change.path[: len(self._whole)] != self._whole:
+            self.names.setdefault(action, []).append(str(change))
+            self._whole = change.path if change.what in ([], ["type"]) else None
+
+
+@dataclass(slots=True)
 class Restored:
     """This counts names by what a restore did with them."""
 
@@ -47,14 +75,19 @@ class Restored:
     left: int = 0
     reasons: dict[str, str] = field(default_factory=dict)
     """This says for the first paths why they were left, or that they cannot be read."""
+    unlinked: list[str] = field(default_factory=list)
+    """The restored files that are no longer hard links to their names elsewhere."""
+    kept: str | None = None
+    """Where an exact restore has put what it replaced."""
+    plan: Plan = field(default_factory=Plan)
 
 
-class _Place(NamedTuple):
+class Place(NamedTuple):
     """A place is a name in a live directory, with the object that had it when it was read."""
 
     where: int
     name: bytes
-    there: int | None
+    there: int | None = None
 
 
 class _Level(NamedTuple):
@@ -62,7 +95,7 @@ class _Level(NamedTuple):
 
     old: int
     obj: int
-    place: _Place
+    place: Place
     entries: Iterator[tuple[bytes, int]]
 
 
@@ -85,7 +118,9 @@ class Pinned:
 
 
 class Restore:
-    """This is one restore.  Methods raise LocalError and OSError."""
+    """A restore that merges a snapshot into what exists.  Methods raise LocalError and OSError."""
+
+    _is_exact = False
 
     def __init__(
         self,
@@ -99,40 +134,71 @@ class Restore:
         on_progress: Callable[[str], None],
     ) -> None:
         self._old, self._live, self._service, self._pinned = old, live, service, pinned
-        self._head, self._overwrite, self._on_progress = head, overwrite, on_progress
+        self._head, self._overwrite, self._on_progress = head, overwrite or self._is_exact, on_progress
         self._survey, self._hurt = survey, set[int]()
         """These files of the snapshot have lost blocks."""
         self._path: list[bytes] = []
         """This is the path of the directory that is being filled."""
         self._links: dict[int, int] = {}
         """This has the live object for each old one with several names."""
+        self._mislinked: set[Pair] = set()
+        self._foreign: int | None = None
+        """A target such as /tmp, which keeps its owner and mode."""
         self._linking = trio.Lock()
         self._is_in_place = False
         self.done: Final = Restored()
 
-    async def run(self, path: Path, along: list[int], to: Path | None = None) -> Restored:
-        """Restore what a path leads to in the snapshot.  ``along`` has the objects on that path."""
-        target, self._is_in_place = path if to is None else to, to is None
+    async def run(
+        self, path: Path, along: list[int], to: Path | None, approve: Callable[[Plan], Awaitable[bool]] | None = None
+    ) -> Restored:
+        """Restore what a path leads to in the snapshot, if the plan is approved.  ``along`` has the path's objects."""
+        target, self._is_in_place = path if to is None else to, to in (None, path)
         await self._old.read(along[-1])
         found = await follow(self._live.core, target)
         there = found[-1] if len(found) > len(target) else None
         if there is not None:
             await self._live.read(there)
+        elif not is_directory(found[-1]) or (not self._is_in_place and len(found) < len(target)):
+            raise LocalError(
+                f"{path_text(target[:-1])} is no directory; make it, or choose another --to ({FROM_THE_ROOT})"
+            )
         await self._find_hurt_files(along[-1], there)
-        if there is None:
-            if not is_directory(found[-1]) or (to is not None and len(found) < len(target)):
-                raise LocalError(
-                    f"{path_text(target[:-1])} is no directory; make it, or choose another --to ({FROM_THE_ROOT})"
-                )
+        self._plan(changes(self._old, self._live, target, (along[-1], there), self._links), target, along[-1], there)
+        if approve is None or await approve(self.done.plan):
             for depth in range(len(found), len(target)):
                 found.append(await self._make_parent(found[-1], target[:depth], along[depth]))
-            place = _Place(found[-1], target[-1], None)
-        else:
-            self._find_links(along[-1], found[-1])
-            place = _Place(found[-2], target[-1], found[-1]) if target else _Place(found[0], b"", found[0])
-        self._path = list(target[:-1])
-        await (self._restore_tree if is_directory(along[-1]) else self._restore_file)(along[-1], place)
+            self._path = list(target[:-1])
+            await self._restore(along[-1], Place(found[len(self._path)], target[-1] if target else b"", there))
         return self.done
+
+    def _plan(self, found: Iterable[Change], target: Path, old: int, there: int | None) -> None:
+        plan, top = self.done.plan, self._live.item(there)
+        if top and top.attributes.is_directory and not self._is_in_place:
+            is_anothers = top.attributes.uid != self._item(old).attributes.uid and any(self._live.entries(there))
+            self._foreign = there if is_anothers or top.attributes.mode & stat.S_ISVTX else None
+        for change in found:
+            a, b = change.pair
+            if not a or self._obstacle(a, self._live.item(b)) or (b and b == self._foreign):
+                if not any(name.startswith(DRAFT) for name in change.path[len(target) :]):
+                    plan.add("leave", change)
+            else:
+                plan.add("replace" if b else "restore", change)
+                if change.what == ["links"]:
+                    self._mislinked.add(change.pair)
+        plan.mixes = "leave" in plan.names and (len(plan.names) > 1 or (self._overwrite and is_directory(old)))
+
+    def _obstacle(self, old: int, there: Item | None) -> str | None:
+        """Return why an object cannot be restored in place of a different one, or of none."""
+        if is_local(self._item(old).attributes):
+            return "its contents were local, so the snapshot lacks them"
+        if there and there.attributes.is_directory and not is_directory(old):
+            return "a directory has this name, and is left as it is; move that away, or give another --to"
+        if there and not self._overwrite:
+            return DIFFERS
+        return "the snapshot has lost blocks of it, so it is left as it is" if there and old in self._hurt else None
+
+    async def _restore(self, old: int, place: Place) -> None:
+        await (self._restore_tree if is_directory(old) else self._restore_file)(old, place)
 
     async def _find_hurt_files(self, old: int, live: int | None) -> None:
         """Ask for all blocks first, so that no file is replaced by one that cannot be read.
@@ -160,26 +226,18 @@ class Restore:
             if a and was and there and was.attributes.store == REPLICATED and was.target not in (b"", there.target):
                 yield a, was.target
 
-    def _find_links(self, old: int, live: int) -> None:
-        """Find the files with several names of which one is there already."""
-        for a, b in pairs(self._old, self._live, (old, live), []):
-            if a and b and (item := self._item(a)).attributes.nlink > 1 and not is_directory(a):
-                there = self._live.item(b)
-                if there and not differences(item, there):
-                    self._remember(a, item, b)
-
     # ---- directories
 
     async def _make_parent(self, where: int, path: Path, old: int) -> int:
         """Make a missing directory above what is restored, without its other entries."""
         await self._old.reader.alone(old)
-        self._path = list(path[:-1])
-        level = await self._enter(old, _Place(where, path[-1], None))
-        assert level is not None
-        await self._leave(level)
-        return level.obj
+        self._path, place = list(path[:-1]), Place(where, path[-1])
+        obj = await self._draft_directory(old, place)
+        self._path.append(place.name)
+        await self._leave(old, obj, place)
+        return obj
 
-    async def _restore_tree(self, old: int, place: _Place) -> None:
+    async def _restore_tree(self, old: int, place: Place) -> None:
         """Go down without recursion, since a tree can be of any depth."""
         levels = [level] if (level := await self._enter(old, place)) else []
         while levels:
@@ -187,17 +245,17 @@ class Restore:
             async with trio.open_nursery() as nursery:
                 for _ in range(_AT_ONCE):
                     name, old = next(level.entries, (b"", 0))
-                    place = _Place(level.obj, name, self._live.child(level.obj, name))
+                    place = Place(level.obj, name, self._live.child(level.obj, name))
                     if not name or is_directory(old):
                         break
                     nursery.start_soon(self._restore_file, old, place)
             if not name:
-                await self._leave(levels.pop())
+                await self._leave(*levels.pop()[:3])
             elif is_directory(old) and (below := await self._enter(old, place)):
                 levels.append(below)
             self._on_progress(f"{self.done.made + self.done.replaced + self.done.unchanged} names restored")
 
-    async def _enter(self, old: int, place: _Place) -> _Level | None:
+    async def _enter(self, old: int, place: Place) -> _Level | None:
         """Return the directory to fill, or None if a file is in its way."""
         there = self._live.item(place.there)
         if there is None:
@@ -209,7 +267,7 @@ class Restore:
         self._path.append(place.name)
         return _Level(old, obj, place, self._old.entries(old))
 
-    async def _draft_directory(self, old: int, place: _Place) -> int:
+    async def _draft_directory(self, old: int, place: Place) -> int:
         draft = self._draft(old)
         made = await self._service.mkdir(SUPERUSER, place.where, draft, _PRIVATE)
         if made.status is not nfsstat3.NFS3ERR_EXIST:
@@ -219,16 +277,17 @@ class Restore:
         if not (found.obj_attributes and is_directory(found.object) and found.obj_attributes.uid in owners):
             raise LocalError(f"{self._text(place._replace(name=draft))} is not of an earlier restore: remove it")
         await self._live.read(found.object)
-        self._find_links(old, found.object)
+        for change in changes(self._old, self._live, (), (old, found.object), self._links):
+            if self._is_exact and change.kind == "added" and not any(name.startswith(DRAFT) for name in change.path):
+                raise LocalError(f"{self._text(place._replace(name=draft))} has names that do not belong: remove it")
         return found.object
 
-    async def _leave(self, level: _Level) -> None:
+    async def _leave(self, old: int, obj: int, place: Place) -> None:
         """Give a directory its attributes and its name.  One that was there keeps its own, unless it is overwritten."""
-        old, obj, place, _ = level
         self._path.pop()
         item, was = self._item(old), self._live.item(obj)
         is_new = obj != place.there
-        if is_new or self._overwrite:
+        if is_new or (self._overwrite and obj != self._foreign):
             for name in dict(was.xattrs if was else ()).keys() - dict(item.xattrs).keys():
                 self._check((await self._service.removexattr(SUPERUSER, obj, name)).status, place)
             await self._fill(obj, item, place)
@@ -236,7 +295,7 @@ class Restore:
             if place.there:  # A rename puts no directory in place of a file.
                 self._check((await self._service.remove(SUPERUSER, place.where, place.name)).status, place)
             await self._name(old, place, RENAME_NOREPLACE)
-        elif not (was and differences(item, was)):
+        elif not (was and differences(item, was)) or (self._overwrite and obj == self._foreign):
             self.done.unchanged += 1
         elif self._overwrite:
             self.done.replaced += 1
@@ -245,7 +304,7 @@ class Restore:
 
     # ---- files of all other types
 
-    async def _restore_file(self, old: int, place: _Place) -> None:
+    async def _restore_file(self, old: int, place: Place) -> None:
         item = self._item(old)
         if item.attributes.nlink > 1:
             async with self._linking:
@@ -253,23 +312,16 @@ class Restore:
         else:
             await self._restore_name(old, item, place)
 
-    async def _restore_name(self, old: int, item: Item, place: _Place) -> None:
+    async def _restore_name(self, old: int, item: Item, place: Place) -> None:
         there, draft = self._live.item(place.there), self._draft(old)
         if self._live.child(place.where, draft):
             await self._service.remove(SUPERUSER, place.where, draft)
-        if place.there and there and not differences(item, there):
-            self._remember(old, item, place.there)
+        if there and not differences(item, there) and (old, place.there) not in self._mislinked:
             self.done.unchanged += 1
             if old in self._hurt:
                 self._note(place, _HURT)
-        elif is_local(item.attributes):
-            self._skip(place, "its contents were local, so the snapshot lacks them")
-        elif there and there.attributes.is_directory:
-            self._skip(place, "a directory has this name, and is left as it is; move that away, or give another --to")
-        elif there and not self._overwrite:
-            self._skip(place, DIFFERS)
-        elif there and old in self._hurt:
-            self._skip(place, "the snapshot has lost blocks of it, so it is left as it is")
+        elif why := self._obstacle(old, there):
+            self._skip(place, why)
         else:
             if old in self._hurt:
                 self._note(place, _HURT)
@@ -279,18 +331,21 @@ class Restore:
                     await self._service.remove(SUPERUSER, place.where, draft)
                     made = await self._create(item, place.where, draft)
                 await self._fill(self._made(made, place), item, place)
-                self._remember(old, item, made.obj)
+                if item.attributes.nlink > 1:
+                    self._links[old] = made.obj
+                    if self._is_in_place and self._old.has_other_names(old):
+                        self.done.unlinked.append(self._text(place))
             await self._name(old, place if there else place._replace(there=None), 0 if there else RENAME_NOREPLACE)
 
-    def _remember(self, old: int, item: Item, obj: int) -> None:
-        if item.attributes.nlink > 1:
-            self._links.setdefault(old, obj)
+    def _may_link(self, old: int) -> bool:
+        """Return whether a file that is still as it was may get its old name back."""
+        return (old, old) not in self._mislinked
 
-    async def _link(self, old: int, item: Item, place: _Place, draft: bytes) -> bool:
+    async def _link(self, old: int, item: Item, place: Place, draft: bytes) -> bool:
         """Link the file that has another of the names by now, or that has kept one.  Return whether there is one."""
         if item.attributes.nlink > 1 and old not in self._links and self._is_in_place:
             await self._live.reader.alone(old)
-            if (survivor := self._live.item(old)) and not differences(item, survivor):
+            if (survivor := self._live.item(old)) and not differences(item, survivor) and self._may_link(old):
                 self._links[old] = old
         if old not in self._links:
             return False
@@ -308,7 +363,7 @@ class Restore:
 
     # ---- what both have in common
 
-    async def _fill(self, obj: int, item: Item, place: _Place) -> None:
+    async def _fill(self, obj: int, item: Item, place: Place) -> None:
         was = item.attributes
         for name, value in item.xattrs:
             self._check((await self._service.setxattr(SUPERUSER, obj, name, value)).status, place)
@@ -320,7 +375,7 @@ class Restore:
             done = await self._service.setattr(SUPERUSER, obj, same)
         self._check(done.status, place)
 
-    async def _name(self, old: int, place: _Place, flags: int) -> None:
+    async def _name(self, old: int, place: Place, flags: int) -> None:
         """Give a draft its name."""
         where, name, there = place
         status = (await self._service.rename(SUPERUSER, where, self._draft(old), where, name, flags)).status
@@ -335,30 +390,30 @@ class Restore:
 
     def _draft(self, old: int) -> bytes:
         """Return a name that is the same in each run, and that users cannot tell beforehand."""
-        return DRAFT + blake3(old.to_bytes(8), key=self._head).hexdigest(8).encode()
+        return DRAFT + blake3(old.to_bytes(8), key=self._head).hexdigest(8).encode() + b"-exact" * self._is_exact
 
     def _item(self, old: int) -> Item:
         if (item := self._old.item(old)) is None:
             raise Forged
         return item
 
-    def _skip(self, place: _Place, why: str) -> None:
+    def _skip(self, place: Place, why: str) -> None:
         self.done.left += 1
         self._note(place, why)
 
-    def _note(self, place: _Place, why: str) -> None:
+    def _note(self, place: Place, why: str) -> None:
         if len(self.done.reasons) < _LISTED_MAX:
             self.done.reasons[self._text(place)] = why
 
-    def _made(self, made: CREATE3res, place: _Place) -> int:
+    def _made(self, made: CREATE3res, place: Place) -> int:
         self._check(made.status, place)
         return made.obj
 
-    def _check(self, status: nfsstat3, place: _Place) -> None:
+    def _check(self, status: nfsstat3, place: Place) -> None:
         if status is nfsstat3.NFS3ERR_NOSPC:
             raise LocalError(f"{self._text(place)}: the replicas have no room for it; free some, and run this again")
         if status is not _OK:
             raise LocalError(f"{self._text(place)}: {status.name}; stop whatever changes it, and run this again")
 
-    def _text(self, place: _Place) -> str:
+    def _text(self, place: Place) -> str:
         return path_text([name for name in (*self._path, place.name) if name])

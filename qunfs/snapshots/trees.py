@@ -11,7 +11,8 @@ from qunfs.dump.lines import Item
 from qunfs.dump.reading import Reader
 from qunfs.mirror.namespace import is_local
 from qunfs.nfs.calls import query_call
-from qunfs.nfs.types import ftype3, nfsstat3
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import COOKIE_VERIFIER, ftype3, nfsstat3
 from qunfs.objects.codes import NAME_MAX, REPLICATED
 from qunfs.objects.ids import ROOT, is_directory, is_valid
 from qunfs.objects.state import unpack_attributes
@@ -24,7 +25,7 @@ Path = Sequence[bytes]
 """A path is the names from the root on."""
 Pair = tuple[int | None, int | None]
 
-FROM_THE_ROOT: Final = "paths begin at the root of the file system, not at a mount point, and follow no symbolic links"
+FROM_THE_ROOT: Final = "paths begin at the root of the file system or lead through its mount, and follow no symlinks"
 _PAGE: Final = 64
 _ENTRIES: Final = """
 SELECT e.name, e.obj FROM entry e JOIN object o ON o.id = e.obj AND o.state = 1 LEFT JOIN tree t ON t.id = e.obj
@@ -61,6 +62,17 @@ async def follow(core: QueryUpdate, path: Path) -> list[int]:
     return found
 
 
+async def list_directory(service: MetadataService, where: int) -> dict[bytes, int]:
+    """Return the names that a directory has now, with their objects."""
+    found, cookie = dict[bytes, int](), 0
+    while (page := await service.readdir(SUPERUSER, where, cookie, COOKIE_VERIFIER, 1 << 16)).entries:
+        found |= {entry.name: entry.fileid for entry in page.entries if entry.name not in (b".", b"..")}
+        cookie = page.entries[-1].cookie
+    if page.status is not nfsstat3.NFS3_OK:
+        raise LocalError(f"a directory cannot be read ({page.status.name}); try again, or see: qunfs fsck")
+    return found
+
+
 class Tree(Copy):
     """A tree holds what has been read of one namespace."""
 
@@ -92,6 +104,15 @@ class Tree(Copy):
         found = self.rows("SELECT obj FROM entry WHERE dir = ? AND name = ?", where, name)
         return found[0][0] if found else None
 
+    def has_other_names(self, obj: int) -> bool:
+        """Return whether a file has hard links outside what has been read."""
+        names = max(1, self.number("SELECT count(*) FROM entry WHERE obj = ?", obj))
+        return self.number("SELECT nlink FROM object WHERE id = ?", obj) > names
+
+    def is_complete(self) -> bool:
+        """Return whether every name led to an object that could be read."""
+        return not self.rows("SELECT 1 FROM object WHERE state != 1 LIMIT 1")
+
     def entries(self, where: int | None) -> Iterator[tuple[bytes, int]]:
         """Yield a directory's names in order, with their objects.  A directory comes by one name, so circles end."""
         after = b""
@@ -122,6 +143,10 @@ class Change(NamedTuple):
     path: Path
     is_directory: bool
     what: list[str]
+    pair: Pair
+
+    def __str__(self) -> str:
+        return path_text(self.path) + "/" * (self.is_directory and bool(self.path))
 
 
 def pairs(old: Tree, new: Tree, tops: Pair, names: list[bytes]) -> Iterator[Pair]:
@@ -149,12 +174,22 @@ def pairs(old: Tree, new: Tree, tops: Pair, names: list[bytes]) -> Iterator[Pair
             levels.append(below(objects.get(0), objects.get(1)))
 
 
-def changes(old: Tree, new: Tree, path: Path, tops: Pair) -> Iterator[Change]:
-    """Yield all changes at and below a path.  ``tops`` are the objects that it leads to."""
+def changes(old: Tree, new: Tree, path: Path, tops: Pair, links: dict[int, int]) -> Iterator[Change]:
+    """Yield all changes at and below a path.  ``tops`` are the objects that it leads to.
+
+    ``links`` is filled with the unchanged counterparts of old files, where either has several names.
+    """
+    origins: dict[int, int] = {}
     for a, b in pairs(old, new, tops, names := list(path)):
         was, now = old.item(a), new.item(b)
-        if was and now:
-            if what := differences(was, now):
-                yield Change("changed", tuple(names), now.attributes.is_directory, what)
+        if a and b and was and now:
+            what = differences(was, now)
+            if not what and not is_directory(a) and max(was.attributes.nlink, now.attributes.nlink) > 1:
+                if (links.get(a, b), origins.get(b, a)) == (b, a):
+                    links[a], origins[b] = b, a
+                else:
+                    what = ["links"]
+            if what:
+                yield Change("changed", tuple(names), now.attributes.is_directory, what, (a, b))
         elif item := was or now:
-            yield Change("removed" if was else "added", tuple(names), item.attributes.is_directory, [])
+            yield Change("removed" if was else "added", tuple(names), item.attributes.is_directory, [], (a, b))

@@ -99,6 +99,15 @@ class Drill:
         for host in sorted(self.units.keys() - {"admin"}):
             self.admin(f"ssh {host} 'cat >{DIR}/cluster.toml && qunfs reload {DIR}' <{DIR}/cluster.toml")
 
+    def restore(self) -> None:
+        """Take a snapshot between two rounds of the workload, damage the later files, and go back to the snapshot."""
+        take = f"qunfs snapshot take {DIR} --label drill && cp /var/workload.rounds /var/workload.then"
+        self.admin(f"flock /var/workload.rounds sh -c '{take}'")
+        self.admin("systemctl stop workload; rm -r /mnt/qunfs/.git/refs; echo damaged >/mnt/qunfs/rounds.db")
+        assert "is kept as /.replaced-" in self.admin(f"qunfs snapshot restore {DIR} drill /mnt/qunfs --exact")
+        self.admin("grep -q damaged /mnt/qunfs/.replaced-*/rounds.db; rm -r /mnt/qunfs/.replaced-*")
+        self.admin("cp /var/workload.then /var/workload.rounds; systemctl start workload")
+
     def reboot(self) -> None:
         self.hosts.reboot(*self.units.keys() - {"admin"})
         self.hosts.reboot("admin")
@@ -162,6 +171,9 @@ def test_on_one_host(drill: Drill) -> None:
     drill.admin(f"systemctl start qunfs-server@3; qunfs rebuild {DIR} --server 3")
     drill.verify()
 
+    drill.restore()
+    drill.verify_data()
+
     drill.reboot()
     drill.verify()
 
@@ -204,6 +216,9 @@ def test_on_nine_hosts(drill: Drill, hosts: Hosts) -> None:
 
     drill.follow("resize.md", "With systemd or containers")
     drill.units |= {"server4": [3], "server5": [], "server6": [4], "server7": [5]}
+    drill.verify()
+
+    drill.restore()
     drill.verify()
 
     drill.reboot()

@@ -104,7 +104,7 @@ def test_odd_rows_are_restored_or_refused(shared: House) -> None:
             with Tree(frozen, n, print) as old, Tree(core, n, print) as live:
                 restore = Restore(user.survey, old, live, user.service, pinned, snapshot.listing.name, False, print)
                 try:
-                    await restore.run(path, await follow(frozen, path))
+                    await restore.run(path, await follow(frozen, path), None)
                 except* (LocalError, OSError):
                     pass
         assert b"0" in await user.names()

@@ -1,0 +1,101 @@
+"""An exact restore builds the old tree beside the live one, swaps the two, and keeps what it has replaced."""
+
+import secrets
+import time
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from qunfs.mirror.namespace import is_local
+from qunfs.nfs.types import RENAME_EXCHANGE, RENAME_NOREPLACE, nfsstat3, sattr3
+from qunfs.objects.codes import NAME_MAX
+from qunfs.objects.ids import ROOT, is_directory
+from qunfs.protocol.model.errors import LocalError
+from qunfs.scan.walk import SUPERUSER
+from qunfs.snapshots.restoring import Place, Restore
+from qunfs.snapshots.trees import Change, Path, list_directory, pairs, path_text
+
+KEPT: Final = b".replaced-"
+
+
+class ExactRestore(Restore):
+    """A restore after which a path is as it was in the snapshot."""
+
+    mounted: Collection[int] = ()
+    """The top directories of mounts.  A mount would follow its directory, so only the entries are swapped."""
+    _replaced: Place | None = None
+    _keeps_top = False
+    _is_exact = True
+
+    def _plan(self, found: Iterable[Change], target: Path, old: int, there: int | None) -> None:
+        self._keeps_top = is_directory(old) and there in (ROOT, *self.mounted)
+        for change in found:
+            if self._keeps_top and change.kind == "added" and self._is_kept(old, change.path[len(target)]):
+                continue
+            if there and not self._is_in_place:
+                raise LocalError(f"{path_text(target)} exists; with --exact, --to needs a new path")
+            self.done.plan.add({"removed": "restore", "changed": "replace", "added": "remove"}[change.kind], change)
+        for a, b in pairs(self._old, self._live, (old, there), names := list(target)):
+            was, now = self._old.item(a), self._live.item(b)
+            if was and now and (is_local(was.attributes) or (a in self._hurt and was.target != now.target)):
+                raise LocalError(f"{path_text(names)}: the snapshot lacks its contents; move it away, or use --to")
+        self._links.clear()  # They lead into the tree that will be replaced.
+
+    async def _restore(self, old: int, place: Place) -> None:
+        if not place.there or (not self.done.plan.names and self._live.is_complete()):
+            await super()._restore(old, place)
+        elif self._keeps_top:
+            await self._swap_entries(old, place.there, place)
+        else:
+            self._replaced = place._replace(there=None)
+            await super()._restore(old, self._replaced)
+
+    async def _name(self, old: int, place: Place, flags: int) -> None:
+        if place != self._replaced:
+            await super()._name(old, place, flags)
+            return
+        # The draft is renamed first.  Live files must never have a draft's name, or the next run would overwrite them.
+        draft, kept = place._replace(name=self._draft(old)), await self._name_to_keep(place.where, place.name)
+        await self._move(draft, kept)
+        swapped = await self._service.rename(SUPERUSER, kept.where, kept.name, place.where, place.name, RENAME_EXCHANGE)
+        if swapped.status is not nfsstat3.NFS3_OK:
+            await self._move(kept, draft)
+            raise LocalError(f"{self._text(place)}: {swapped.status.name}; move it away, and run this again")
+        self.done.replaced, self.done.kept = 1, self._text(kept)
+
+    async def _swap_entries(self, old: int, top: int, place: Place) -> None:
+        """Move all live entries out before any old one moves in, so that the two times never mix."""
+        draft = Place(top, self._draft(old))
+        built = await self._draft_directory(old, draft)
+        self._path.append(place.name)
+        for name, obj in self._old.entries(old):
+            await super()._restore(obj, Place(built, name, self._live.child(built, name)))
+        names = await list_directory(self._service, top)
+        if going := [name for name in names if name != draft.name and not self._is_kept(old, name)]:
+            kept, now = await self._name_to_keep(top, b""), self._live.item(top)
+            private = sattr3(mode=0o700, uid=now.attributes.uid if now else None)
+            aside = self._made(await self._service.mkdir(SUPERUSER, top, kept.name, private), kept)
+            self.done.kept = self._text(kept)
+            for name in going:
+                await self._move(Place(top, name), Place(aside, name))
+        for name in await list_directory(self._service, built):
+            await self._move(Place(built, name), Place(top, name))
+        self._check((await self._service.rmdir(SUPERUSER, top, draft.name)).status, draft)
+        await self._leave(old, top, place)
+
+    def _may_link(self, old: int) -> bool:
+        """Share a file with the replaced tree only for the sake of its names outside that tree."""
+        return self._old.has_other_names(old) and self._live.has_other_names(old)
+
+    def _is_kept(self, old: int, name: bytes) -> bool:
+        """Return whether a name holds what an earlier run has replaced."""
+        return name.startswith(KEPT) and not self._old.child(old, name)
+
+    async def _name_to_keep(self, where: int, name: bytes) -> Place:
+        suffix = stamp = KEPT + time.strftime("%Y%m%d-%H%M%S").encode()
+        while (await self._service.find(SUPERUSER, where, kept := name[: NAME_MAX - len(suffix)] + suffix)).object:
+            suffix = stamp + b"-" + secrets.token_hex(2).encode()
+        return Place(where, kept)
+
+    async def _move(self, source: Place, to: Place) -> None:
+        moved = await self._service.rename(SUPERUSER, source.where, source.name, to.where, to.name, RENAME_NOREPLACE)
+        self._check(moved.status, source)
