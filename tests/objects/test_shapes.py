@@ -60,7 +60,7 @@ def tree() -> Tree:
 
 
 def test_there_are_arguments_for_every_method() -> None:
-    """No client can call the raw ones."""
+    """The raw ones have tests of their own."""
     assert set(ARGUMENTS) == {one.name for one in REGISTRY._methods.values() if not one.raw} - {VOID, GROUP, CHAIN}
 
 

@@ -301,7 +301,7 @@ def test_a_resize_does_not_patch_a_value_that_is_half_copied(scene: MirrorScene)
         argument = pack([(A, key, key + b"\0", [(key, 0, value)])])
         scene.way.do(Call(PUT, ((A, ""),), argument, CRED, A, version=RESIZING))
 
-    put(b"a", bytes(PAGE_BYTES - 100))
+    put(b"a", bytes(PAGE_BYTES - 1000))
     put(b"b", b"1" * 20_000)
     scene.way.after_read = lambda: len(scene.way.reads) == 2 and put(b"b", b"short")
     scene.finish()
