@@ -232,6 +232,7 @@ TIERS: Final = {
     "simulation/test_outages.py::test_the_oracles_notice": FULL,
     "simulation/test_receipts.py": FULL,
     "simulation/test_mirrors.py::test_many_seeds_walk_every_path": LONG,
+    "simulation/test_mirrors.py::test_one_seed_is_one_run": FULL,
     "simulation/test_mirrors.py::test_the_oracles_notice": LONG,
     "simulation/test_resize_keys.py": LONG,
     "simulation/test_resizes.py::test_the_oracles_notice": LONG,
