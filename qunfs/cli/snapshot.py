@@ -204,8 +204,6 @@ def restore(
     _parsed(parse_path, to, "--to")
     how, loaded = work.How(to, overwrite, exact, dry_run, not (yes or as_json)), cluster.load(directory)
     snapshot, done = work.restore(loaded, snapshot_client(loaded, client, changes=not dry_run), wait, wanted, how)
-    if exact and not snapshot.head.moment:
-        say(f"warning: snapshot {snapshot.id} is not crash-consistent, so its files may not fit together")
     reports.tell_restored(snapshot, done, to is None, dry_run, as_json)
     if done.reasons:
         raise typer.Exit(EXIT_INCOMPLETE)
