@@ -22,7 +22,8 @@ def snapshot(
 ) -> None:
     """Measure what a snapshot costs its taker, the disks and other work.
 
-    It loads a tree, and runs "qunfs snapshot take" as a user would: once at first, and then with nothing changed.
+    It loads a tree, and runs "qunfs snapshot take" as a user would: once with --keep 30d, and then with --keep 2d when
+    nothing has changed, when 100 files have, and beside a writer that never rests.
 
     \b
     Example:

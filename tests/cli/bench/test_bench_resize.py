@@ -57,5 +57,7 @@ def test_the_same_level_is_refused(place):
 
 def test_a_snapshot_is_measured(place):
     made = result("snapshot", "--files", "20", "--faults", "0", "--repeat", "1", "--no-postmark", "--in", place)
-    assert {row["what"]: row["figure"] for row in made["snapshot"]}["first: stored, one copy, kB"] > 0
+    figures = {row["what"]: row["figure"] for row in made["snapshot"]}
+    assert figures["first: stored, one copy, kB"] > 0
+    assert {"100 files changed: seconds", "longest wait of a writer, s"} < figures.keys()
     assert "unchanged: seconds" in page([made], [])

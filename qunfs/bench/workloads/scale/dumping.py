@@ -26,6 +26,7 @@ from qunfs.objects.codes import REPLICATED, ftype3
 from qunfs.objects.ids import ROOT, new_id
 from qunfs.objects.state import DIRECTORY_BYTES, Attributes
 
+NAMES: Final = (b"directory %07d", b"a file with number %07d")
 _N: Final = 6
 _TIME: Final = 1_700_000_000_000_000_000
 
@@ -45,10 +46,10 @@ def tree(files: int, entries: int, contents: Contents | None = None) -> Iterator
             root, size = contents(place * entries + number) if contents else (b"", number)
             item = Item(_attributes(ftype3.NF3REG, size, REPLICATED if contents else bytes(range(16))), root)
             file = new_id(obj % _N, _N, False, chance.getrandbits)
-            yield Name(obj, b"a file with number %07d" % number, number + 3, file, ftype3.NF3REG, item)
+            yield Name(obj, NAMES[1] % number, number + 3, file, ftype3.NF3REG, item)
     yield _directory(ROOT, count)
     for place, obj in enumerate(directories):
-        yield Name(ROOT, b"directory %07d" % place, place + 3, obj, ftype3.NF3DIR, None)
+        yield Name(ROOT, NAMES[0] % place, place + 3, obj, ftype3.NF3DIR, None)
 
 
 def _directory(obj: int, names: int) -> Directory:

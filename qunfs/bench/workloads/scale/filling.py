@@ -14,7 +14,7 @@ from qunfs.blocks.names import name_of
 from qunfs.blocks.sealing import Seal
 from qunfs.protocol.model.errors import LocalError
 
-_ENTRIES: Final = 100
+ENTRIES: Final = 100
 
 
 def fill(system: System, files: int, step: Tell) -> None:
@@ -39,6 +39,6 @@ def fill(system: System, files: int, step: Tell) -> None:
 
 def _load(system: System, files: int, contents: dumping.Contents | None) -> None:
     path = system.scratch / "tree.dump"
-    dumping.write(path, files, _ENTRIES, contents)
+    dumping.write(path, files, ENTRIES, contents)
     if subprocess.run(command_line(system, "load", str(path)), capture_output=True, check=False).returncode:
         raise LocalError("the tree could not be loaded; see whether memory or disk ran out")

@@ -1,7 +1,9 @@
 """The steps on one cluster: a tree is loaded, and snapshots are taken of it, alone and beside PostMark."""
 
 import subprocess
+from itertools import cycle, takewhile
 from statistics import median
+from typing import Final
 
 import trio
 
@@ -12,10 +14,13 @@ from qunfs.bench.harness.runs import Tell
 from qunfs.bench.system import System, command_line, mount
 from qunfs.bench.workloads.postmark.repeating import repeated, speed_against
 from qunfs.bench.workloads.scale.filling import fill
+from qunfs.bench.workloads.snapshots.writer import rewrite
 from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks import placing
 from qunfs.blocks.client import BlockClient
 from qunfs.protocol.model.errors import LocalError
+
+_CHANGED: Final = 100
 
 
 class Rounds:
@@ -25,11 +30,15 @@ class Rounds:
         self._system, self._step = system, step
 
     def measure(self, files: int, repeat: int, with_postmark: bool) -> Figures:
-        """Return the record.  Its figures are medians of the rounds, but the first snapshot is taken once."""
+        """Return the record.  Its figures are medians of the rounds, but waits and memory are maxima."""
         fill(self._system, files, self._step)
-        first = self._take("the first snapshot")
+        first = self._take("the first snapshot", "30d")  # Later ones end sooner, as under the schedule 1h:2d 1d:30d.
         runs = [self._take(f"snapshot {number + 1} of {repeat}, nothing changed") for number in range(repeat)]
         again = {name: median(run[name] for run in runs) for name in first}
+        spread, changed = range(0, files, max(1, files // _CHANGED))[:_CHANGED], []
+        for number in range(repeat):
+            trio.run(rewrite, self._system.cluster, spread)
+            changed.append(self._take(f"snapshot {number + 1} of {repeat}, {len(spread)} files changed"))
         figures = {
             "first: seconds": first["seconds"],
             "first: taker's processor for a file, ms": first["processor_s"] * 1000 / files,
@@ -37,7 +46,9 @@ class Rounds:
             "unchanged: seconds": again["seconds"],
             "unchanged: taker's processor for a file, ms": again["processor_s"] * 1000 / files,
             "unchanged: stored, one copy, kB": again["stored_bytes"] / 1000,
-            "taker's memory, MiB": max(run["memory_mib"] for run in (first, *runs)),
+            "taker's memory, MiB": max(run["memory_mib"] for run in (first, *runs, *changed)),
+            f"{_CHANGED} files changed: seconds": median(run["seconds"] for run in changed),
+            "longest wait of a writer, s": max(self._longest_wait(spread) for _ in range(repeat)),
         }
         if with_postmark:
             self._system.mountpoint.mkdir(exist_ok=True)
@@ -47,11 +58,11 @@ class Rounds:
         rows = [{"what": what, "figure": significant(figure)} for what, figure in figures.items()]
         return record(dict.fromkeys(MEASURED) | made, runs, size=files, files=files, snapshot=rows)
 
-    def _take(self, what: str) -> dict[str, float]:
+    def _take(self, what: str, keep: str = "2d") -> dict[str, float]:
         self._step(what)
         cluster = self._system.cluster
         servers = [*running_pids(cluster), *filter(None, (block_pid(cluster, one) for one in range(cluster.n)))]
-        before, began, taker = self._stored(), moment(servers), self._start()
+        before, began, taker = self._stored(), moment(servers), self._start(keep)
         spent, ended = wait_for(taker), moment(servers)
         others = foreign(began, ended, spent.processor_s).share
         self._check(taker)
@@ -63,6 +74,13 @@ class Rounds:
             "stored_bytes": (self._stored() - before) / placing.copies(self._system.cluster.quorums),
         }
 
+    def _longest_wait(self, numbers: range) -> float:
+        self._step("a snapshot beside a writer that never rests")
+        with self._start() as taker:
+            wait_s = trio.run(rewrite, self._system.cluster, takewhile(lambda _: taker.poll() is None, cycle(numbers)))
+        self._check(taker)
+        return wait_s
+
     def _share(self, number: int, repeat: int) -> float:
         """Return PostMark's speed while a snapshot is taken, against that of some runs before and after."""
         self._step(f"PostMark {number} of {repeat}")
@@ -73,8 +91,8 @@ class Rounds:
         alone += repeated(self._system, lambda runs: runs < 2)
         return speed_against(beside, alone)
 
-    def _start(self) -> subprocess.Popen[bytes]:
-        command = command_line(self._system, "snapshot", "take")
+    def _start(self, keep: str = "2d") -> subprocess.Popen[bytes]:
+        command = command_line(self._system, "snapshot", "take", "--keep", keep)
         with (self._system.scratch / "taker.log").open("wb") as log:
             return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
