@@ -192,6 +192,7 @@ TIERS: Final = {
     "released/test_replicas.py::test_killed_while_it_opens_and_shrinks_it_opens_again": FULL,
     "released/test_replicas.py::test_what_it_had_shrinks_to_one_row_for_each_object": FULL,
     "released/test_snapshots.py": FULL,
+    "released/test_snapshots.py::test_after_the_upgrade_one_snapshot_is_prolonged_and_the_older_one_dropped": LONG,
     "resize/test_blocks.py::test_a_resize_does_not_end_before_its_snapshots_are_checked": FULL,
     "resize/test_blocks.py::test_pins_that_no_pass_has_heard_of_are_there_when_the_command_ends": FULL,
     "resize/test_blocks.py::test_what_happens_up_to_the_seal_is_there_afterwards": FULL,

@@ -166,7 +166,10 @@ class Resizing:
         back = resizing.end(self._old.directory, switch=False)
         self._clean_up(back, self._new)
         for server in range(self._new.n):
-            shutil.rmtree(self._new.server_directory(server), ignore_errors=True)
+            folder = self._new.server_directory(server)
+            for link in filter(os.path.islink, (folder, *folder.glob("*"))):
+                self._say(f"the copy of new server {server} stays in {link.resolve()}; you may remove it")
+            shutil.rmtree(folder, ignore_errors=True)
         return back
 
     # ---- the steps

@@ -28,7 +28,7 @@ from qunfs.protocol.model.quorum import QuorumSystem
 Answer = tuple[Status, bytes]
 _FOR_ALL: Final = (Verb.USAGE, Verb.HAS, Verb.CONDITION, Verb.CATALOG)
 _MOVING: Final = (Verb.NEWS, Verb.CARRY, Verb.CARRY_ROW)
-_KEEPING: Final = (Verb.PIN, Verb.ENTER, Verb.ENTER_COPY)
+_KEEPING: Final = (Verb.PIN, Verb.RETAIN, Verb.ENTER, Verb.ENTER_COPY)
 
 
 def may_ask(client: Client, request: Request) -> bool:
@@ -79,13 +79,16 @@ class Answerer:
         """What a client can still put, if so much of the disk can be had."""
         return self.store.left(client.index, disk_bytes)
 
-    def follow(self, cluster: Cluster) -> None:
-        """Apply a version of cluster.toml."""
+    def follow(self, cluster: Cluster, server: int = 0) -> None:
+        """Apply a version of cluster.toml as the server with this number."""
         if cluster.resize is None:
             self.store.change_log.stop()
         self._keep_max_ns = int(cluster.times.keep_max_s * 1e9) + cluster.limits.client_time_window_ns
-        for version, since in cluster.snapshots.drops:
-            self.store.drop(since * 10**9, version)
+        for version, time_s, clocks_ns in cluster.snapshots.drops:
+            if clocks_ns:  # An order from before a resize may name fewer servers.
+                self.store.drop_oldest(time_s * 10**9, version, clocks_ns[server] if server < len(clocks_ns) else 0)
+            else:
+                self.store.drop(time_s * 10**9, version)
         self.store.reserve_bytes = cluster.reserve_bytes
         self.store.quotas = {one.index: share for one in cluster.clients if (share := self._share(one)) is not None}
 
@@ -131,8 +134,8 @@ class Answerer:
             case Verb.SCRUBBED:
                 store.losses.scrubbed(request.time_ns)
                 yes = set()
-            case Verb.PIN:
-                yes = store.pin(names, request.time_ns, client.index)
+            case Verb.PIN | Verb.RETAIN:
+                yes = store.pin(names, request.time_ns, client.index, request.detail == Verb.RETAIN)
             case Verb.PINNED:
                 yes = set(filter(store.is_pinned, names))
             case Verb.ENTER | Verb.ENTER_COPY:

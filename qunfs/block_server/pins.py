@@ -5,7 +5,7 @@ Unlike the index, they cannot be made anew from the log, so they have a database
 
 import contextlib
 import sqlite3
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -24,6 +24,7 @@ PRAGMA temp_store = MEMORY;
 BEGIN;
 CREATE TABLE IF NOT EXISTS pins (name BLOB PRIMARY KEY, since, until) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS catalog (head BLOB, client, is_copy, at, until, PRIMARY KEY (head, client)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS retained (name BLOB PRIMARY KEY, at) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS dropped AS SELECT 0 AS version;
 COMMIT;
 """
@@ -31,8 +32,10 @@ _EXTEND: Final = """INSERT INTO pins VALUES (?1, ?2, ?3) ON CONFLICT (name)
     DO UPDATE SET until = ?3, since = iif(until < ?2, ?2, since) WHERE until < ?3"""
 _CARRY: Final = """INSERT INTO pins VALUES (?1, ?2, ?3) ON CONFLICT (name)
     DO UPDATE SET since = min(since, ?2), until = max(until, ?3)"""
-_ENTER: Final = """INSERT INTO catalog VALUES (?, ?, ?, ?, ?) ON CONFLICT (head, client)
-    DO UPDATE SET until = max(until, excluded.until)"""
+_ENTER: Final = """INSERT INTO catalog
+    VALUES (?1, ?2, ?3, coalesce((SELECT min(at) FROM catalog WHERE head = ?1), ?4), ?5)
+    ON CONFLICT (head, client) DO UPDATE SET until = max(until, excluded.until)"""
+_UNRETAINED: Final = "NOT EXISTS (SELECT 1 FROM retained WHERE retained.name = {} AND retained.at >= ?1)"
 
 
 def has_room(own: int, total: int) -> bool:
@@ -64,6 +67,12 @@ class Pins:
         with self._transaction():
             self._db.executemany(_EXTEND, [(name, now_ns, until_ns) for name in sorted(names)])
 
+    def retain(self, names: Iterable[bytes], now_ns: int) -> None:
+        """Exempt blocks from the drops of old snapshots whose preparation has begun."""
+        upsert = "INSERT INTO retained VALUES (?1, ?2) ON CONFLICT (name) DO UPDATE SET at = max(at, ?2)"
+        with self._transaction():
+            self._db.executemany(upsert, [(name, now_ns) for name in sorted(names)])
+
     def of(self, name: bytes, now_ns: int) -> tuple[int, int]:
         """Return since and until when a block is pinned, or two zeros if it is not."""
         with self._minding_damage():
@@ -75,13 +84,14 @@ class Pins:
         with self._transaction():
             self._db.executemany(_CARRY, pins)
 
-    def forget(self, deleted: Iterable[bytes]) -> None:
+    def forget(self, deleted: Collection[bytes]) -> None:
         """Remove the ended pins of blocks that were deleted."""
         with self._transaction():
             self._db.executemany("DELETE FROM pins WHERE name = ?", [(name,) for name in deleted])
+            self._db.executemany("DELETE FROM retained WHERE name = ?", [(name,) for name in deleted])
 
     def enter(self, row: Entered) -> bool:
-        """Write a row, and return whether there was room.  A row that is there already keeps its time."""
+        """Write a row, and return whether there was room.  A head that is listed already keeps its time."""
         counting = "SELECT count(*), total(client = ?1), total(client = ?1 AND head = ?2) FROM catalog"
         with self._transaction():
             self._db.execute("DELETE FROM catalog WHERE until < ?", (row.at_ns,))
@@ -100,12 +110,32 @@ class Pins:
         """Remove the rows from a time on, and end the pins that were first made since then."""
         with self._transaction():
             self._db.execute("DELETE FROM catalog WHERE at >= ?", (since_ns,))
-        young = "SELECT name FROM pins WHERE name > ? AND since >= ? AND until > ? ORDER BY name LIMIT ?"
+        self._shorten("since >= ?1", since_ns, now_ns)
+        self._note_drop(version)
+
+    def drop_oldest(self, before_ns: int, version: int, began_ns: int, now_ns: int) -> None:
+        """Remove the rows and pins from before ``began_ns``, except those that were retained since.
+
+        A server that has missed the preparation keeps all pins, and removes the rows from before ``before_ns``.
+        """
+        with self._transaction():
+            is_prepared = began_ns and self._db.execute("SELECT 1 FROM retained WHERE at >= ?", (began_ns,)).fetchone()
+            old = f"at < ?1 AND {_UNRETAINED.format('head')}" if is_prepared else "at < ?1"
+            self._db.execute(f"DELETE FROM catalog WHERE {old}", (began_ns if is_prepared else before_ns,))  # noqa: S608
+        if is_prepared:  # A snapshot that was entered meanwhile may rely on any pin.
+            until_ns = max((row.until_ns for row in self.catalog(now_ns) if row.at_ns >= began_ns), default=now_ns)
+            self._shorten(f"since < ?1 AND {_UNRETAINED.format('pins.name')}", began_ns, until_ns)
+        self._note_drop(version)
+
+    def _shorten(self, condition: str, time_ns: int, until_ns: int) -> None:
+        query = f"SELECT name FROM pins WHERE {condition} AND name > ?2 AND until > ?3 ORDER BY name LIMIT ?4"  # noqa: S608
         page = [(b"",)]
         while page:
             with self._transaction():
-                page = self._db.execute(young, (page[-1][0], since_ns, now_ns, _DROPPED_TOGETHER)).fetchall()
-                self._db.executemany("UPDATE pins SET until = ? WHERE name = ?", [(now_ns, *name) for name in page])
+                page = self._db.execute(query, (time_ns, page[-1][0], until_ns, _DROPPED_TOGETHER)).fetchall()
+                self._db.executemany("UPDATE pins SET until = ? WHERE name = ?", [(until_ns, *name) for name in page])
+
+    def _note_drop(self, version: int) -> None:
         with self._transaction():
             self._db.execute("UPDATE dropped SET version = ?", (version,))
         self.dropped = version

@@ -219,7 +219,7 @@ class BlockService:
         self._gate = Gate(cluster, self._server)
         self.reactor.gate = self._gate.refusal
         self._hang_up_on_others()
-        self._answerer.follow(cluster)
+        self._answerer.follow(cluster, self._server)
         self._sharing = sum(other.host == cluster.servers[self._server].host for other in cluster.servers)
         """Servers of one host are taken to share a disk."""
         self._tell_at = 0.0

@@ -216,7 +216,7 @@ class BlockStore:
         self._take_ballast()
         return deleted
 
-    def pin(self, names: Sequence[bytes], until_ns: int, client: int) -> set[bytes]:
+    def pin(self, names: Sequence[bytes], until_ns: int, client: int, retain: bool = False) -> set[bytes]:
         """Keep blocks until a time, and return those that are here.
 
         The others are not deleted before the client's next PIN.  So it can put them, and nobody gets in between.
@@ -224,6 +224,8 @@ class BlockStore:
         self._folder.require(*_DATABASES)
         here = {entry.record.name for entry in self._entries(names) if self._is_here(entry)}
         self._with_room(lambda: self._pins.extend(here, self._clock(), until_ns))
+        if retain:
+            self._with_room(lambda: self._pins.retain(names, self._clock()))
         self._awaited[client] = set(names) - here
         for name in here:
             self.change_log.note(name)
@@ -249,8 +251,14 @@ class BlockStore:
             self._with_room(lambda: self._pins.drop(since_ns, version, self._clock()))
             log.warning("the snapshots since %s are dropped", time.ctime(since_ns // 10**9))
 
+    def drop_oldest(self, before_ns: int, version: int, began_ns: int) -> None:
+        """Give up the snapshots that were not retained since ``began_ns``, once for each order."""
+        if version > self._pins.dropped:
+            self._with_room(lambda: self._pins.drop_oldest(before_ns, version, began_ns, self._clock()))
+            log.warning("the snapshots before %s are dropped", time.ctime(before_ns // 10**9))
+
     def news(self, cursor: bytes) -> News:
-        """Tell a resize of the blocks that were put or pinned since a cursor."""
+        """Tell a resize of the blocks that were put, pinned, condemned or pardoned since a cursor."""
 
         def listing(after: bytes) -> list[bytes]:
             return [self._news_of(listed.name) for listed in self.page(after)]
@@ -260,15 +268,18 @@ class BlockStore:
     def carry(self, promises: Mapping[bytes, Promise]) -> set[bytes]:
         """Take over what the old servers have promised for some blocks, and return those that are here.
 
-        An owner of 0 leaves a block's owner as it is.
+        An owner of 0 leaves a block's owner as it is.  A mark gets the present time, since it may have missed a put.
         """
         self._folder.require(*_DATABASES)
         here = {entry.record.name: entry for entry in self._entries(list(promises)) if self._is_here(entry)}
-        owners = {name: promises[name].owner or entry.record.owner for name, entry in here.items()}
-        changed = [entry for name, entry in here.items() if owners[name] != entry.record.owner]
-        self._save([entry._replace(record=entry.record._replace(owner=owners[entry.record.name])) for entry in changed])
+        changed = []
+        for name, entry in here.items():
+            record = entry.record._replace(owner=promises[name].owner or entry.record.owner)
+            if (carried := Entry(record, entry.put_ns, self._clock() if promises[name].is_condemned else 0)) != entry:
+                changed.append(carried)
+        self._save(changed)
         self._count()
-        if pinned := [(name, *promises[name][1:]) for name in sorted(here) if promises[name].until_ns]:
+        if pinned := [(name, *promises[name][1:3]) for name in sorted(here) if promises[name].until_ns]:
             self._with_room(lambda: self._pins.carry(pinned))
         return set(here)
 
@@ -287,8 +298,8 @@ class BlockStore:
         self._log.close()
 
     def _news_of(self, name: bytes) -> bytes:
-        entry = self._find(name)
-        return b"" if entry is None else name + PROMISE.pack(entry.record.owner, *self._pins.of(name, self._clock()))
+        entry, pin = self._find(name), self._pins.of(name, self._clock())
+        return b"" if entry is None else name + PROMISE.pack(entry.record.owner, *pin, entry.condemned_ns > 0)
 
     def _is_here(self, entry: Entry) -> bool:
         """A crash during a deletion leaves entries of erased blocks.  Those are marked, and have no pin."""
@@ -379,6 +390,8 @@ class BlockStore:
     def _mark(self, entries: list[Entry], condemned_ns: int) -> set[bytes]:
         self._save([entry._replace(condemned_ns=condemned_ns) for entry in entries])
         self._count_marks(entries, condemned_ns)
+        for entry in entries:
+            self.change_log.note(entry.record.name)
         return {entry.record.name for entry in entries}
 
     def _count_marks(self, entries: list[Entry], condemned_ns: int) -> None:

@@ -134,9 +134,9 @@ class BlockClient(Driver[Dispatcher]):
         """Delete those that have been marked since before a time of its clock; whether each was deleted."""
         return await self._ask_of_each(server, Verb.DELETE, names, before_ns)
 
-    async def pin(self, server: int, names: Sequence[bytes], until_ns: int) -> list[bool]:
+    async def pin(self, server: int, names: Sequence[bytes], until_ns: int, retain: bool = False) -> list[bool]:
         """Have it keep blocks until a time, and return whether it has each."""
-        return await self._ask_of_each(server, Verb.PIN, names, until_ns)
+        return await self._ask_of_each(server, Verb.RETAIN if retain else Verb.PIN, names, until_ns)
 
     async def pinned(self, server: int, names: Sequence[bytes]) -> list[bool]:
         """Return whether each block has a pin that has not ended."""

@@ -44,7 +44,7 @@ _LISTED: Final = Struct(">32sIq")
 _NOTICE: Final = Struct(">BBQ")
 _ENTERED: Final = Struct(">32sI?qq")
 _CONDITION: Final = Struct(">qQQ")
-PROMISE: Final = Struct(">Iqq12x")
+PROMISE: Final = Struct(">Iqq?11x")
 CARRIED_ROW: Final = Struct(">32sI?qq11x")
 NEWS_ROW_BYTES: Final = NAME_BYTES + PROMISE.size
 
@@ -85,6 +85,8 @@ class Verb(IntEnum):
     """Each block's name is followed by another name that holds its :class:`Promise`."""
     CARRY_ROW = 15
     """The two names hold a row of the catalog."""
+    RETAIN = 16
+    """PIN, and exempt the blocks from the coming drop of the oldest snapshots.  Needs protocol 14."""
 
 
 STATUS_VERBS: Final = (Verb.USAGE, Verb.CONDITION, Verb.CATALOG)
@@ -149,11 +151,12 @@ class Entered(NamedTuple):
 
 
 class Promise(NamedTuple):
-    """A server keeps this with a block: whose quota it counts against, and since and until when it is pinned."""
+    """A server keeps this with a block: whose quota it counts against, the times of its pin, and its gc mark."""
 
     owner: int
     since_ns: int
     until_ns: int
+    is_condemned: bool = False
 
 
 class Condition(NamedTuple):

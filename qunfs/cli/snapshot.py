@@ -259,24 +259,60 @@ def schedule(
 
 
 @app.command()
+def prolong(
+    directory: ClusterDirectory,
+    keep: Annotated[str, typer.Option(metavar="DURATION", help="How long from now it is kept at least: 12h, 2w.")],
+    name: Name = "latest",
+    before: Before = None,
+    client: ClientName = None,
+    as_json: AsJson = False,
+    wait: Wait = 30.0,
+) -> None:
+    """Keep a snapshot for longer.
+
+    It keeps its id and its time, and its date never gets earlier.  This needs no replica.
+
+    \b
+    Example:
+      qunfs snapshot prolong c before-upgrade --keep 30d
+
+    Exit codes: 0 prolonged, 4 prolonged but damaged, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+    from qunfs import cluster
+    from qunfs.admin.contents import snapshot_client
+    from qunfs.cli import snapshot_reports as reports
+    from qunfs.cli import snapshot_work as work
+
+    wanted, keep_s = work.Wanted(name, _before_s(before), "/"), _parsed(parse_period, keep, "--keep") or 0.0
+    loaded = cluster.load(directory)
+    snapshot, is_damaged = work.prolong(loaded, snapshot_client(loaded, client, changes=True), wait, wanted, keep_s)
+    reports.tell_prolonged(loaded, snapshot, as_json)
+    if is_damaged:
+        say("it has lost blocks, so some files cannot be read in full; prolong another one too")
+        raise typer.Exit(EXIT_INCOMPLETE)
+
+
+@app.command()
 def drop(
     directory: ClusterDirectory,
-    since: Annotated[str, typer.Option(metavar="TIME", help="All snapshots from this time on go.")],
+    since: Annotated[str | None, typer.Option(metavar="TIME", help="All snapshots from this time on go.")] = None,
+    before: Annotated[str | None, typer.Option(metavar="TIME", help="All snapshots before this time go.")] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask, even on a terminal.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only tell which would go.")] = False,
     client: ClientName = None,
     as_json: AsJson = False,
     wait: Wait = 30.0,
 ) -> None:
-    """Give up all snapshots from a time on, to free their room.
+    """Give up the oldest or the newest snapshots, to free their space.
 
     This is for the servers' operators.  It writes the order into cluster.toml, and each block server obeys when its own
-    copy of that file has it.  Give a time before the unwanted files were written.  Single snapshots cannot be dropped.
+    copy of that file has it.  --before also needs an admin client's keys.  Without a terminal, --before needs --yes,
+    but --since drops at once.
 
     \b
     Example:
       qunfs snapshot drop c --since '2026-12-24 18:00' --dry-run
-      qunfs snapshot drop c --since '3h ago'
+      qunfs snapshot drop c --before '14d ago'
 
     Exit codes: 0 ordered, 1 not ordered, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
@@ -288,20 +324,26 @@ def drop(
     from qunfs.cli.members import take_over, tell_others
     from qunfs.cluster import changing
 
-    since_s, loaded = max(0, int(_parsed(parse_time, since, "--since") or 0)), cluster.load(directory)
-    if since_s > time.time():
-        raise typer.BadParameter("that time is yet to come; give an earlier one", param_hint="--since")
+    if (since is None) == (before is None):
+        raise typer.BadParameter("give either --before TIME for the oldest snapshots, or --since TIME for the newest")
+    oldest, option, text = (True, "--before", before) if since is None else (False, "--since", since)
+    time_s, loaded = max(0, int(_parsed(parse_time, text, option) or 0)), cluster.load(directory)
+    if time_s > time.time():
+        raise typer.BadParameter("that time is yet to come; give an earlier one", param_hint=option)
+    if oldest and not (yes or dry_run or sys.stdin.isatty()):
+        raise typer.BadParameter("there is no terminal to ask on; add --yes or --dry-run")
     require_replicated(loaded)
-    going = work.listed_since(loaded, client, wait, since_s)
-    reports.tell_dropping(going, since_s, dry_run, as_json)
+    going = work.to_drop(loaded, client, wait, time_s, oldest)
+    reports.tell_dropping(going, time_s, oldest, dry_run, as_json)
     if dry_run:
         return
     if sys.stdin.isatty() and not yes:
         typer.confirm("Drop them for good?", abort=True, err=True)
     require_newest(directory)
-    loaded, where = changing.drop_snapshots(directory, since_s), shlex.quote(str(directory))
+    clocks_ns = work.prepare_drop(loaded, client, wait, going or []) if oldest else ()
+    loaded, where = changing.drop_snapshots(directory, time_s, clocks_ns), shlex.quote(str(directory))
     tell_others(loaded, take_over(loaded))
-    say(f"when all servers have the file, pin the older snapshots anew: qunfs contents scrub {where} --quick")
+    say(f"when all servers have the file, pin the other snapshots anew: qunfs contents scrub {where} --quick")
     say(f"then gc frees the room after its grace; to free it at once see: qunfs contents gc {where} --help")
 
 

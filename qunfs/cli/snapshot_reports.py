@@ -83,7 +83,7 @@ def tell_listed(loaded: Cluster, found: Sequence[Snapshot], before_s: float | No
 def _tell_other_times(snapshots: Sequence[Snapshot]) -> None:
     """Name the snapshots that may be older than they are listed, because servers were replaced."""
     for one in snapshots:
-        if one.claimed_ns < one.listing.at_ns - _LATE_NS * bool(one.listing.takers):
+        if one.claimed_ns < one.listing.at_ns - _LATE_NS * bool(one.listing.takers or one.until_ns > one.head.until_ns):
             tell(f"{one.id} says that it is from {moment_text(one.claimed_ns)}; the servers cannot vouch for that")
 
 
@@ -155,14 +155,21 @@ def tell_schedule(loaded: Cluster, as_json: bool) -> None:
     print(f"block servers keep a snapshot for {time_text(keep_max_s)} at most")
 
 
-def tell_dropping(going: Sequence[Snapshot] | None, since_s: int, dry_run: bool, as_json: bool) -> None:
+def tell_prolonged(loaded: Cluster, snapshot: Snapshot, as_json: bool) -> None:
+    """Print a snapshot's new date."""
+    text = f"snapshot {snapshot}: kept until {moment_text(snapshot.until_ns)}"
+    print(json.dumps(as_object(loaded, snapshot), indent=2) if as_json else text)
+
+
+def tell_dropping(going: Sequence[Snapshot] | None, time_s: int, oldest: bool, dry_run: bool, as_json: bool) -> None:
     """Print the snapshots that a drop ends."""
     if as_json:
         ids = None if going is None else [one.id for one in going]
-        print(json.dumps({"since": since_s, "snapshots": ids, "dry_run": dry_run}, indent=2))
+        since, before = (0, time_s) if oldest else (time_s, None)
+        print(json.dumps({"since": since, "before": before, "snapshots": ids, "dry_run": dry_run}, indent=2))
         return
     count = "all snapshots" if going is None else counted(len(going), "snapshot")
-    print(f"to be dropped: {count} since {moment_text(since_s * 10**9)}")
+    print(f"to be dropped: {count} {'before' if oldest else 'since'} {moment_text(time_s * 10**9)}")
     if going:
         rows = [(one.id, moment_text(one.listing.at_ns), one.head.label) for one in going]
         print(*columns(("id", "time", "label"), rows, texts=3, needed=2), sep="\n")

@@ -19,16 +19,20 @@ from qunfs.driver.client import QuClient
 from qunfs.dump.taking import write_copy
 from qunfs.dump.writing import Written
 from qunfs.nfs.service import MetadataService
+from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.passes import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import QueryUpdate
+from qunfs.snapshots import retention
 from qunfs.snapshots.catalog import Catalog, Snapshot
 from qunfs.snapshots.exact import ExactRestore
 from qunfs.snapshots.locating import locate, mounted_directories
 from qunfs.snapshots.restoring import Pinned, Plan, Restore, Restored
 from qunfs.snapshots.taking import Taken, Taker
 from qunfs.snapshots.trees import FROM_THE_ROOT, Path, Tree, changes, follow, path_text
+from qunfs.upkeep.holders import left_out_lines
+from qunfs.upkeep.survey import Survey
 
 T = TypeVar("T")
 Show = Callable[[str], None]
@@ -69,14 +73,45 @@ def snapshots(loaded: Cluster, client: str, wait: float) -> list[Snapshot]:
         return trio.run(_with_catalog, loaded, client, wait, _snapshots_in)
 
 
-def listed_since(loaded: Cluster, client: str | None, wait: float, since_s: float) -> list[Snapshot] | None:
-    """Return the snapshots from a time on, or None if they are unknown.  A server's machine has no client's keys."""
+def prolong(loaded: Cluster, client: str, wait: float, wanted: Wanted, keep_s: float) -> tuple[Snapshot, bool]:
+    """Prolong a snapshot.  Return it, and whether it is damaged."""
+
+    async def work(survey: Survey) -> tuple[Snapshot, bool]:
+        found = await _snapshots_in(catalog := Catalog(survey.holders, survey.seal))
+        return await retention.prolong(survey, catalog.select(found, wanted.name, wanted.before_s, say), keep_s)
+
+    return _without_replicas(loaded, client, wait, work)
+
+
+def prepare_drop(loaded: Cluster, client: str | None, wait: float, going: list[Snapshot]) -> tuple[int, ...]:
+    """Retain all other snapshots, and return the servers' clocks for the order."""
+    work = partial(retention.prepare_drop, going={one.listing.name for one in going})
+    return _without_replicas(loaded, snapshot_client(loaded, client, changes=True), wait, work)
+
+
+def _without_replicas(loaded: Cluster, client: str, wait: float, work: Callable[[Survey], Awaitable[T]]) -> T:
+    async def run() -> tuple[T, list[str]]:
+        unconnected = QuClient(loaded, client, REGISTRY)
+        async with surveying(unconnected, client, show) as survey, impatient(survey.holders.blocks, wait):
+            return await work(survey), left_out_lines(survey.holders.left_out)
+
+    with working(1) as show:
+        result, lines = trio.run(run)
+    for line in lines:
+        say(line)
+    return result
+
+
+def to_drop(loaded: Cluster, client: str | None, wait: float, time_s: float, oldest: bool) -> list[Snapshot] | None:
+    """Return the snapshots before or since a time.  A drop since a time needs no client's keys, and then gets None."""
     try:
         found = trio.run(_with_catalog, loaded, snapshot_client(loaded, client), wait, _snapshots_in)
     except* LocalError as errors:
+        if oldest:
+            raise LocalError(in_words(main_error(errors))) from errors
         say(f"the snapshots cannot be listed here: {in_words(main_error(errors))}")
     else:
-        return [one for one in found if one.listing.at_ns >= since_s * 1e9]
+        return [one for one in found if (one.listing.at_ns < time_s * 1e9) == oldest]
     return None
 
 

@@ -87,11 +87,11 @@ def set_schedule(directory: Path | str, schedule: tuple[Rule, ...] | None, keep_
         return commit(cluster, snapshots=snapshots, times=times)
 
 
-def drop_snapshots(directory: Path | str, since: int) -> Cluster:
-    """Return a cluster whose block servers give up the snapshots from a time on, in seconds since the epoch."""
+def drop_snapshots(directory: Path | str, time_s: int, clocks_ns: tuple[int, ...] = ()) -> Cluster:
+    """Return a cluster whose block servers give up the snapshots since a time, or with ``clocks_ns`` before it."""
     with _changing(directory) as cluster:
         version = next_version(cluster, cluster, *taken.others(cluster).values()).version
-        return commit(cluster, snapshots=cluster.snapshots.with_drop(Drop(version, since)))
+        return commit(cluster, snapshots=cluster.snapshots.with_drop(Drop(version, time_s, clocks_ns)))
 
 
 def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:

@@ -48,7 +48,8 @@ def _settings(cluster: Cluster) -> _Table:
 def _drops(old: Cluster, new: Cluster) -> Iterator[str]:
     for verb, one, other in (("drops", new, old), ("no longer has the order to drop", old, new)):
         for drop in sorted(set(one.snapshots.drops) - set(other.snapshots.drops)):
-            yield f"{verb} all snapshots taken since {moment_text(drop.since * 10**9)}"
+            side = "before" if drop.clocks_ns else "since"
+            yield f"{verb} all snapshots taken {side} {moment_text(drop.time_s * 10**9)}"
 
 
 def _compare(owner: str, old: _Table, new: _Table, brief: bool) -> Iterator[str]:

@@ -24,11 +24,17 @@ class Rule(NamedTuple):
 
 
 class Drop(NamedTuple):
-    """This version of the file has ordered the snapshots from a time on to be dropped.  A server obeys once."""
+    """An order in a version of the file to drop the snapshots since or before a time.  A server obeys once."""
 
     version: int
-    since: int
-    """This is in seconds since the epoch."""
+    time_s: int
+    clocks_ns: tuple[int, ...] = ()
+    """Only for a drop before the time: each server's clock when the preparation began, or 0 if it took no part."""
+
+    def covers(self, old: "Drop") -> bool:
+        """Return whether an earlier order is redundant after this one."""
+        is_wider = self.time_s >= old.time_s if self.clocks_ns else self.time_s <= old.time_s
+        return is_wider and bool(self.clocks_ns) == bool(old.clocks_ns)
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,11 +51,12 @@ class Snapshots:
         return self.drops[-1].version if self.drops else 0
 
     def with_drop(self, drop: Drop) -> "Snapshots":
-        return Snapshots(self.schedule, (*(old for old in self.drops if old.since < drop.since), drop))
+        return Snapshots(self.schedule, (*(old for old in self.drops if not drop.covers(old)), drop))
 
     def changed(self) -> dict[str, list[Any]]:
         """Return the keys that are set, as they are written in the file."""
-        keys: dict[str, list[Any]] = {"schedule": list(map(str, self.schedule)), "drops": list(map(list, self.drops))}
+        drops = [[drop.version, drop.time_s, *drop.clocks_ns] for drop in self.drops]
+        keys: dict[str, list[Any]] = {"schedule": list(map(str, self.schedule)), "drops": drops}
         return {key: value for key, value in keys.items() if value}
 
 

@@ -174,8 +174,10 @@ class Table:
         value, drops = self._fields.get(field), []
         for pair in value if isinstance(value, list) else [None]:
             match pair:
-                case [int(version), int(since)] if 0 < version < 2**63 and 0 <= since < 2**33:
-                    drops.append(Drop(version, since))
+                case [int(version), int(time_s), *clocks] if (
+                    version and time_s < 2**33 and all(isinstance(one, int) and 0 <= one < 2**63 for one in pair)
+                ):
+                    drops.append(Drop(version, time_s, tuple(clocks)))
                 case _:
                     raise self.error(field, "a list of [version, time], as qunfs snapshot drop has written it")
         return tuple(sorted(drops))

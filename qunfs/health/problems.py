@@ -9,7 +9,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from qunfs.base.words import counted, named
-from qunfs.blocks.placing import copies
+from qunfs.blocks.placing import copies, share_of
 from qunfs.health import replicas
 from qunfs.health.codes import CRITICAL, UNKNOWN, WARNING, Code, Problem
 from qunfs.health.replicas import REMEDIES, ClusterStatus
@@ -20,7 +20,7 @@ from qunfs.protocol.model.quorum import mask_of, servers_of
 from qunfs.snapshots.schedule import is_missed
 from qunfs.upkeep.schedule import period_s
 from qunfs.upkeep.scrubbing import WITHHOLDS
-from qunfs.upkeep.shortage import shortage_of
+from qunfs.upkeep.shortage import is_out_of_quota, shortage_of
 
 LOST_NAMESPACE: Final = "the replicas have lost their data: they know of no file, but snapshots have some"
 _LIES: Final = (Ground.WRONG_BLOCK.value, Ground.MALFORMED.value)
@@ -55,7 +55,7 @@ def problems(view: ClusterView) -> list[Problem]:
 
     found = [*_of_resize(view), *_of_service(view), *_of_replicas(view), *_of_links(view.status), *_of_clients(view)]
     if view.cluster.replicates_contents:
-        found += [*_of_block_servers(view), *_of_scrub(view), *_of_upkeep(view)]
+        found += [*_of_block_servers(view), *_of_quotas(view), *_of_scrub(view), *_of_upkeep(view)]
     return sorted(map(with_remedy, found), key=lambda one: -one.code.severity)
 
 
@@ -211,6 +211,18 @@ def _of_block_servers(view: ClusterView) -> Iterator[Problem]:
         yield Problem(Code.BLOCK_SPACE_LOW, None, "block servers are short of room")
         if view.snapshots():
             yield Problem(Code.SNAPSHOTS_HOLD_SPACE, None, "snapshots hold removed files")
+
+
+def _of_quotas(view: ClusterView) -> Iterator[Problem]:
+    """Yield the clients whose quota is used up, if servers exempt a whole quota of garbage and much is pinned."""
+    cluster, usages = view.cluster, [one.usage for one in view.blocks.values() if one.usage]
+    pinned = view.records.gc["bytes"] / copies(cluster.quorums) if view.records.gc and view.snapshots() else 0
+    for client in cluster.clients:
+        share = share_of(cluster.quorums, quota := client.quota_bytes or 0)
+        has_garbage = sum(usage.bytes - sum(usage.clients.values()) >= share for usage in usages) > cluster.b
+        if has_garbage and 2 * pinned > quota and is_out_of_quota(cluster, usages, client):
+            text = f"the quota of {client.name} is used up: files that only snapshots hold count against it"
+            yield Problem(Code.SNAPSHOTS_HOLD_QUOTA, None, text)
 
 
 def _of_scrub(view: ClusterView) -> Iterator[Problem]:

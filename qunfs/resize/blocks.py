@@ -1,8 +1,9 @@
-"""A mover gives the new block servers every block that an old one has, with its owner and its pin.
+"""A mover gives the new block servers every block that an old one has, with its owner, pin and gc mark.
 
 It needs no list of files.  So blocks that are not committed yet arrive too, and those that only a dump names.
 """
 
+import errno
 import sqlite3
 import time
 from collections import Counter
@@ -45,11 +46,19 @@ Told = Mapping[bytes, Mapping[int, Promise]]
 """The owner and pin that each server reports for a block, by block name and then by server."""
 
 
+class _NewHolders(Holders):
+    """The new block servers, which errors must tell from those in use."""
+
+    def require_enough(self) -> None:
+        if len(self.left_out) > self.quorums.t:
+            raise LocalError(f"too few new block servers can take the copy ({self.reasons()})")
+
+
 class BlockMover:
     """It keeps nothing between runs, since the new servers can tell what they have.  Methods raise LocalError."""
 
     def __init__(self, new: BlockClient, seal: Seal, show: Callable[[str], None]) -> None:
-        self._new, self._seal, self._show = Holders(new), seal, show
+        self._new, self._seal, self._show = _NewHolders(new), seal, show
         self._b = (old := new.cluster.sets()[0]).b
         self._db = sqlite3.connect("")
         self._db.executescript(_SCHEMA)
@@ -158,7 +167,12 @@ class BlockMover:
         return [server for server in able if server not in copies.servers][: max(0, lacking)]
 
     async def _put(self, blocks: Mapping[bytes, bytes], takers: Mapping[bytes, list[int]], server: int) -> None:
-        await self._new.blocks.put_to(server, {name: blocks[name] for name in blocks if server in takers[name]})
+        try:
+            await self._new.blocks.put_to(server, {name: blocks[name] for name in blocks if server in takers[name]})
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise
+            raise OSError("its disk is too small: add space there") from error
 
     async def _carry(self, promises: Mapping[bytes, Promise]) -> list[Copies]:
         """Give the new servers the promises, and return which of them keep each block."""
@@ -201,7 +215,7 @@ class BlockMover:
     def _believed(self, by_server: Mapping[int, Promise], is_new: bool) -> Promise:
         """Return what the new servers are to promise for a block.
 
-        One server's word is enough for a pin, as any admin client's is.  It is not enough for a change of the owner.
+        One server's word is enough for a pin, as any admin client's is.  A new owner or a gc mark needs b+1.
         """
         told = by_server.values()
         owner, votes = Counter(one.owner for one in told).most_common(1)[0]
@@ -209,7 +223,8 @@ class BlockMover:
         latest_ns = time.time_ns() + int(self._new.blocks.cluster.times.keep_max_s * 1e9)
         ends = [one.until_ns if place >= self._b else min(one.until_ns, latest_ns) for place, one in enumerate(pins)]
         since_ns = min((one.since_ns for one in pins), default=0)
-        return Promise(owner if is_new or votes > self._b else 0, since_ns, max(ends, default=0))
+        is_condemned = sum(one.is_condemned for one in told) > self._b
+        return Promise(owner if is_new or votes > self._b else 0, since_ns, max(ends, default=0), is_condemned)
 
     async def _copy_catalog(self, old: Holders) -> None:
         """List the snapshots at the new servers, each with its takers and its dates."""

@@ -102,8 +102,8 @@ class Snapshot(NamedTuple):
 
     @property
     def until_ns(self) -> int:
-        """Return its date.  Any admin client can make a row last longer, but then the blocks are not pinned."""
-        return min(self.head.until_ns, self.listing.until_ns)
+        """Return its date.  Only the head's date is the taker's word, since any admin client can prolong it."""
+        return self.listing.until_ns
 
     @property
     def claimed_ns(self) -> int:

@@ -12,8 +12,8 @@ from qunfs.upkeep.holders import Copies, Holders
 class Keeper:
     """Methods leave out the servers that refuse, and raise LocalError when too few are left."""
 
-    def __init__(self, holders: Holders) -> None:
-        self._holders, self._blocks = holders, holders.blocks
+    def __init__(self, holders: Holders, retain: bool = False) -> None:
+        self._holders, self._blocks, self._retain = holders, holders.blocks, retain
         self.conditions: Final[dict[int, Condition]] = {}
 
     async def begin(self) -> None:
@@ -46,7 +46,7 @@ class Keeper:
         found = [Copies(name) for name in names]
 
         async def ask(server: int) -> None:
-            for copies, has in zip(found, await self._blocks.pin(server, names, until_ns), strict=True):
+            for copies, has in zip(found, await self._blocks.pin(server, names, until_ns, self._retain), strict=True):
                 if has:
                     copies.servers.add(server)
 

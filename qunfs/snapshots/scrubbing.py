@@ -22,7 +22,7 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.snapshots.catalog import Catalog, Snapshot
 from qunfs.snapshots.keeping import Keeper
 from qunfs.snapshots.table import ID_BYTES, parse_node_untrusted
-from qunfs.upkeep.holders import READ_TOGETHER
+from qunfs.upkeep.holders import READ_TOGETHER, Copies
 from qunfs.upkeep.scrubbing import Scrub, Scrubbed
 from qunfs.upkeep.survey import Survey
 
@@ -69,6 +69,16 @@ async def scrub_snapshots(survey: Survey) -> Scrubbed:
     return scrub.done
 
 
+async def pin_snapshots(survey: Survey, keeper: Keeper, snapshots: Sequence[Snapshot]) -> Scrubbed:
+    """Pin all blocks of some snapshots until their dates.  Raises LocalError if one that exists stays unprotected."""
+    scrub = Scrub(survey, quick=True)
+    with closing(_Snapshots(survey, scrub, keeper, dry_run=False)) as visitor:
+        await visitor.visit(snapshots)
+    if visitor.unprotected:
+        raise LocalError(f"some blocks have too few copies ({scrub.done.undone()}); see: qunfs status DIR")
+    return scrub.done
+
+
 class _Snapshots:
     """This visits each block of all snapshots once."""
 
@@ -81,19 +91,27 @@ class _Snapshots:
         self._db.execute("CREATE TABLE block (depth, name, UNIQUE (name, depth))")
         self._visited = 0
         """The blocks up to this row have been visited."""
+        self.unprotected = 0
 
     def close(self) -> None:
         self._db.close()
 
     async def scrub(self, are_live_files_done: bool) -> None:
+        """Visit all snapshots, and enter them where they are missing."""
+        self._are_live_files_done = are_live_files_done
+        self._keeper.leave_out_those_yet_to_drop()
+        snapshots = await self._catalog.snapshots()
+        self._scrub.done.damaged_snapshots += [listing.id for listing in self._catalog.headless]
+        await self.visit(snapshots)
+        if not self._dry_run:
+            await self._enter(snapshots)
+
+    async def visit(self, snapshots: Sequence[Snapshot]) -> None:
         """Visit the snapshots with the latest dates first, so that a shared block gets the pin that lasts longest.
 
         Those that lacked blocks from the start have a pass of their own, or they would excuse the others' losses.
         """
-        self._are_live_files_done, done = are_live_files_done, self._scrub.done
-        self._keeper.leave_out_those_yet_to_drop()
-        snapshots = sorted(await self._catalog.snapshots(), key=lambda one: one.until_ns, reverse=True)
-        done.damaged_snapshots += [listing.id for listing in self._catalog.headless]
+        snapshots, done = sorted(snapshots, key=lambda one: one.until_ns, reverse=True), self._scrub.done
         for were_whole in (True, False):
             self._db.execute("DELETE FROM block")
             self._visited = 0
@@ -104,8 +122,6 @@ class _Snapshots:
                 done.lost_snapshot_blocks += lost
                 done.snapshots += 1
                 self._survey.progress("snapshots", done.snapshots, len(snapshots))
-        if not self._dry_run:
-            await self._enter(sorted(snapshots))
 
     async def _visit(self, snapshot: Snapshot) -> tuple[int, bool]:
         """Return how many blocks are of no use that no earlier visit has met, and whether the table's are not such."""
@@ -131,17 +147,18 @@ class _Snapshots:
             return await self._scrub.check(list(unchecked))
         lost: set[bytes] = set()
         for _ in range(_ATTEMPTS):  # Only a pin counts: any admin client can delete another copy at once.
-            short = await self._short_of_pins(names, until_ns)
+            short = {copies.name for copies in await self._short_of_pins(names, until_ns)}
             lost |= await self._scrub.check(list(short | unchecked))
             names, unchecked = list((short | unchecked) - lost), set()
             if not names:
                 return lost
-        done.unpinned += len(await self._short_of_pins(names, until_ns))
+        done.unpinned += len(left := await self._short_of_pins(names, until_ns))
+        self.unprotected += sum(not self._keeper.is_safe(copies) for copies in left)
         return lost
 
-    async def _short_of_pins(self, names: list[bytes], until_ns: int) -> set[bytes]:
+    async def _short_of_pins(self, names: list[bytes], until_ns: int) -> list[Copies]:
         wanted = placing.copies(self._holders.quorums)
-        return {copies.name for copies in await self._keeper.pin(names, until_ns) if len(copies.servers) < wanted}
+        return [copies for copies in await self._keeper.pin(names, until_ns) if len(copies.servers) < wanted]
 
     async def _open(self, nodes: Sequence[Block]) -> list[int]:
         """Add what some nodes name, and return the depths of those that cannot be read."""

@@ -10,7 +10,7 @@ from qunfs.blocks.client import BlockClient
 from qunfs.blocks.lanes import SILENT_S
 from qunfs.blocks.messages import Left, Status, Usage
 from qunfs.blocks.placing import share_of, space_left
-from qunfs.cluster import Cluster
+from qunfs.cluster import Client, Cluster
 
 _SHORT_BYTES: Final = 4 << 20
 """With less space than this, the largest write may soon fail."""
@@ -25,21 +25,22 @@ class Shortage(NamedTuple):
 
 def shortage_of(cluster: Cluster, usages: Sequence[Usage]) -> Shortage:
     """Judge the space by the same rule that fails writes, so that liars cannot invent a shortage."""
-
-    def is_short(spaces: list[int]) -> bool:
-        told = [Left(Status.FULL, max(0, space)) for space in spaces]
-        return space_left(cluster.quorums, [*told, *[None] * (cluster.n - len(told))]) < _SHORT_BYTES
-
-    def is_used_up(client: int, quota_bytes: int) -> bool:
-        used = [usage.clients.get(client, 0) for usage in usages]
-        has_blocks = sum(map(bool, used)) > cluster.b
-        return has_blocks and is_short([share_of(cluster.quorums, quota_bytes) - size for size in used])
-
     sharing = cluster.n // len({server.host for server in cluster.servers})
-    return Shortage(
-        is_short([usage.free // sharing for usage in usages]),
-        any(is_used_up(one.index, one.quota_bytes) for one in cluster.clients if one.quota_bytes is not None),
-    )
+    disks = _is_short(cluster, [usage.free // sharing for usage in usages])
+    return Shortage(disks, any(is_out_of_quota(cluster, usages, client) for client in cluster.clients))
+
+
+def is_out_of_quota(cluster: Cluster, usages: Sequence[Usage], client: Client) -> bool:
+    """Return whether a client has used up its quota."""
+    used = [usage.clients.get(client.index, 0) for usage in usages]
+    if client.quota_bytes is None or sum(map(bool, used)) <= cluster.b:
+        return False
+    return _is_short(cluster, [share_of(cluster.quorums, client.quota_bytes) - size for size in used])
+
+
+def _is_short(cluster: Cluster, spaces: list[int]) -> bool:
+    told = [Left(Status.FULL, max(0, space)) for space in spaces]
+    return space_left(cluster.quorums, [*told, *[None] * (cluster.n - len(told))]) < _SHORT_BYTES
 
 
 async def ask_for_shortage(cluster: Cluster, client: str) -> Shortage:

@@ -147,6 +147,52 @@ def test_a_drop_ends_what_is_young_once(server: Server) -> None:
     assert server.sweep() == set(server.names) - {old, later}
 
 
+def test_a_drop_of_the_oldest_ends_only_what_was_not_retained(server: Server) -> None:
+    old, young, shared, copied = server.names
+    server.store.pin([old, shared], 30 * DAY, 1, retain=True)  # An earlier preparation does not count.
+    assert server.snapshot(old, 30 * DAY)
+    assert server.snapshot(young, 5 * DAY)
+    server.now = 3 * DAY
+    server.store.pin([young, shared], 5 * DAY, 1, retain=True)
+    server.store.pin([old, copied], 30 * DAY, 1)
+    server.restart()
+    server.store.drop_oldest(2 * DAY, 7, 3 * DAY)
+    assert (set(server.heads()), server.sweep(), server.store.condition().dropped) == ({young}, {old}, 7)
+
+
+def test_a_snapshot_from_after_the_preparation_keeps_all_pins_until_its_date(server: Server) -> None:
+    old, young, *data = server.names
+    server.store.pin(data, 30 * DAY, 1)
+    assert server.snapshot(old, 30 * DAY)
+    server.now = 3 * DAY
+    server.store.pin([young], 0, 1, retain=True)
+    assert server.snapshot(young, 5 * DAY)
+    server.store.drop_oldest(2 * DAY, 7, 3 * DAY)
+    assert (set(server.heads()), server.sweep()) == ({young}, set())
+    server.now = 5 * DAY
+    assert server.sweep() == set(server.names)
+
+
+@pytest.mark.parametrize("began", [0, 3 * DAY], ids=["absent", "restored from a backup"])
+def test_a_server_that_missed_the_preparation_keeps_its_pins(server: Server, began: int) -> None:
+    old, young, *data = server.names
+    server.store.pin(data, 30 * DAY, 1, retain=True)
+    assert server.snapshot(old, 30 * DAY)
+    server.now = 2 * DAY
+    assert server.snapshot(young, 5 * DAY)
+    server.now = 4 * DAY
+    server.store.drop_oldest(2 * DAY, 7, began)
+    assert (set(server.heads()), server.sweep(), server.store.condition().dropped) == ({young}, set(), 7)
+
+
+def test_the_row_of_another_client_inherits_the_time(server: Server) -> None:
+    assert server.snapshot(server.names[0], 3 * DAY)
+    server.now = 2 * DAY
+    assert server.snapshot(server.names[0], 9 * DAY, client=2)
+    server.now = 4 * DAY
+    assert [(row.client, row.at_ns) for row in server.store.catalog()] == [(2, DAY)]
+
+
 def test_a_snapshot_that_a_drop_has_cut_into_is_not_entered(server: Server) -> None:
     data, head, *_ = server.names
     dropped = server.store.condition().dropped
@@ -156,7 +202,7 @@ def test_a_snapshot_that_a_drop_has_cut_into_is_not_entered(server: Server) -> N
     assert not server.store.enter(head, 9 * DAY, 1, dropped)
 
 
-@pytest.mark.parametrize("verb", [Verb.PIN, Verb.ENTER, Verb.ENTER_COPY])
+@pytest.mark.parametrize("verb", [Verb.PIN, Verb.RETAIN, Verb.ENTER, Verb.ENTER_COPY])
 def test_dates_beyond_keep_max_are_refused(server: Server, made: cluster.Cluster, verb: Verb) -> None:
     answerer = Answerer(server.store, made.quorums)
     answerer.follow(made)

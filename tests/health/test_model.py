@@ -10,6 +10,7 @@ from qunfs.cluster import resizing
 from qunfs.health.codes import Code
 from qunfs.health.guard import Action, faults_left, obstacles, still_restarting
 from qunfs.health.problems import Health, problems, verdict
+from qunfs.health.view import Records
 from qunfs.protocol.model.quorum import threshold
 from tests.health.views import CASES, everywhere, view_of
 from tests.watching.tools import here
@@ -27,6 +28,7 @@ RULES = [
     ("DEGRADED", "", "BLOCK_DISK_FULL BLOCK_SPACE_LOW SNAPSHOTS_HOLD_SPACE FILES_UNREADABLE SNAPSHOTS_DAMAGED"),
     ("DEGRADED", "", "COPIES_MISSING BLOCK_SERVER_ACCUSED UPKEEP_FAILED UPKEEP_LATE SNAPSHOT_MISSED RESIZE_UNFINISHED"),
     ("DEGRADED", "", "SNAPSHOT_INCONSISTENT NAMESPACE_LOST"),
+    ("DEGRADED", "", "SNAPSHOTS_HOLD_QUOTA"),
     ("UNKNOWN", "ROTATE REBUILD REPLACE RESIZE", "BLOCKS_UNKNOWN"),
     ("UNKNOWN", "", "SCRUB_UNKNOWN NO_CLIENT_KEYS"),
     ("HEALTHY", "ROTATE REPLACE", "CLIENT_OUTDATED CLIENT_CUT_OFF"),
@@ -41,6 +43,7 @@ def made(tmp_path_factory):
     """A cluster that can have every problem, so with a schedule of snapshots and a resize."""
     directory = cluster.create(tmp_path_factory.mktemp("model") / "c", b=1, clients=1, contents="replicated").directory
     assert here("snapshot", "schedule", directory, "1h:1d")[0] == 0
+    assert here("client", "quota", directory, "client-1", "--size", "1G")[0] == 0
     return resizing.begin(directory, threshold(0, 0), None)
 
 
@@ -64,6 +67,14 @@ def test_every_code_against_every_action(made, code):
     assert faults_left(view) == (0 if "REBUILD" in refused else 1)
     if problem.server == 0:
         assert not any(obstacles(view, action, 0) for action in Action), "its own problem"
+
+
+def test_snapshots_are_not_blamed_for_a_quota_that_they_do_not_hold(made):
+    case = CASES["SNAPSHOTS_HOLD_QUOTA"]
+    usage = case["blocks"][0]["usage"]
+    only_live_files = everywhere(usage=usage._replace(bytes=usage.clients[1]))
+    for change in ({"blocks": only_live_files | {0: {"usage": usage}}}, {"records": Records(True, gc={"bytes": 9})}):
+        assert not problems(view_of(made, **case | change))
 
 
 def test_links_to_a_server_do_not_block_its_replacement(made):

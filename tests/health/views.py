@@ -56,6 +56,10 @@ CASES = {
     "BLOCK_DISK_FULL": {"blocks": {0: {"usage": FULL}}},
     "BLOCK_SPACE_LOW": {"blocks": {0: {"usage": FULL}}},
     "SNAPSHOTS_HOLD_SPACE": {"blocks": {0: {"usage": FULL}}},
+    "SNAPSHOTS_HOLD_QUOTA": {
+        "blocks": everywhere(usage=Usage(0, 9, 2 << 30, 1 << 40, 1 << 40, {1: 1 << 30})),
+        "records": Records(True, gc={"bytes": 9 << 30}),
+    },
     "FILES_UNREADABLE": {"records": Records(True, {"lost_files": 3})},
     "SNAPSHOTS_DAMAGED": {"records": Records(True, {"damaged_snapshots": 1})},
     "COPIES_MISSING": {"records": Records(True, {"short": 1})},

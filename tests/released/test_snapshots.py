@@ -3,6 +3,7 @@
 import json
 import shutil
 import stat
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -88,3 +89,15 @@ def test_the_resized_cluster_can_be_resized_again(old):
     assert listed(old) == old.snapshots
     assert files_in(old, "before-resize") == old.snapshot_trees["before-resize"]
     assert "no faults" in done("fsck", old.directory)
+
+
+def test_after_the_upgrade_one_snapshot_is_prolonged_and_the_older_one_dropped(old):
+    young = old.snapshots[1]
+    done("upgrade", old.directory, "--finish")
+    done("snapshot", "prolong", old.directory, young["id"], "--keep", "30d")
+    cut = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(young["time"]))
+    done("snapshot", "drop", old.directory, "--before", cut, "--yes")
+    done("contents", "gc", old.directory, "--grace", 0, "--nobody-writes")
+    (left,) = listed(old)
+    assert (left | {"until": young["until"]}, left["until"] > young["until"]) == (young, True)
+    assert files_in(old, young["label"]) == old.snapshot_trees[young["label"]]

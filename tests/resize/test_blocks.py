@@ -126,8 +126,8 @@ class Move:
         self.old.lies[LIAR] = lie
 
 
-def row(name, owner=1, since_ns=0, until_ns=0):
-    return name + PROMISE.pack(owner, since_ns, until_ns)
+def row(name, owner=1, since_ns=0, until_ns=0, is_condemned=False):
+    return name + PROMISE.pack(owner, since_ns, until_ns, is_condemned)
 
 
 def charged(servers):
@@ -308,6 +308,31 @@ async def test_blocks_count_against_the_same_clients_as_before(move):
     assert charged(move.new) == charged(move.old) == {move.index(UPKEEP): 30 * size, move.index(OPERATOR): 21 * size}
     move.new.restart(0)
     assert charged(move.new) == charged(move.old)
+
+
+async def test_condemned_blocks_stay_exempt_from_the_quota(move):
+    for one in (*move.old.answerers, *move.new.answerers):
+        one.store.quotas = {move.index(UPKEEP): 1 << 20}
+    early, late, live = [await move.put(seed, 3, at=[0, 1, 2]) for seed in range(3)]
+    move.adds_news([row(name, is_condemned=True) for name in live])
+    for garbage in (early, late):
+        for one in move.old.answerers:
+            one.store.condemn(list(garbage), time.time_ns())
+        began_ns = time.time_ns()
+        await move.one_pass()
+        assert charged(move.new) == charged(move.old)
+        assert not any(one.store.delete(list(garbage), began_ns) for one in move.new.answerers), "a new grace"
+    await move.put(0, 3, at=[0, 1, 2])
+    await move.finish()
+    assert set().union(*(one.store.delete([*early, *late, *live], NEVER) for one in move.new.answerers)) == set(late)
+
+
+async def test_a_new_disk_that_is_too_small_is_named(move):
+    await move.put(1, 5)
+    for one in move.new.answerers:
+        one.store.reserve_bytes = NEVER
+    with pytest.raises(LocalError, match=r"too few new block servers .*\d: its disk is too small"):
+        await move.one_pass()
 
 
 async def test_a_liar_cannot_charge_blocks_to_another_client(move):

@@ -186,7 +186,9 @@ def test_a_sealed_cluster_says_so_and_can_be_cancelled(tmp_path):
         done("down", c)
         done("up", c, *ASYNC)
         assert (status(c)["resize"]["stage"], waiting.done()) == ("sealed", False)
-        assert "cancelled" in said("resize", c, "--cancel")
+        (new.server_directory(0) / "blocks").symlink_to(tmp_path / "disk")
+        told = said("resize", c, "--cancel")
+        assert ("cancelled" in told, f"stays in {tmp_path / 'disk'}" in told) == (True, True)
         waiting.result()
         assert (cluster.load(c).servers, running_here(new)) == (before.servers, [])
         assert os.listdir(c / "servers") == ["0"]

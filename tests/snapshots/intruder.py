@@ -93,7 +93,7 @@ class Servers:
             patch.setattr(os, "fsync", lambda _: None)
             store = BlockStore(self.folder(server), bytes(32), False, lambda: time.time_ns() - self.behind_ns[server])
         answerer = Answerer(store, self.cluster.quorums)
-        answerer.follow(self.cluster)
+        answerer.follow(self.cluster, server)
         store.reserve_bytes = 0
         return answerer
 

@@ -17,7 +17,7 @@ from qunfs.blocks.draft import Version
 from qunfs.blocks.messages import GET, Entered, Request, Status, Verb
 from qunfs.blocks.names import name_of
 from qunfs.cluster import Cluster
-from qunfs.cluster.snapshots import Snapshots, parse_schedule
+from qunfs.cluster.snapshots import Drop, Snapshots, parse_schedule
 from qunfs.driver.client import open_client
 from qunfs.dump.copy import ASIDE
 from qunfs.objects import REGISTRY
@@ -25,12 +25,14 @@ from qunfs.objects.codes import FILE_BYTES_MAX
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
-from qunfs.snapshots import schedule, scrubbing
+from qunfs.snapshots import retention, schedule, scrubbing
 from qunfs.snapshots.catalog import Snapshot
 from qunfs.snapshots.trees import Tree, follow
 from qunfs.upkeep import survey
 from tests.snapshots.intruder import (
     ACCOMPLICE,
+    DAY_NS,
+    DAY_S,
     INTRUDER,
     OPERATOR,
     UPKEEP,
@@ -284,6 +286,85 @@ async def test_scrub_pins_nothing_again_that_was_dropped_meanwhile(servers: Serv
     with pytest.raises(LocalError, match="dropped meanwhile"):
         await servers.scrub()
     assert not any(answerer.store.is_pinned(block) for answerer in servers.answerers)
+
+
+async def wipe_all(servers: Servers) -> None:
+    await remove(servers)
+    for server in servers.all:
+        await servers.forger().wipe(server)
+
+
+async def prolong(servers: Servers, snapshot: Snapshot) -> None:
+    async with servers.user(OPERATOR) as user:
+        await retention.prolong(user.survey, snapshot, 20 * DAY_S)
+
+
+async def test_prolonged_snapshot_outlasts_its_first_date_with_its_time(servers: Servers) -> None:
+    await write(servers)
+    servers.lies[0] = denying
+    good = await servers.take()
+    await prolong(servers, good)
+    servers.behind_ns[:] = [-19 * DAY_NS] * servers.cluster.n
+    await wipe_all(servers)
+    (later,) = await servers.catalog().snapshots()
+    assert (later.listing[:2], later.until_ns > good.until_ns + 12 * DAY_NS) == (good.listing[:2], True)
+    assert await is_readable(servers, good)
+
+
+async def test_prolonging_fails_unless_enough_servers_enter_the_date(servers: Servers) -> None:
+    good = await servers.take()
+    for server in (0, 1):
+        servers.lies[server] = lambda asked, honest: (Status.OK, bytes(2)) if asks(asked, Verb.ENTER_COPY) else honest
+    with pytest.raises(LocalError, match="catalog is full"):
+        await prolong(servers, good)
+
+
+async def test_prolonging_waits_for_the_end_of_an_upgrade(servers: Servers) -> None:
+    good = await servers.take()
+    servers.cluster = replace(servers.cluster, protocol=13)
+    with pytest.raises(LocalError, match="--finish"):
+        await prolong(servers, good)
+
+
+async def prepare_drop(servers: Servers, old: Snapshot) -> Drop:
+    async with servers.user(OPERATOR) as user:
+        return Drop(9, 0, await retention.prepare_drop(user.survey, {old.listing.name}))
+
+
+async def obey(servers: Servers, order: Drop) -> None:
+    servers.cluster = replace(servers.cluster, snapshots=Snapshots(drops=(order,)))
+    for server in servers.all:
+        servers.restart(server)
+    await wipe_all(servers)
+
+
+async def test_drop_of_the_oldest_spares_shared_blocks_beside_a_liar(servers: Servers) -> None:
+    unwanted, shared = await write(servers, b"unwanted"), await write(servers)
+    await prolong(servers, old := await servers.take())
+    async with servers.user() as user:
+        await user.service.remove(SUPERUSER, ROOT, b"unwanted")
+    young = await servers.take()
+    servers.lies[placing.preference(shared, servers.cluster.n)[0]] = denying
+    await obey(servers, await prepare_drop(servers, old))
+    assert (await servers.ids(), await is_readable(servers, young)) == ([young.id], True)
+    assert not any(one.store.has(unwanted) for one in servers.answerers)
+
+
+async def test_drop_of_the_oldest_spares_a_snapshot_that_is_being_entered(servers: Servers) -> None:
+    await write(servers)
+    old, young = await servers.take(), await servers.take()
+    for server in servers.all[1:]:
+        servers.lies[server] = listing_only(lambda: [Entered(old.listing.name, 1, False, 0, old.until_ns)])
+    order = await prepare_drop(servers, old)
+    await obey(servers, order)
+    assert [row.head for row in servers.answerers[0].store.catalog()] == [young.listing.name]
+
+
+async def test_drop_of_the_oldest_is_refused_with_a_wrong_clock(servers: Servers) -> None:
+    old = await servers.take()
+    servers.behind_ns[:] = [8 * DAY_NS] * servers.cluster.n
+    with pytest.raises(LocalError, match="clock"):
+        await prepare_drop(servers, old)
 
 
 async def due_keep_s(servers: Servers, later_s: float) -> float:

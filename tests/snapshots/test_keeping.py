@@ -36,8 +36,7 @@ def test_all_servers_lose_their_disks_in_turn(site: Site) -> None:
 
 def test_a_drop_after_a_replacement_spares_older_snapshots(site: Site) -> None:
     before, old = site.planted(), site.take()
-    time.sleep(1.01 - time.time() % 1)
-    since = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time.time()))  # The default clock lags by a tick.
+    since = next_second()
     site.lose_disk(0)
     site.json("contents scrub", "--quick")
     site.do(User.write, b"unwanted", os.urandom(100_000))
@@ -55,6 +54,52 @@ def test_a_drop_after_a_replacement_spares_older_snapshots(site: Site) -> None:
     site.do(destroy)
     assert (site.listed(), site.then(old)) == ([old], before)
     site.json("contents scrub", "--quick")
+
+
+def next_second() -> str:
+    time.sleep(1.01 - time.time() % 1)
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time.time()))  # The default clock lags by a tick.
+
+
+def test_dropping_the_oldest_frees_their_space_alone(site: Site) -> None:
+    site.do(User.write, b"unwanted", os.urandom(100_000))
+    site.planted()
+    old, cut = site.take("--keep", "30d"), next_second()
+    site.do(User.write, b"unwanted", b"")
+    before, young = site.live(), site.take("--keep", "2d")
+    assert "--yes" in site.text("snapshot drop", "--before", cut, code=2)
+    assert "either" in site.text("snapshot drop", "--before", cut, "--since", cut, code=2)
+    assert site.json("snapshot drop", "--before", cut, "--dry-run")["snapshots"] == [old]
+    assert site.listed() == [old, young]
+    site.json("snapshot drop", "--before", cut, "--yes")
+    site.reread()
+    assert total(site.collect_at_once(), "deleted_bytes") > 300_000
+    site.wreck()
+    assert (site.listed(), site.then(young)) == ([young], before)
+
+
+def test_prolonging_changes_only_the_date_and_never_shortens_it(small: Site) -> None:
+    small.take("--keep", "2d")
+    (first,) = small.json("snapshot list")["snapshots"]
+    assert "--keep-max 31d" in small.text("snapshot prolong", "--keep", "31d", code=1)
+    longer = small.json("snapshot prolong", first["id"], "--keep", "30d", "--client", "client-2")
+    assert longer["until"] > first["until"] + 28 * 86400
+    assert small.json("snapshot prolong", "--keep", "1h") == longer == first | {"until": longer["until"]}
+    assert small.json("snapshot list")["snapshots"] == [longer]
+
+
+def test_the_check_names_a_quota_that_snapshots_use_up_until_they_are_dropped() -> None:
+    with running(0) as site:
+        site.do(User.write, b"file", os.urandom(17 << 20))
+        site.take()
+        site.do(remove_all)
+        site.text("client quota", "client-1", "--size", "8M")
+        site.collect_at_once()
+        (problem,) = site.json("status", "--check", "--client", "client-2", "--timeout", 60, code=1)["problems"]
+        assert problem.startswith("the quota of client-1 is used up: files that only snapshots hold")
+        site.json("snapshot drop", "--before", next_second(), "--yes")
+        site.collect_at_once()
+        assert site.json("status", "--check", "--timeout", 60)["health"] == "healthy"
 
 
 def test_a_liar_and_a_server_that_is_down_leave_no_file_unprotected() -> None:
@@ -129,6 +174,7 @@ def test_a_snapshot_that_has_lost_blocks_is_named(small: Site) -> None:
         file.write(b"rotten")
     assert small.json("contents scrub", code=4)["damaged_snapshots"] == [taken]
     assert "snapshots cannot be read in full" in small.text("status")
+    assert "lost blocks" in small.text("snapshot prolong", taken, "--keep", "9d", code=4)
 
 
 def test_a_snapshot_that_has_lost_its_head_is_named(small: Site) -> None:

@@ -72,6 +72,12 @@ def one_server_changes_an_owner() -> None:
     wrap(BlockMover._believed, lambda real, self, told, _: real(self, told, True))
 
 
+@mutant("a mark needs b+1 servers", COPYING, f"{TEST}condemned_blocks_stay_exempt_from_the_quota")
+def one_server_condemns_a_block() -> None:
+    """A liar takes live files off a quota."""
+    _promising(lambda promise, told: promise._replace(is_condemned=any(one.is_condemned for one in told)))
+
+
 @mutant("blocks keep their pins", COPYING, DATES)
 def pins_stay_behind() -> None:
     """An admin client deletes all snapshots after a resize."""

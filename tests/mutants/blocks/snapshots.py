@@ -101,6 +101,26 @@ def rows_outlast_their_pins() -> None:
     )
 
 
+@mutant("4: a head keeps its time", SERVER, f"{PINS}the_row_of_another_client_inherits_the_time")
+def prolonged_snapshots_get_younger() -> None:
+    """A good snapshot is listed as taken after the break-in."""
+    pins._ENTER = pins._ENTER.replace("min(at)", "NULL")
+
+
+@mutant("8: retained pins stay", SERVER, f"{PINS}a_drop_of_the_oldest_ends_only_what_was_not_retained")
+def shared_pins_are_dropped() -> None:
+    """A younger snapshot loses the blocks that it shares with a dropped one."""
+    pins._UNRETAINED = "1"
+
+
+@mutant(
+    "8: later rows keep all pins", SERVER, f"{PINS}a_snapshot_from_after_the_preparation_keeps_all_pins_until_its_date"
+)
+def later_snapshots_lose_pins() -> None:
+    """A snapshot that is taken before the order arrives loses blocks."""
+    returns(Pins.catalog, [], inside=Pins.drop_oldest)
+
+
 @mutant("b+1 servers list it", SAFE, f"{CATALOG}liars_alone_list_nothing_and_move_no_time")
 def one_server_is_believed() -> None:
     """A liar makes up a snapshot, or makes one older."""

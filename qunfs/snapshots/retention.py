@@ -1,0 +1,69 @@
+"""Prolong a snapshot, or prepare the block servers to drop the oldest ones (docs/internals/snapshots.md)."""
+
+import time
+from collections.abc import Container
+from typing import Final
+
+from qunfs.blocks.names import HOLE
+from qunfs.cluster.times import time_text
+from qunfs.protocol.model.errors import LocalError
+from qunfs.snapshots.catalog import Catalog, Snapshot
+from qunfs.snapshots.keeping import Keeper
+from qunfs.snapshots.scrubbing import pin_snapshots
+from qunfs.upkeep.collecting import require_right_clock
+from qunfs.upkeep.holders import Holders
+from qunfs.upkeep.survey import Survey
+
+_PROTOCOL: Final = 14
+"""Older releases neither scrub a snapshot beyond its first date nor know RETAIN."""
+
+
+async def prolong(survey: Survey, snapshot: Snapshot, keep_s: float) -> tuple[Snapshot, bool]:
+    """Keep a snapshot for at least so long from now.  Return it, and whether it is damaged.  Raises LocalError."""
+    holders, name = survey.holders, snapshot.listing.name
+    if keep_s > (keep_max_s := holders.blocks.cluster.times.keep_max_s):
+        remedy = f"to allow more: qunfs snapshot schedule DIR --keep-max {time_text(keep_s)}"
+        raise LocalError(f"block servers keep a snapshot for {time_text(keep_max_s)} at most; {remedy}")
+    keeper = await _begin(holders)
+    until_ns = max(snapshot.until_ns, (now_ns := time.time_ns()) + int(keep_s * 1e9))
+    longer = snapshot._replace(listing=snapshot.listing._replace(until_ns=until_ns))
+    done = await pin_snapshots(survey, keeper, [longer])
+    (head,) = await holders.read([name])
+    if head.sealed is None or name not in [one.name for one in await Catalog(holders, survey.seal).listings()]:
+        raise LocalError(f"snapshot {snapshot} has run out or was dropped meanwhile")
+    granted_ns = min(until_ns, now_ns + int(keep_max_s * 1e9))  # keep_max may have been lowered.
+    for server in await keeper.enter(name, bytes(head.sealed), granted_ns, range(holders.quorums.n), is_copy=True):
+        holders.left_out[server] = "its catalog is full, or it has dropped snapshots meanwhile"
+    holders.require_enough()
+    return longer, bool(done.damaged_snapshots)
+
+
+async def prepare_drop(survey: Survey, going: Container[bytes]) -> tuple[int, ...]:
+    """Retain all snapshots but those with some heads, and return the clocks for the order.  Raises LocalError."""
+    holders, catalog = survey.holders, Catalog(survey.holders, survey.seal)
+    keeper = await _begin(holders, retain=True)
+    await keeper.pin([HOLE], 0)  # A server must see that it was prepared, even if no snapshot stays.
+    found = await catalog.snapshots()
+    done = await pin_snapshots(survey, keeper, [one for one in found if one.listing.name not in going])
+    if holders.left_out and (done.damaged_snapshots or catalog.headless):
+        raise LocalError(f"a snapshot lacks blocks that absent servers may have ({holders.reasons()}); start those")
+    known, window_ns = {one.listing.name for one in found}, holders.blocks.cluster.limits.client_time_window_ns
+
+    def began_ns(server: int) -> int:
+        """Go back to any recent row that too few servers had yet, since its taker may still succeed."""
+        now_ns, rows = keeper.conditions[server].now_ns, catalog.rows[server]
+        return min([now_ns, *(row.at_ns for row in rows if row.head not in known and row.at_ns > now_ns - window_ns)])
+
+    return tuple(0 if server in holders.left_out else began_ns(server) for server in range(holders.quorums.n))
+
+
+async def _begin(holders: Holders, retain: bool = False) -> Keeper:
+    async def check_clock(server: int) -> None:
+        require_right_clock(keeper.conditions[server].now_ns)
+
+    if holders.blocks.cluster.protocol < _PROTOCOL:
+        raise LocalError(f"this needs protocol {_PROTOCOL}; upgrade all machines, then: qunfs upgrade DIR --finish")
+    await (keeper := Keeper(holders, retain)).begin()
+    await holders.each(check_clock)
+    keeper.leave_out_those_yet_to_drop()
+    return keeper
