@@ -5,7 +5,9 @@ from typing import Final
 
 from qunfs.blocks.messages import Condition
 from qunfs.cluster import FILE_NAME
+from qunfs.cluster.times import time_text
 from qunfs.protocol.model.errors import LocalError
+from qunfs.upkeep.collecting import require_right_clock
 from qunfs.upkeep.holders import Copies, Holders
 
 
@@ -23,6 +25,19 @@ class Keeper:
             self.conditions[server] = await self._blocks.condition(server)
 
         await self._holders.each(ask)
+
+    async def begin_checked(self, keep_s: float = 0.0) -> None:
+        """Begin without the servers that have a wrong clock or a pending drop.  Refuse more than ``keep_max``."""
+        if keep_s > (keep_max_s := self._blocks.cluster.times.keep_max_s):
+            remedy = f"to allow more: qunfs snapshot schedule DIR --keep-max {time_text(keep_s)}"
+            raise LocalError(f"block servers keep a snapshot for {time_text(keep_max_s)} at most; {remedy}")
+
+        async def ask(server: int) -> None:
+            require_right_clock((condition := await self._blocks.condition(server)).now_ns)
+            self.conditions[server] = condition
+
+        await self._holders.each(ask)
+        self.leave_out_those_yet_to_drop()
 
     async def require_no_drop(self) -> None:
         """Raises LocalError if more servers than can lie have dropped snapshots since :meth:`begin`."""

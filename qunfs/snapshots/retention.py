@@ -5,12 +5,10 @@ from collections.abc import Container
 from typing import Final
 
 from qunfs.blocks.names import HOLE
-from qunfs.cluster.times import time_text
 from qunfs.protocol.model.errors import LocalError
 from qunfs.snapshots.catalog import Catalog, Snapshot
 from qunfs.snapshots.keeping import Keeper
 from qunfs.snapshots.scrubbing import pin_snapshots
-from qunfs.upkeep.collecting import require_right_clock
 from qunfs.upkeep.holders import Holders
 from qunfs.upkeep.survey import Survey
 
@@ -21,10 +19,7 @@ _PROTOCOL: Final = 14
 async def prolong(survey: Survey, snapshot: Snapshot, keep_s: float) -> tuple[Snapshot, bool]:
     """Keep a snapshot for at least so long from now.  Return it, and whether it is damaged.  Raises LocalError."""
     holders, name = survey.holders, snapshot.listing.name
-    if keep_s > (keep_max_s := holders.blocks.cluster.times.keep_max_s):
-        remedy = f"to allow more: qunfs snapshot schedule DIR --keep-max {time_text(keep_s)}"
-        raise LocalError(f"block servers keep a snapshot for {time_text(keep_max_s)} at most; {remedy}")
-    keeper = await _begin(holders)
+    keeper, keep_max_s = await _begin(holders, keep_s), holders.blocks.cluster.times.keep_max_s
     until_ns = max(snapshot.until_ns, (now_ns := time.time_ns()) + int(keep_s * 1e9))
     longer = snapshot._replace(listing=snapshot.listing._replace(until_ns=until_ns))
     done = await pin_snapshots(survey, keeper, [longer])
@@ -57,13 +52,8 @@ async def prepare_drop(survey: Survey, going: Container[bytes]) -> tuple[int, ..
     return tuple(0 if server in holders.left_out else began_ns(server) for server in range(holders.quorums.n))
 
 
-async def _begin(holders: Holders, retain: bool = False) -> Keeper:
-    async def check_clock(server: int) -> None:
-        require_right_clock(keeper.conditions[server].now_ns)
-
+async def _begin(holders: Holders, keep_s: float = 0.0, retain: bool = False) -> Keeper:
     if holders.blocks.cluster.protocol < _PROTOCOL:
         raise LocalError(f"this needs protocol {_PROTOCOL}; upgrade all machines, then: qunfs upgrade DIR --finish")
-    await (keeper := Keeper(holders, retain)).begin()
-    await holders.each(check_clock)
-    keeper.leave_out_those_yet_to_drop()
+    await (keeper := Keeper(holders, retain)).begin_checked(keep_s)
     return keeper

@@ -18,7 +18,6 @@ from qunfs.blocks import placing
 from qunfs.blocks.messages import NAMES_MAX, Usage
 from qunfs.blocks.names import name_of
 from qunfs.cluster import Cluster
-from qunfs.cluster.times import time_text
 from qunfs.dump.copy import Copy
 from qunfs.dump.reading import Reader
 from qunfs.dump.settling import Settling
@@ -34,7 +33,6 @@ from qunfs.snapshots.catalog import FORMAT, Catalog, Head, Snapshot
 from qunfs.snapshots.keeping import Keeper
 from qunfs.snapshots.rows import Rows
 from qunfs.snapshots.table import ID_BYTES, Builder, Row
-from qunfs.upkeep.collecting import require_right_clock
 from qunfs.upkeep.holders import left_out_lines
 from qunfs.upkeep.scrubbing import Scrub
 from qunfs.upkeep.shortage import shortage_of
@@ -42,7 +40,7 @@ from qunfs.upkeep.survey import Survey
 
 HOW_TO_FREE: Final = (
     "add space, or remove files and run gc; what snapshots hold stays until their dates, "
-    "unless the servers' operators run: qunfs snapshot drop DIR --since TIME"
+    "unless the servers' operators run: qunfs snapshot drop DIR --before TIME, or --since TIME"
 )
 _UNSTORED_BYTES_MAX: Final = 4 << 20
 _SIZE_MAX: Final = (1 << 63) - 1
@@ -122,19 +120,12 @@ class Taker:
     async def _begin(self, keep_s: float) -> None:
         """Refuse before anything is pinned.  Otherwise each vain attempt would keep full disks full for longer."""
         cluster, usages = self._holders.blocks.cluster, list[Usage]()
-        if keep_s > cluster.times.keep_max_s:
-            raise LocalError(
-                f"block servers keep a snapshot for {time_text(cluster.times.keep_max_s)} at most; "
-                f"to allow more: qunfs snapshot schedule DIR --keep-max {time_text(keep_s)}"
-            )
 
         async def ask(server: int) -> None:
-            usages.append(usage := await self._holders.blocks.usage(server))
-            require_right_clock(usage.now_ns)
+            usages.append(await self._holders.blocks.usage(server))
 
         await self._holders.each(ask)
-        await self._keeper.begin()
-        self._keeper.leave_out_those_yet_to_drop()
+        await self._keeper.begin_checked(keep_s)
         if shortage_of(cluster, usages).disks:
             raise LocalError(f"the disks of the block servers are full: {HOW_TO_FREE}")
 
