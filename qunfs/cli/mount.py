@@ -44,8 +44,7 @@ def mount(
     \b
     Mount options for -o, with defaults in parentheses:
       subdir=PATH          mount only this directory of the tree
-      snapshot=ID          show a snapshot, read-only: an id, label or "latest"
-      snapshot=all         show a directory for each snapshot
+      snapshot=ID          show a snapshot: an id, a label, "latest" or "all"
       ro                   mount read-only
       noexec               do not allow programs to be executed
       noatime              do not update access times
