@@ -45,7 +45,7 @@ class Dump:
             if self.protocol >= MIRRORS:
                 with closing(Mirror(self.quorums, self.on_progress)) as mirror:
                     moment = await mirror.update(cast(Client, self.core), self.still_s)
-                    litter, set_aside = dict[int, int](), await fill_copy(copy, mirror, moment)
+                    litter, set_aside = dict[int, int](), await fill_copy(copy, mirror, keeps_nameless=not moment)
             else:
                 reader = Reader(self.core, copy, self.quorums.n, self.on_progress)
                 settling = Settling(self.core, self.replicas, self.quorums, copy, reader, self.on_progress)
@@ -56,13 +56,13 @@ class Dump:
             return written
 
 
-async def fill_copy(copy: Copy, mirror: Mirror, moment: bool) -> int:
-    """Fill a copy from a mirror.  Unless that is of one moment, set nameless objects aside and return their number."""
+async def fill_copy(copy: Copy, mirror: Mirror, keeps_nameless: bool) -> int:
+    """Fill a copy from a mirror, and return how many nameless objects were set aside."""
     for count, (prefix, rows) in enumerate(groupby(mirror.rows(), key=lambda row: row[0][:ID_BYTES])):
         copy.take_rows(int.from_bytes(prefix), ((key[ID_BYTES:], value) for key, value in rows))
         if count % 1024 == 0:
             await trio.lowlevel.checkpoint()
-    if moment:
+    if not keeps_nameless:
         return 0
     copy.excuse()
     return copy.set_aside()

@@ -45,6 +45,7 @@ def cached_mirror(cluster: Cluster, show: Callable[[str], None]) -> Iterator[Mir
         try:
             with closing(Mirror(cluster.quorums, show, name)) as mirror:
                 yield mirror
+                mirror.save()
             if name:
                 with suppress(OSError):
                     os.pwrite(summary.fileno(), checksum(), 0)

@@ -14,7 +14,7 @@ from qunfs.mirror.passes import FIRST, Copier, Page, Position, Source
 from qunfs.objects.codes import REPLICATED, ftype3
 from qunfs.objects.ids import RESERVED_MAX, ROOT, is_valid
 from qunfs.objects.moving import READ_NAMESPACE
-from qunfs.objects.state import ATTRIBUTES_ROW, VERIFIER_ROW, Attributes, unpack_attributes
+from qunfs.objects.state import ATTRIBUTES_ROW, ENTRY_ROWS, VERIFIER_ROW, Attributes, unpack_attributes
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.lease import leases_in, object_of
 from qunfs.protocol.model.messages import Hold
@@ -53,6 +53,10 @@ def is_local(attributes: Attributes) -> bool:
     return attributes.size > 0 and attributes.store not in (b"", REPLICATED)
 
 
+def _entries_in(rows: dict[bytes, bytes]) -> int:
+    return sum(key.startswith(ENTRY_ROWS, ID_BYTES) for key in rows)
+
+
 class Mirror(Copier):
     """Rows keyed by object id and row key.  A file may be opened again only after :meth:`save`.
 
@@ -68,7 +72,8 @@ class Mirror(Copier):
         self._db = self._notes.db
         self._db.executescript(_SCHEMA)
         self.totals: Counter[str] = Counter()
-        """The numbers of ``directories``, ``files`` and ``local_files``, and the files' ``size``."""
+        """The numbers of ``directories``, ``files`` and ``local_files``, the files' ``size``, and the number of
+        ``links`` that no entry accounts for."""
         self._leases: dict[int, bytes] = {}
         """The latest write-back lease of each lease object that may still be open."""
         for (packed,) in self._db.execute("SELECT packed FROM state").fetchall():
@@ -109,6 +114,10 @@ class Mirror(Copier):
         ).fetchall():
             raise LocalError("there is no root directory that can be read: see what qunfs fsck says")
         return is_moment
+
+    def has_matching_links(self) -> bool:
+        """Return whether there are as many entries as links.  At one moment, only damage makes them differ."""
+        return self.totals["links"] == 1  # The root has no entry.
 
     def rows(self, start: bytes = b"", stop: bytes = _END) -> Iterator[tuple[bytes, bytes]]:
         """Yield the rows of a range of keys in order."""
@@ -197,6 +206,7 @@ class Mirror(Copier):
                 if attributes.type == ftype3.NF3REG and any(attributes.rdev):  # Notes concern only the live file.
                     attributes.rdev = (0, 0)
                     new[key] = attributes.pack()
+            self.totals["links"] += _entries_in(old) - _entries_in(new)
             written += [(key, value) for key, value in new.items() if old.pop(key, None) != value]
             deleted += old
         self._db.executemany("REPLACE INTO row VALUES (?, ?)", written)
@@ -204,6 +214,7 @@ class Mirror(Copier):
         self.touch(deleted + [key for key, _ in written])
 
     def _count(self, attributes: Attributes, sign: int) -> None:
+        self.totals["links"] += sign * (1 if attributes.is_directory else attributes.nlink)
         if attributes.is_directory:
             self.totals["directories"] += sign
         else:

@@ -130,13 +130,11 @@ class Taker:
             raise LocalError(f"the disks of the block servers are full: {HOW_TO_FREE}")
 
     async def _from_mirror(self, mirror: Mirror) -> Taken:
-        if await mirror.update(self._survey.core, _MOMENT_S, _RESTS):
-            taken = await self._store_mirror(mirror)
-        else:
-            with Copy(self._holders.quorums.n) as copy:
-                taken = await self._store_copy(copy, False, await fill_copy(copy, mirror, False))
-        mirror.save()
-        return taken
+        moment = await mirror.update(self._survey.core, _MOMENT_S, _RESTS)
+        if moment and mirror.has_matching_links():
+            return await self._store_mirror(mirror)
+        with Copy(self._holders.quorums.n) as copy:
+            return await self._store_copy(copy, moment, await fill_copy(copy, mirror, keeps_nameless=True))
 
     async def _from_walk(self, still_s: float | None) -> Taken:
         core, quorums = self._survey.core, self._holders.quorums

@@ -440,7 +440,7 @@ def test_the_mirror_starts_over_when_the_replicas_were_restored(scene: MirrorSce
         scene.old.start(server)
     scene.admin = Admin(scene.old)
     assert (scene.update(), rows_in(scene.mirror, A), scene.admin.flushed) == (True, {}, [])
-    assert +scene.mirror.totals == {"directories": 1}
+    assert +scene.mirror.totals == {"directories": 1, "links": 1}
 
 
 def test_a_log_that_has_gone_back_is_another_log() -> None:

@@ -1,12 +1,16 @@
 """A block server's store with a snapshot, as its first format wrote them, stays readable."""
 
+import lzma
 import tarfile
+from contextlib import closing
 from pathlib import Path
 
 from qunfs.block_server.store import BlockStore
 from qunfs.blocks.sealing import Seal
+from qunfs.mirror.namespace import FORMAT, Mirror
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.quorum import threshold
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.catalog import believed, parse_head_untrusted
 from qunfs.snapshots.table import Frozen
@@ -38,3 +42,11 @@ async def test_the_first_snapshot_is_listed_pinned_and_read(tmp_path: Path) -> N
     old = MetadataService(Frozen(Stored(store), seal, head.depth, bytes.fromhex(head.top)), 1, int)
     root = (await old.contents(SUPERUSER, (await old.lookup(SUPERUSER, ROOT, b"letter")).object)).root
     assert seal.open(store.get(root[1:])) == b"hello"
+
+
+def test_a_mirror_opens_as_long_as_its_format_has_the_same_name(tmp_path: Path) -> None:
+    stored = Path(__file__).with_name(f"{FORMAT.replace(' ', '-')}.db.xz")
+    (path := tmp_path / "mirror.db").write_bytes(lzma.decompress(stored.read_bytes()))
+    with closing(Mirror(threshold(0), print, str(path))) as mirror:
+        assert (mirror.totals["directories"], mirror.totals["files"], mirror.has_matching_links()) == (3, 5, True)
+        assert ROOT.to_bytes(8) + b"ed" in dict(mirror.rows())

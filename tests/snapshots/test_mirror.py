@@ -115,17 +115,17 @@ async def test_a_snapshot_that_outlasts_the_earlier_ones_pins_everything(scene: 
 @pytest.mark.parametrize("event", ["drop", "loss", "unlisted"])
 async def test_earlier_pins_are_not_relied_on_after(scene: Scene, event: str, monkeypatch: pytest.MonkeyPatch) -> None:
     await scene.snapshot(30)
-    pins, begin = scene.answerers[0].store._pins, Keeper.begin
+    pins, begin = scene.answerers[0].store._pins, Keeper.begin_checked
 
-    async def begin_with_loss(keeper: Keeper) -> None:
-        await begin(keeper)
+    async def begin_with_loss(keeper: Keeper, keep_s: float) -> None:
+        await begin(keeper, keep_s)
         keeper.conditions[0] = keeper.conditions[0]._replace(losses=1)
 
     pins.forget(scene.contents)
     if event == "drop":
         pins.dropped += 1
     elif event == "loss":
-        monkeypatch.setattr(Keeper, "begin", begin_with_loss)
+        monkeypatch.setattr(Keeper, "begin_checked", begin_with_loss)
     else:
         pins._db.execute("DELETE FROM catalog")
     scene.require_pins(await scene.snapshot(2))
@@ -177,6 +177,15 @@ async def test_a_full_disk_under_the_mirror_gives_one_snapshot(scene: Scene, ste
     monkeypatch.setattr(Mirror, step, fail_once)
     await scene.require_equal_to_live(taken := await scene.snapshot(1))
     assert (await scene.ids(), mirror_path(scene.cluster).stat().st_size) == ([taken.id], 0)
+
+
+async def test_a_file_that_no_replica_can_list_is_reported(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with scene.user() as user:
+        damaged = (await user.attributes(b"0")).fileid
+    is_wanted = Mirror._is_wanted
+    monkeypatch.setattr(Mirror, "_is_wanted", lambda mirror, obj: obj != damaged and is_wanted(mirror, obj))
+    head = (await scene.snapshot(1)).head
+    assert (head.left_out, head.files) == (1, FILES - 1)
 
 
 async def dump(scene: Scene, protocol: int) -> tuple[bytes, bool]:
