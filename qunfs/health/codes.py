@@ -64,7 +64,6 @@ class Code(Enum):
     UPKEEP_FAILED = WARNING, NONE, "see the log of upkeep"
     UPKEEP_LATE = WARNING, NONE, "see its log, or start: qunfs upkeep DIR"
     SNAPSHOT_MISSED = WARNING, NONE, "see the log of upkeep, or start: qunfs upkeep DIR"
-    SNAPSHOT_INCONSISTENT = WARNING, NONE, "finish any upgrade, then run: qunfs snapshot take DIR"
     NAMESPACE_LOST = WARNING, NONE, "before the snapshots expire, restore one of: qunfs snapshot list DIR"
     RESIZE_UNFINISHED = WARNING, NONE, "bring it here, or if there is none yet, run where it began: qunfs resize DIR"
     BLOCKS_UNKNOWN = UNKNOWN, BLOCKS, "upgrade it, or run this command on a client's machine"
@@ -78,6 +77,7 @@ class Code(Enum):
     MOUNT_KILLED = NOTICE, NONE, "unmount it, and mount again"
     MOUNT_WAITING = NOTICE, NONE, "bring back the servers that it waits for"
     MOUNT_EXPIRED = NOTICE, NONE, "unmount it, and choose another snapshot"
+    SNAPSHOT_INCONSISTENT = NOTICE, NONE, "finish any upgrade, then run: qunfs snapshot take DIR"
     UPDATES_REFUSED = NOTICE, NONE, "see the mount's log"
 
     def __init__(self, severity: Severity, impact: Impact, remedy: str) -> None:

@@ -140,7 +140,6 @@ def roll(old, new, top, *, resizes=False, marks_links=False):
             new.said("umount", top / name)
         new.said("fsck", c)
         new.said("contents", "scrub", c)
-        new.said("snapshot", "take", c)  # The check warns while the newest one is from before the upgrade.
         eventually(lambda: qunfs("status", c, "--check", **new.how).returncode == 0)
     logs = "".join(path.read_text() for path in (c / "log").iterdir())
     assert not re.findall(r".*(?:Traceback|malevolent|malformed|ERROR).*", logs)
