@@ -116,8 +116,6 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     _tell_of_space(status)
     if contents:
         contents.tell_of_blocks()
-        if view.inconsistent_snapshot:
-            tell_whole(f"warning: the newest snapshot, {view.inconsistent_snapshot}, is not crash-consistent")
         contents.tell_of_mounts()
     _tell_of_mounts(loaded, records, waiting)
     for text in findings.lines(noted, findings.FILES_SHOWN):

@@ -94,10 +94,10 @@ def test_a_taker_records_the_future_date_that_it_has_seen(small, monkeypatch):
 def test_an_inconsistent_snapshot_is_marked_and_reported_while_it_is_the_newest():
     with running(0) as site:
         bad = site.do(lambda user: Forger(user.blocks, user.survey.seal).forge(directory(ROOT, {}), moment=False))[:12]
-        assert re.search(f"{bad}.* not crash-consistent", site.text("status", "--timeout", 60))
+        assert re.search(f"SNAPSHOT_INCONSISTENT: .*{bad}", site.text("status", "--timeout", 60))
         assert not problems(site.cluster), "all snapshots of earlier releases are like this"
         site.take("--still")
-        assert "crash-consistent" not in site.text("status", "--timeout", 60)
+        assert "SNAPSHOT_INCONSISTENT" not in site.text("status", "--timeout", 60)
         assert re.findall(r"(?m)^(\w+).*\(not crash-consistent\)", site.text("snapshot list")) == [bad]
 
 
