@@ -101,6 +101,7 @@ def test_a_resize_with_released_units_survives_reboots_and_a_cancel(hosts: Hosts
     run(f"{begin}; install -d -o daemon /srv/disk; ln -s /srv/disk /srv/c/servers/4.0/blocks; qunfs up /srv/c")
     hosts.reboot("host")
     await_servers(hosts, 0, 1, 2, 3, "4.0")
+    run("qunfs contents scrub /srv/c")  # The reboot has emptied the tmpfs, and a resize waits for lost blocks.
 
     # The owner cannot change units, so this is what a host sees that only receives the last cluster.toml.
     assert "--restart" in run("setpriv --reuid=daemon --regid=daemon --clear-groups qunfs resize /srv/c")
