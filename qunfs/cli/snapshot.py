@@ -133,7 +133,7 @@ def diff(
     """Show what has changed since a snapshot.
 
     Each line begins with + for added, - for removed or M for changed.  Contents are compared by their hashes, so a file
-    that was rewritten shows even if its time was set back.  Paths begin at the root of the file system.
+    that was rewritten shows even if its time was set back.  PATH is as for "restore".
 
     \b
     Example:
@@ -149,7 +149,8 @@ def diff(
 
     if path is None:
         name, path = ("latest", name) if name.startswith("/") else (name, "/")
-    wanted = work.Wanted(name, _before_s(before), _parsed(parse_path, path, "PATH") or ())
+    _parsed(parse_path, path, "PATH")
+    wanted = work.Wanted(name, _before_s(before), path)
     loaded = cluster.load(directory)
     work.diff(loaded, snapshot_client(loaded, client), wait, wanted, against, as_json)
 
@@ -158,11 +159,12 @@ def diff(
 def restore(
     directory: ClusterDirectory,
     name: Name,
-    path: Annotated[
-        str | None, typer.Argument(metavar="PATH", help="A file or directory, from the root of the file system.")
-    ] = None,
+    path: Annotated[str | None, typer.Argument(metavar="PATH", help="A file or directory.")] = None,
+    exact: Annotated[bool, typer.Option("--exact", help="Make PATH what it was, and keep what is replaced.")] = False,
     to: Annotated[str | None, typer.Option(metavar="PATH", help="Restore it under this path instead.")] = None,
-    overwrite: Annotated[bool, typer.Option("--overwrite", help="Replace files that exist and differ.")] = False,
+    overwrite: Annotated[bool, typer.Option("--overwrite", help="When merging, replace files that differ.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list what would be done.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask, even on a terminal.")] = False,
     before: Before = None,
     client: ClientName = None,
     as_json: AsJson = False,
@@ -170,13 +172,15 @@ def restore(
 ) -> None:
     """Get a file or a directory back from a snapshot.
 
-    It comes with its owners, modes, times, links and extended attributes, and no bytes are copied.  Files that exist
-    are left alone unless you give --overwrite, and newer names always stay.  If it is cut short, run it again.  With
-    --before, SNAPSHOT may be left out.
+    --exact builds the old tree, swaps it in, and prints where it keeps the replaced one.  Otherwise the snapshot is
+    merged into what exists: missing names come back and newer ones stay.  If that mixes two times, the command warns,
+    and on a terminal it asks first.  If it is interrupted, run it again.
+
+    Paths begin at the root of the file system, or lead through a mount point.  With --before, SNAPSHOT may be left out.
 
     \b
     Example:
-      qunfs snapshot restore c latest /home/ann/thesis.tex
+      qunfs snapshot restore c latest /home/ann/project --exact
       qunfs snapshot restore c --before '2026-12-24 18:00' /home/ann --to /home/ann.old
 
     Exit codes: 0 restored, 4 some names were left as they are or cannot be read, 1 failed (one line says why),
@@ -191,14 +195,16 @@ def restore(
     if path is None and before is None:
         raise typer.BadParameter("give a snapshot and a path, such as: latest /home/ann (or / for everything)")
     name, path = ("latest", name) if path is None else (name, path)
-    wanted = work.Wanted(name, _before_s(before), _parsed(parse_path, path, "PATH") or ())
+    _parsed(parse_path, path, "PATH")
+    wanted = work.Wanted(name, _before_s(before), path)
     if to is not None and not re.fullmatch("/|/.*[^/]", to, re.DOTALL):
         raise typer.BadParameter("give the whole new path from the root, such as /home/bob/thesis", param_hint="--to")
-    target, loaded = _parsed(parse_path, to, "--to"), cluster.load(directory)
-    snapshot, done = work.restore(
-        loaded, snapshot_client(loaded, client, changes=True), wait, wanted, target, overwrite
-    )
-    reports.tell_restored(snapshot, done, to is None, as_json)
+    if exact and overwrite:
+        raise typer.BadParameter("--exact replaces everything and --overwrite merges; give only one")
+    _parsed(parse_path, to, "--to")
+    how, loaded = work.How(to, overwrite, exact, dry_run, not (yes or as_json)), cluster.load(directory)
+    snapshot, done = work.restore(loaded, snapshot_client(loaded, client, changes=not dry_run), wait, wanted, how)
+    reports.tell_restored(snapshot, done, to is None, dry_run, as_json)
     if done.reasons:
         raise typer.Exit(EXIT_INCOMPLETE)
 
@@ -253,24 +259,60 @@ def schedule(
 
 
 @app.command()
+def prolong(
+    directory: ClusterDirectory,
+    keep: Annotated[str, typer.Option(metavar="DURATION", help="How long from now it is kept at least: 12h, 2w.")],
+    name: Name = "latest",
+    before: Before = None,
+    client: ClientName = None,
+    as_json: AsJson = False,
+    wait: Wait = 30.0,
+) -> None:
+    """Keep a snapshot for longer.
+
+    It keeps its id and its time, and its date never gets earlier.  This needs no replica.
+
+    \b
+    Example:
+      qunfs snapshot prolong c before-upgrade --keep 30d
+
+    Exit codes: 0 prolonged, 4 prolonged but damaged, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+    from qunfs import cluster
+    from qunfs.admin.contents import snapshot_client
+    from qunfs.cli import snapshot_reports as reports
+    from qunfs.cli import snapshot_work as work
+
+    wanted, keep_s = work.Wanted(name, _before_s(before), "/"), _parsed(parse_period, keep, "--keep") or 0.0
+    loaded = cluster.load(directory)
+    snapshot, is_damaged = work.prolong(loaded, snapshot_client(loaded, client, changes=True), wait, wanted, keep_s)
+    reports.tell_prolonged(loaded, snapshot, as_json)
+    if is_damaged:
+        say("it has lost blocks, so some files cannot be read in full; prolong another one too")
+        raise typer.Exit(EXIT_INCOMPLETE)
+
+
+@app.command()
 def drop(
     directory: ClusterDirectory,
-    since: Annotated[str, typer.Option(metavar="TIME", help="All snapshots from this time on go.")],
+    since: Annotated[str | None, typer.Option(metavar="TIME", help="All snapshots from this time on go.")] = None,
+    before: Annotated[str | None, typer.Option(metavar="TIME", help="All snapshots before this time go.")] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask, even on a terminal.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only tell which would go.")] = False,
     client: ClientName = None,
     as_json: AsJson = False,
     wait: Wait = 30.0,
 ) -> None:
-    """Give up all snapshots from a time on, to free their room.
+    """Give up the oldest or the newest snapshots, to free their space.
 
     This is for the servers' operators.  It writes the order into cluster.toml, and each block server obeys when its own
-    copy of that file has it.  Give a time before the unwanted files were written.  Single snapshots cannot be dropped.
+    copy of that file has it.  --before also needs an admin client's keys.  Without a terminal, --before needs --yes,
+    but --since drops at once.
 
     \b
     Example:
       qunfs snapshot drop c --since '2026-12-24 18:00' --dry-run
-      qunfs snapshot drop c --since '3h ago'
+      qunfs snapshot drop c --before '14d ago'
 
     Exit codes: 0 ordered, 1 not ordered, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
@@ -282,20 +324,26 @@ def drop(
     from qunfs.cli.members import take_over, tell_others
     from qunfs.cluster import changing
 
-    since_s, loaded = max(0, int(_parsed(parse_time, since, "--since") or 0)), cluster.load(directory)
-    if since_s > time.time():
-        raise typer.BadParameter("that time is yet to come; give an earlier one", param_hint="--since")
+    if (since is None) == (before is None):
+        raise typer.BadParameter("give either --before TIME for the oldest snapshots, or --since TIME for the newest")
+    oldest, option, text = (True, "--before", before) if since is None else (False, "--since", since)
+    time_s, loaded = max(0, int(_parsed(parse_time, text, option) or 0)), cluster.load(directory)
+    if time_s > time.time():
+        raise typer.BadParameter("that time is yet to come; give an earlier one", param_hint=option)
+    if oldest and not (yes or dry_run or sys.stdin.isatty()):
+        raise typer.BadParameter("there is no terminal to ask on; add --yes or --dry-run")
     require_replicated(loaded)
-    going = work.listed_since(loaded, client, wait, since_s)
-    reports.tell_dropping(going, since_s, dry_run, as_json)
+    going = work.to_drop(loaded, client, wait, time_s, oldest)
+    reports.tell_dropping(going, time_s, oldest, dry_run, as_json)
     if dry_run:
         return
     if sys.stdin.isatty() and not yes:
         typer.confirm("Drop them for good?", abort=True, err=True)
     require_newest(directory)
-    loaded, where = changing.drop_snapshots(directory, since_s), shlex.quote(str(directory))
+    clocks_ns = work.prepare_drop(loaded, client, wait, going or []) if oldest else ()
+    loaded, where = changing.drop_snapshots(directory, time_s, clocks_ns), shlex.quote(str(directory))
     tell_others(loaded, take_over(loaded))
-    say(f"when all servers have the file, pin the older snapshots anew: qunfs contents scrub {where} --quick")
+    say(f"when all servers have the file, pin the other snapshots anew: qunfs contents scrub {where} --quick")
     say(f"then gc frees the room after its grace; to free it at once see: qunfs contents gc {where} --help")
 
 

@@ -1,5 +1,6 @@
 """This module runs the work of the commands on snapshots, with progress."""
 
+import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import BinaryIO, NamedTuple, TypeVar
@@ -18,14 +19,20 @@ from qunfs.driver.client import QuClient
 from qunfs.dump.taking import write_copy
 from qunfs.dump.writing import Written
 from qunfs.nfs.service import MetadataService
+from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.passes import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import QueryUpdate
-from qunfs.snapshots.catalog import Catalog, Snapshot, choose
-from qunfs.snapshots.restoring import Pinned, Restore, Restored
+from qunfs.snapshots import retention
+from qunfs.snapshots.catalog import Catalog, Snapshot
+from qunfs.snapshots.exact import ExactRestore
+from qunfs.snapshots.locating import locate, mounted_directories
+from qunfs.snapshots.restoring import Pinned, Plan, Restore, Restored
 from qunfs.snapshots.taking import Taken, Taker
 from qunfs.snapshots.trees import FROM_THE_ROOT, Path, Tree, changes, follow, path_text
+from qunfs.upkeep.holders import left_out_lines
+from qunfs.upkeep.survey import Survey
 
 T = TypeVar("T")
 Show = Callable[[str], None]
@@ -36,7 +43,17 @@ class Wanted(NamedTuple):
 
     name: str
     before_s: float | None
-    path: Path
+    path: str
+
+
+class How(NamedTuple):
+    """The options of a restore."""
+
+    to: str | None
+    overwrite: bool
+    exact: bool
+    dry_run: bool
+    may_ask: bool
 
 
 def take(loaded: Cluster, client: str, wait: float, keep_s: float, label: str, still_s: float | None) -> Taken:
@@ -56,14 +73,45 @@ def snapshots(loaded: Cluster, client: str, wait: float) -> list[Snapshot]:
         return trio.run(_with_catalog, loaded, client, wait, _snapshots_in)
 
 
-def listed_since(loaded: Cluster, client: str | None, wait: float, since_s: float) -> list[Snapshot] | None:
-    """Return the snapshots from a time on, or None if they are unknown.  A server's machine has no client's keys."""
+def prolong(loaded: Cluster, client: str, wait: float, wanted: Wanted, keep_s: float) -> tuple[Snapshot, bool]:
+    """Prolong a snapshot.  Return it, and whether it is damaged."""
+
+    async def work(survey: Survey) -> tuple[Snapshot, bool]:
+        found = await _snapshots_in(catalog := Catalog(survey.holders, survey.seal))
+        return await retention.prolong(survey, catalog.select(found, wanted.name, wanted.before_s, say), keep_s)
+
+    return _without_replicas(loaded, client, wait, work)
+
+
+def prepare_drop(loaded: Cluster, client: str | None, wait: float, going: list[Snapshot]) -> tuple[int, ...]:
+    """Retain all other snapshots, and return the servers' clocks for the order."""
+    work = partial(retention.prepare_drop, going={one.listing.name for one in going})
+    return _without_replicas(loaded, snapshot_client(loaded, client, changes=True), wait, work)
+
+
+def _without_replicas(loaded: Cluster, client: str, wait: float, work: Callable[[Survey], Awaitable[T]]) -> T:
+    async def run() -> tuple[T, list[str]]:
+        unconnected = QuClient(loaded, client, REGISTRY)
+        async with surveying(unconnected, client, show) as survey, impatient(survey.holders.blocks, wait):
+            return await work(survey), left_out_lines(survey.holders.left_out)
+
+    with working(1) as show:
+        result, lines = trio.run(run)
+    for line in lines:
+        say(line)
+    return result
+
+
+def to_drop(loaded: Cluster, client: str | None, wait: float, time_s: float, oldest: bool) -> list[Snapshot] | None:
+    """Return the snapshots before or since a time.  A drop since a time needs no client's keys, and then gets None."""
     try:
         found = trio.run(_with_catalog, loaded, snapshot_client(loaded, client), wait, _snapshots_in)
     except* LocalError as errors:
+        if oldest:
+            raise LocalError(in_words(main_error(errors))) from errors
         say(f"the snapshots cannot be listed here: {in_words(main_error(errors))}")
     else:
-        return [one for one in found if one.listing.at_ns >= since_s * 1e9]
+        return [one for one in found if (one.listing.at_ns < time_s * 1e9) == oldest]
     return None
 
 
@@ -72,16 +120,17 @@ def diff(loaded: Cluster, client: str, wait: float, wanted: Wanted, against: str
 
     async def compare(live: QueryUpdate | None, catalog: Catalog) -> bool:
         found = await _snapshots_in(catalog)
-        first = choose(found, wanted.name, wanted.before_s)
-        second = None if against is None else choose(found, against)
+        first = catalog.select(found, wanted.name, wanted.before_s, say)
+        second = None if against is None else catalog.select(found, against, None, say)
         other = live if second is None else catalog.open(second)
         assert other is not None
         with Tree(catalog.open(first), loaded.n, show) as old, Tree(other, loaded.n, show) as new:
-            tops = await _read(old, wanted.path), await _read(new, wanted.path)
+            path = await locate(loaded, wanted.path, [other, old.core], say)
+            tops = await _read(old, path), await _read(new, path)
             if tops == (None, None):
-                raise LocalError(f"{path_text(wanted.path)} is on neither side; {FROM_THE_ROOT}")
+                raise LocalError(f"{path_text(path)} is on neither side; {FROM_THE_ROOT}")
             show("")
-            reports.tell_changes(first, second, changes(old, new, wanted.path, tops), as_json)
+            reports.tell_changes(first, second, changes(old, new, path, tops, {}), as_json)
         return True
 
     async def with_replicas(core: QuClient, _: MetadataService) -> bool:
@@ -94,24 +143,37 @@ def diff(loaded: Cluster, client: str, wait: float, wanted: Wanted, against: str
             trio.run(_with_catalog, loaded, client, wait, partial(compare, None))
 
 
-def restore(
-    loaded: Cluster, client: str, wait: float, wanted: Wanted, to: Path | None, overwrite: bool
-) -> tuple[Snapshot, Restored]:
+def restore(loaded: Cluster, client: str, wait: float, wanted: Wanted, how: How) -> tuple[Snapshot, Restored]:
     """Restore a path."""
+
+    async def approve(plan: Plan) -> bool:
+        if plan.mixes and not how.dry_run:
+            reports.warn_of_mixing(plan)
+            if how.may_ask and len(plan.names) > 1 and sys.stdin.isatty() and sys.stderr.isatty():
+                print("Merge them? [y/N] ", end="", file=sys.stderr, flush=True)
+                await trio.lowlevel.wait_readable(sys.stdin)  # A blocking read would ignore Ctrl-C.
+                if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+                    raise LocalError("nothing was restored")
+        return not how.dry_run
 
     async def work(core: QuClient, service: MetadataService) -> tuple[Snapshot, Restored]:
         async with surveying(core, client, show) as survey, impatient(survey.holders.blocks, wait):
             catalog = Catalog(survey.holders, survey.seal)
             found = await _snapshots_in(catalog)
-            snapshot = choose(found, wanted.name, wanted.before_s)
+            snapshot = catalog.select(found, wanted.name, wanted.before_s, say)
             frozen, pinned = catalog.open(snapshot), Pinned(catalog, snapshot, loaded.times.full_grace_s)
-            along = await follow(frozen, wanted.path)
-            if len(along) <= len(wanted.path):
-                hint = await _where_else(catalog, found[: found.index(snapshot)], wanted.path)
-                raise LocalError(f"snapshot {snapshot} has no {path_text(wanted.path)}; {hint}")
+            path = await locate(loaded, wanted.path, [core, frozen], say, strict=True)
+            to = None if how.to is None else await locate(loaded, how.to, [core], say, is_new=True)
+            along = await follow(frozen, path)
+            if len(along) <= len(path):
+                hint = await _where_else(catalog, found[: found.index(snapshot)], path)
+                raise LocalError(f"snapshot {snapshot} has no {path_text(path)}; {hint}")
             with Tree(frozen, loaded.n, show) as old, Tree(core, loaded.n, show) as live:
-                restoring = Restore(survey, old, live, service, pinned, snapshot.listing.name, overwrite, show)
-                return snapshot, await restoring.run(wanted.path, along, to)
+                kind = ExactRestore if how.exact else Restore
+                restoring = kind(survey, old, live, service, pinned, snapshot.listing.name, how.overwrite, show)
+                if isinstance(restoring, ExactRestore):
+                    restoring.mounted = set(mounted_directories(loaded))
+                return snapshot, await restoring.run(path, along, to, approve)
 
     with working(1) as show:
         return finished(run_as(loaded, client, wait, show, work, View.START))
@@ -121,7 +183,7 @@ def dump(loaded: Cluster, client: str, wait: float, name: str, file: BinaryIO, s
     """Write a snapshot as a dump.  Raises what stops it."""
 
     async def work(catalog: Catalog) -> Written:
-        snapshot = choose(await _snapshots_in(catalog), name)
+        snapshot = catalog.select(await _snapshots_in(catalog), name, None, say)
         with Tree(catalog.open(snapshot), loaded.n, show) as tree:
             say(f"snapshot {snapshot}; its blocks are kept until {moment_text(snapshot.until_ns)}")
             await tree.read(ROOT)
@@ -131,10 +193,10 @@ def dump(loaded: Cluster, client: str, wait: float, name: str, file: BinaryIO, s
 
 
 async def _snapshots_in(catalog: Catalog) -> list[Snapshot]:
-    """Return the snapshots that can be opened, and name the others.  Without them, ``latest`` means an older one."""
+    """Return the snapshots that can be opened, and name the others."""
     found = await catalog.snapshots()
     for lost in catalog.headless:
-        say(f"snapshot {lost.id} of {moment_text(lost.at_ns)} is lost: no block server has served its head")
+        say(f"snapshot {lost} is lost: no block server has served its head")
     return found
 
 

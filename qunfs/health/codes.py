@@ -56,6 +56,7 @@ class Code(Enum):
     BLOCK_DISK_FULL = WARNING, NONE, "add space, or remove files and run: qunfs contents gc DIR"
     BLOCK_SPACE_LOW = WARNING, NONE, "to free space, remove files and run: qunfs contents gc DIR"
     SNAPSHOTS_HOLD_SPACE = WARNING, NONE, "the servers' operators can free it: qunfs snapshot drop DIR --since TIME"
+    SNAPSHOTS_HOLD_QUOTA = WARNING, NONE, "raise it with qunfs client quota, or: qunfs snapshot drop DIR --before TIME"
     FILES_UNREADABLE = WARNING, NONE, "restore or remove what this lists, then repeat it: qunfs contents scrub DIR"
     SNAPSHOTS_DAMAGED = WARNING, NONE, "take a new snapshot; this names the damaged ones: qunfs contents scrub DIR"
     COPIES_MISSING = WARNING, NONE, "when the block servers work, run: qunfs contents scrub DIR --quick"
@@ -63,6 +64,7 @@ class Code(Enum):
     UPKEEP_FAILED = WARNING, NONE, "see the log of upkeep"
     UPKEEP_LATE = WARNING, NONE, "see its log, or start: qunfs upkeep DIR"
     SNAPSHOT_MISSED = WARNING, NONE, "see the log of upkeep, or start: qunfs upkeep DIR"
+    NAMESPACE_LOST = WARNING, NONE, "before the snapshots expire, restore one of: qunfs snapshot list DIR"
     RESIZE_UNFINISHED = WARNING, NONE, "bring it here, or if there is none yet, run where it began: qunfs resize DIR"
     BLOCKS_UNKNOWN = UNKNOWN, BLOCKS, "upgrade it, or run this command on a client's machine"
     SCRUB_UNKNOWN = UNKNOWN, NONE, "when operations work, run: qunfs contents scrub DIR --quick"
@@ -74,6 +76,8 @@ class Code(Enum):
     RESIZE_RUNNING = NOTICE, NONE, "see: qunfs resize DIR"
     MOUNT_KILLED = NOTICE, NONE, "unmount it, and mount again"
     MOUNT_WAITING = NOTICE, NONE, "bring back the servers that it waits for"
+    MOUNT_EXPIRED = NOTICE, NONE, "unmount it, and choose another snapshot"
+    SNAPSHOT_INCONSISTENT = NOTICE, NONE, "finish any upgrade, then run: qunfs snapshot take DIR"
     UPDATES_REFUSED = NOTICE, NONE, "see the mount's log"
 
     def __init__(self, severity: Severity, impact: Impact, remedy: str) -> None:

@@ -9,19 +9,20 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from qunfs.base.words import counted, named
-from qunfs.blocks.placing import copies
+from qunfs.blocks.placing import copies, share_of
 from qunfs.health import replicas
 from qunfs.health.codes import CRITICAL, UNKNOWN, WARNING, Code, Problem
 from qunfs.health.replicas import REMEDIES, ClusterStatus
 from qunfs.health.view import ClusterView, Stage, level_of
-from qunfs.host.mounts import REFUSED
+from qunfs.host.mounts import EXPIRED, REFUSED
 from qunfs.protocol.model.evidence import Ground
 from qunfs.protocol.model.quorum import mask_of, servers_of
 from qunfs.snapshots.schedule import is_missed
 from qunfs.upkeep.schedule import period_s
 from qunfs.upkeep.scrubbing import WITHHOLDS
-from qunfs.upkeep.shortage import shortage_of
+from qunfs.upkeep.shortage import is_out_of_quota, shortage_of
 
+LOST_NAMESPACE: Final = "the replicas have lost their data: they know of no file, but snapshots have some"
 _LIES: Final = (Ground.WRONG_BLOCK.value, Ground.MALFORMED.value)
 _UNACKNOWLEDGED: Final = "serves, but too few others have noted how recent its data is"
 
@@ -54,7 +55,7 @@ def problems(view: ClusterView) -> list[Problem]:
 
     found = [*_of_resize(view), *_of_service(view), *_of_replicas(view), *_of_links(view.status), *_of_clients(view)]
     if view.cluster.replicates_contents:
-        found += [*_of_block_servers(view), *_of_scrub(view), *_of_upkeep(view)]
+        found += [*_of_block_servers(view), *_of_quotas(view), *_of_scrub(view), *_of_upkeep(view)]
     return sorted(map(with_remedy, found), key=lambda one: -one.code.severity)
 
 
@@ -176,6 +177,8 @@ def _of_clients(view: ClusterView) -> Iterator[Problem]:
     for record in view.mounts:
         if record.waiting:
             yield Problem(Code.MOUNT_WAITING, None, f"{record.mountpoint}: {record.waiting}")
+        if record.statistics.get(EXPIRED):
+            yield Problem(Code.MOUNT_EXPIRED, None, f"{record.mountpoint}: its snapshot has expired or was dropped")
         if refused := int(record.statistics.get(REFUSED, 0)):
             text = f"{record.mountpoint}: replicas refused {counted(refused, 'acknowledged update')}"
             yield Problem(Code.UPDATES_REFUSED, None, text)
@@ -210,6 +213,18 @@ def _of_block_servers(view: ClusterView) -> Iterator[Problem]:
             yield Problem(Code.SNAPSHOTS_HOLD_SPACE, None, "snapshots hold removed files")
 
 
+def _of_quotas(view: ClusterView) -> Iterator[Problem]:
+    """Yield the clients whose quota is used up, if servers exempt a whole quota of garbage and much is pinned."""
+    cluster, usages = view.cluster, [one.usage for one in view.blocks.values() if one.usage]
+    pinned = view.records.gc["bytes"] / copies(cluster.quorums) if view.records.gc and view.snapshots() else 0
+    for client in cluster.clients:
+        share = share_of(cluster.quorums, quota := client.quota_bytes or 0)
+        has_garbage = sum(usage.bytes - sum(usage.clients.values()) >= share for usage in usages) > cluster.b
+        if has_garbage and 2 * pinned > quota and is_out_of_quota(cluster, usages, client):
+            text = f"the quota of {client.name} is used up: files that only snapshots hold count against it"
+            yield Problem(Code.SNAPSHOTS_HOLD_QUOTA, None, text)
+
+
 def _of_scrub(view: ClusterView) -> Iterator[Problem]:
     if view.has_client_keys and not view.records.is_complete:
         yield Problem(Code.SCRUB_UNKNOWN, None, "the outcome of the last scrub could not be read or verified")
@@ -238,6 +253,10 @@ def _of_upkeep(view: ClusterView) -> Iterator[Problem]:
         elif up_s > min(every_s, 3600) + 3 * record.took_s and now > record.late(every_s):
             remedy = f"{record.runner} is still at it" if record.runner and now < record.due(every_s) else ""
             yield Problem(Code.UPKEEP_LATE, None, f"no {job} has ended since {date(record.since)}", remedy=remedy)
+    if view.has_lost_namespace:
+        yield Problem(Code.NAMESPACE_LOST, None, LOST_NAMESPACE)
+    if newest := view.inconsistent_snapshot:
+        yield Problem(Code.SNAPSHOT_INCONSISTENT, None, f"the newest snapshot, {newest}, is not crash-consistent")
     if (snapshots := view.snapshots()) is not None:
         newest_s = max((one.at_ns // 10**9 for one in snapshots if one.at_ns / 1e9 < now + 600), default=0)
         if is_missed(view.cluster, newest_s, now, up_s):

@@ -30,6 +30,8 @@ OURS: Final = ("fuse.qunfs", "fuse")
 UNMOUNT_STEP_SECONDS: Final = 1.0
 REFUSED: Final = "updates refused"
 """The name of a mount's counter of acknowledged updates that the replicas refused."""
+EXPIRED: Final = "snapshot expired"
+"""The name of a counter that is 1 if a mount's snapshot has expired or was dropped."""
 _PATHS: Final = ("mountpoint", "contents", "log")
 """A record's file has their bytes as UTF-8: who reads it may have another locale than the mount."""
 
@@ -142,6 +144,12 @@ def source_at(mountpoint: Path) -> str | None:
         if _plain(where) == wanted:
             found = _plain(source)
     return found
+
+
+def mount_of(path: Path) -> tuple[Path, str]:
+    """Return the innermost mount point at or above an absolute path, and its file system's type."""
+    table = dict(_mount_table())
+    return next(((above, table[str(above)]) for above in (path, *path.parents) if str(above) in table), (path, ""))
 
 
 def mounted_below(directory: Path) -> list[Path]:

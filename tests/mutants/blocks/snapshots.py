@@ -13,9 +13,11 @@ from tests.mutants.patching import replace, returns, wrap
 
 SERVER = "docs/internals/snapshots.md, what a block server does"
 SAFE = "docs/internals/snapshots.md, why that is safe"
+READING = "docs/internals/snapshots.md, reading and scrubbing"
 LOSS = "docs/internals/blocks.md, losses"
 PINS = "tests/blocks/test_pins.py::test_"
 LOSSES = "tests/blocks/test_losses.py::test_"
+LATEST = "tests/snapshots/test_latest.py::test_"
 CATALOG = "tests/snapshots/test_catalog.py::test_"
 
 
@@ -99,17 +101,50 @@ def rows_outlast_their_pins() -> None:
     )
 
 
+@mutant("4: a head keeps its time", SERVER, f"{PINS}the_row_of_another_client_inherits_the_time")
+def prolonged_snapshots_get_younger() -> None:
+    """A good snapshot is listed as taken after the break-in."""
+    pins._ENTER = pins._ENTER.replace("min(at)", "NULL")
+
+
+@mutant("8: retained pins stay", SERVER, f"{PINS}a_drop_of_the_oldest_ends_only_what_was_not_retained")
+def shared_pins_are_dropped() -> None:
+    """A younger snapshot loses the blocks that it shares with a dropped one."""
+    pins._UNRETAINED = "1"
+
+
+@mutant(
+    "8: later rows keep all pins", SERVER, f"{PINS}a_snapshot_from_after_the_preparation_keeps_all_pins_until_its_date"
+)
+def later_snapshots_lose_pins() -> None:
+    """A snapshot that is taken before the order arrives loses blocks."""
+    returns(Pins.catalog, [], inside=Pins.drop_oldest)
+
+
 @mutant("b+1 servers list it", SAFE, f"{CATALOG}liars_alone_list_nothing_and_move_no_time")
 def one_server_is_believed() -> None:
     """A liar makes up a snapshot, or makes one older."""
     wrap(catalog.believed, lambda real, _, catalogs: real(0, catalogs))
 
 
-@mutant("no endless tables", "docs/internals/snapshots.md, reading and scrubbing", "tests/snapshots/test_table.py")
+@mutant("a doubtful latest is refused", READING, f"{LATEST}a_removed_clients_snapshot_must_be_chosen_explicitly")
+def latest_is_never_in_doubt() -> None:
+    """A restore brings back an intruder's files."""
+    returns(catalog.Catalog._doubt, "")
+
+
+@mutant("a future date is not believed", READING, f"{LATEST}a_future_date_is_refused_until_a_later_snapshot_is_taken")
+def future_dates_are_believed() -> None:
+    """An old snapshot stays the latest."""
+    returns(catalog.Catalog._is_future, False)
+
+
+@mutant("no endless tables", READING, "tests/snapshots/test_table.py")
 def nodes_lie_anywhere() -> None:
     """A false snapshot has more rows than anybody can read."""
     wrap(
-        table._View._below, lambda real, self, depth, name, _, *more: real(self, depth, name, (b"", table._END), *more)
+        table.TableView._below,
+        lambda real, self, depth, name, _, *more: real(self, depth, name, (b"", table._END), *more),
     )
 
 
