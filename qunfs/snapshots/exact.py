@@ -15,6 +15,7 @@ from qunfs.snapshots.restoring import Place, Restore
 from qunfs.snapshots.trees import Change, Path, list_directory, pairs, path_text
 
 KEPT: Final = b".replaced-"
+_KEPT_MODE: Final = 0o700
 
 
 class ExactRestore(Restore):
@@ -23,13 +24,15 @@ class ExactRestore(Restore):
     mounted: Collection[int] = ()
     """The top directories of mounts.  A mount would follow its directory, so only the entries are swapped."""
     _replaced: Place | None = None
+    _kept_earlier: Collection[bytes] = ()
     _keeps_top = False
     _is_exact = True
 
     def _plan(self, found: Iterable[Change], target: Path, old: int, there: int | None) -> None:
         self._keeps_top = is_directory(old) and there in (ROOT, *self.mounted)
+        self._kept_earlier = {name for name, obj in self._live.entries(there) if self._is_kept(old, name, obj)}
         for change in found:
-            if self._keeps_top and change.kind == "added" and self._is_kept(old, change.path[len(target)]):
+            if self._keeps_top and change.kind == "added" and change.path[len(target)] in self._kept_earlier:
                 continue
             if there and not self._is_in_place:
                 raise LocalError(f"{path_text(target)} exists; with --exact, --to needs a new path")
@@ -70,9 +73,10 @@ class ExactRestore(Restore):
         for name, obj in self._old.entries(old):
             await super()._restore(obj, Place(built, name, self._live.child(built, name)))
         names = await list_directory(self._service, top)
-        if going := [name for name in names if name != draft.name and not self._is_kept(old, name)]:
+        if going := [name for name in names if name != draft.name and name not in self._kept_earlier]:
             kept, now = await self._name_to_keep(top, b""), self._live.item(top)
-            private = sattr3(mode=0o700, uid=now.attributes.uid if now else None)
+            owner = self._item(old).attributes.uid  # A different one may be an intruder.
+            private = sattr3(mode=_KEPT_MODE, uid=owner if now and now.attributes.uid == owner else None)
             aside = self._made(await self._service.mkdir(SUPERUSER, top, kept.name, private), kept)
             self.done.kept = self._text(kept)
             for name in going:
@@ -86,9 +90,12 @@ class ExactRestore(Restore):
         """Share a file with the replaced tree only for the sake of its names outside that tree."""
         return self._old.has_other_names(old) and self._live.has_other_names(old)
 
-    def _is_kept(self, old: int, name: bytes) -> bool:
-        """Return whether a name holds what an earlier run has replaced."""
-        return name.startswith(KEPT) and not self._old.child(old, name)
+    def _is_kept(self, old: int, name: bytes, obj: int) -> bool:
+        """Return whether an entry holds what an earlier run has replaced.  Anybody can choose such a name."""
+        if not name.startswith(KEPT) or self._old.child(old, name) or not (item := self._live.item(obj)):
+            return False
+        owners = (SUPERUSER.uid, self._item(old).attributes.uid)
+        return is_directory(obj) and item.attributes.mode & 0o777 == _KEPT_MODE and item.attributes.uid in owners
 
     async def _name_to_keep(self, where: int, name: bytes) -> Place:
         suffix = stamp = KEPT + time.strftime("%Y%m%d-%H%M%S").encode()

@@ -32,7 +32,7 @@ async def locate(
     """
     literal, strict = parse_path(text), strict and not text.startswith("/")
     if (mounted := _in_mount(cluster, text)) is None:
-        if strict and (not literal or mounts.mount_of(pathlib.Path.cwd())[1] in (*mounts.OURS, "nfs", "nfs4")):
+        if strict and (not literal or _may_be_in_mount()):
             raise LocalError(f"{text!r} is ambiguous here; give the path from the file system's root, beginning with /")
         return literal
     service, (obj, path) = MetadataService(trees[0], cluster.n, secrets.randbits), mounted
@@ -59,6 +59,14 @@ def mounted_directories(cluster: Cluster) -> Iterator[int]:
         if any("subdir=" in word for word in processes.arguments_of(record.pid)):
             with suppress(OSError):
                 yield os.stat(record.mountpoint).st_ino
+
+
+def _may_be_in_mount() -> bool:
+    """Return whether the working directory may belong to a cluster."""
+    try:
+        return mounts.mount_of(pathlib.Path.cwd())[1] in (*mounts.OURS, "nfs", "nfs4")
+    except OSError:  # It was removed, which may be the reason for the restore.
+        return True
 
 
 def _in_mount(cluster: Cluster, text: str) -> tuple[int, Path] | None:

@@ -63,6 +63,28 @@ def test_the_roots_entries_are_kept_where_only_its_owner_can_look(small: Site) -
     small.text("fsck")
 
 
+def test_an_intruder_keeps_nothing_by_owning_the_root_or_imitating_kept_names(small: Site) -> None:
+    async def intrude(user: User) -> None:
+        await user.write(b".replaced-file", b"backdoor")
+        await user.service.mkdir(SUPERUSER, ROOT, b".replaced-open", sattr3(mode=0o755))
+        await user.service.mkdir(SUPERUSER, ROOT, b".replaced-own", sattr3(mode=0o700, uid=666))
+        await user.service.setattr(SUPERUSER, ROOT, sattr3(uid=666))
+
+    small.take()
+    small.do(intrude)
+    kept = exact(small, "/")["kept"]
+    assert list(small.do(User.names)) == [kept[1:].encode()]
+    assert small.live()[kept][2:4] == (0o700, 0)
+
+
+def test_a_relative_path_in_a_removed_directory_is_refused(small: Site, tmp_path, monkeypatch) -> None:
+    small.take()
+    (gone := tmp_path / "gone").mkdir()
+    monkeypatch.chdir(gone)
+    gone.rmdir()
+    assert "beginning with /" in small.text("snapshot restore", "latest", "d", "--exact", code=1)
+
+
 @pytest.mark.parametrize("name", [b"d", b"f" * 255], ids=["directory", "file"])
 def test_whatever_has_the_name_now_is_replaced(small: Site, name: bytes) -> None:
     small.do(User.write, b"f" * 255, b"old")
