@@ -55,7 +55,7 @@ class Code(Enum):
     # A full block server still serves its blocks, and new ones go to the others.
     BLOCK_DISK_FULL = WARNING, NONE, "add space, or remove files and run: qunfs contents gc DIR"
     BLOCK_SPACE_LOW = WARNING, NONE, "to free space, remove files and run: qunfs contents gc DIR"
-    SNAPSHOTS_HOLD_SPACE = WARNING, NONE, "the servers' operators can free it: qunfs snapshot drop DIR --since TIME"
+    SNAPSHOTS_HOLD_SPACE = WARNING, NONE, "the servers' operators can free it: qunfs snapshot drop DIR --before TIME"
     SNAPSHOTS_HOLD_QUOTA = WARNING, NONE, "raise it with qunfs client quota, or: qunfs snapshot drop DIR --before TIME"
     FILES_UNREADABLE = WARNING, NONE, "restore or remove what this lists, then repeat it: qunfs contents scrub DIR"
     SNAPSHOTS_DAMAGED = WARNING, NONE, "take a new snapshot; this names the damaged ones: qunfs contents scrub DIR"

@@ -17,6 +17,7 @@ from qunfs.health.view import ClusterView, Stage, level_of
 from qunfs.host.mounts import EXPIRED, REFUSED
 from qunfs.protocol.model.evidence import Ground
 from qunfs.protocol.model.quorum import mask_of, servers_of
+from qunfs.snapshots.catalog import SKEW_NS
 from qunfs.snapshots.schedule import is_missed
 from qunfs.upkeep.schedule import period_s
 from qunfs.upkeep.scrubbing import WITHHOLDS
@@ -258,7 +259,7 @@ def _of_upkeep(view: ClusterView) -> Iterator[Problem]:
     if newest := view.inconsistent_snapshot:
         yield Problem(Code.SNAPSHOT_INCONSISTENT, None, f"the newest snapshot, {newest}, is not crash-consistent")
     if (snapshots := view.snapshots()) is not None:
-        newest_s = max((one.at_ns // 10**9 for one in snapshots if one.at_ns / 1e9 < now + 600), default=0)
+        newest_s = max((one.at_ns // 10**9 for one in snapshots if one.at_ns < now * 1e9 + SKEW_NS), default=0)
         if is_missed(view.cluster, newest_s, now, up_s):
             since = f"since {date(newest_s)}" if newest_s else "by the schedule"
             yield Problem(Code.SNAPSHOT_MISSED, None, f"no snapshot has been taken {since}")

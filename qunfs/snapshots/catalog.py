@@ -221,6 +221,8 @@ class Catalog:
             warn(f"warning: snapshot {snapshot} {doubt}")
         if not snapshot.head.moment:
             warn(f"warning: snapshot {snapshot} is not crash-consistent, so its files may not fit together")
+        if snapshot.head.is_empty and (older := [one for one in found if one < snapshot and not one.head.is_empty]):
+            warn(f"warning: snapshot {snapshot} is empty; the last one before it with files is {older[-1]}")
         return snapshot
 
     def _check_latest(
@@ -253,11 +255,14 @@ class Catalog:
             return "has lost its head"
         if self._is_future(listing):
             return "is dated in the future"
-        clients = {client.index for client in self._holders.blocks.cluster.clients}
+        cluster = self._holders.blocks.cluster
+        clients = {client.index for client in cluster.clients}
         # An intruder can enter a snapshot as a scrub's copy, which leaves it without a taker.
         entrants = (row.client for rows in self.rows.values() for row in rows if row.head == listing.name)
         if clients.isdisjoint(listing.takers) and not clients.issuperset(listing.takers or entrants):
             return "comes from a removed client"
+        if not listing.takers and cluster.highest_index > len(clients):  # Its taker's rows have expired or are lost.
+            return "may come from a removed client"
         return ""
 
     def open(self, snapshot: Snapshot) -> Frozen:

@@ -26,7 +26,8 @@ async def select(stores, name="latest", before_s=None, warning=None):
 
 
 def remove_intruder(stores):
-    stores.cluster = replace(stores.cluster, clients=tuple(c for c in stores.cluster.clients if c.name != INTRUDER))
+    clients = tuple(client for client in stores.cluster.clients if client.name != INTRUDER)
+    stores.cluster = replace(stores.cluster, clients=clients, retired_index=stores.cluster.highest_index)
 
 
 @pytest.mark.parametrize("is_copy", [False, True])
@@ -49,6 +50,30 @@ async def test_a_removed_client_casts_no_doubt_on_the_snapshot_of_another(stores
     await forger.enter([one.head.pack() for one in await stores.catalog().snapshots()])
     remove_intruder(stores)
     assert await select(stores) == good
+
+
+async def test_prolonging_a_removed_clients_snapshot_does_not_clear_it(stores):
+    bad = await take(stores, INTRUDER)
+    (snapshot,) = await stores.catalog().snapshots()
+    blocks, name, until_ns = stores.forger(UPKEEP).blocks, snapshot.listing.name, snapshot.until_ns + 2 * DAY_NS
+    stores.behind_ns = [time.time_ns() - snapshot.until_ns + DAY_NS // 2] * 6
+    for server in stores.all:
+        await blocks.pin(server, [name], until_ns)
+        assert await blocks.enter(server, name, until_ns, 0, True)
+    stores.behind_ns = [behind_ns - DAY_NS for behind_ns in stores.behind_ns]
+    assert [one.takers for one in await stores.catalog().listings()] == [()]
+    assert await select(stores) == bad
+    remove_intruder(stores)
+    with pytest.raises(LocalError, match=f"{bad} .* may come from a removed client"):
+        await select(stores)
+    assert await select(stores, bad, warning="removed client") == bad
+
+
+async def test_an_empty_snapshot_points_to_the_last_one_with_files(stores):
+    forger = stores.forger(UPKEEP)
+    first, full, empty = [(await forger.forge(directory(ROOT, {}), moment=True, files=n))[:12] for n in (0, 1, 0)]
+    assert await select(stores, warning=f"with files is {full}") == empty
+    assert await select(stores, first) == first
 
 
 async def test_a_lost_head_is_not_skipped(stores):
