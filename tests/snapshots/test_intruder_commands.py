@@ -164,7 +164,7 @@ def test_names_that_cut_the_table_small_cost_no_more_than_their_number(
 ) -> None:
     prefix = ROOT.to_bytes(ID_BYTES) + state.ENTRY_ROWS
     names = [name for number in range(20_000) if not crc32(prefix + (name := b"%d" % number)) % 64]
-    below, visits = table._View._below, 0
+    below, visits = table.TableView._below, 0
 
     def counting(*arguments: Any) -> Any:
         nonlocal visits
@@ -178,6 +178,6 @@ def test_names_that_cut_the_table_small_cost_no_more_than_their_number(
         call = query_call(SUPERUSER, "fsck.rows", ROOT, (b"", 1 << 19), large=True)
         await Frozen(user.blocks, user.survey.seal, *top).query(call)
 
-    monkeypatch.setattr(table._View, "_below", counting)
+    monkeypatch.setattr(table.TableView, "_below", counting)
     shared.do(read)
     assert visits < 10 * len(names)
