@@ -12,9 +12,9 @@ from qunfs.mirror.listener import Listener
 from qunfs.mirror.notes import UNCOPIED, Notes
 from qunfs.mirror.passes import FIRST, Copier, Page, Position, Source
 from qunfs.objects.codes import REPLICATED, ftype3
-from qunfs.objects.ids import RESERVED_MAX, ROOT, is_valid
+from qunfs.objects.ids import RESERVED_MAX, ROOT, is_directory, is_valid
 from qunfs.objects.moving import READ_NAMESPACE
-from qunfs.objects.state import ATTRIBUTES_ROW, ENTRY_ROWS, VERIFIER_ROW, Attributes, unpack_attributes
+from qunfs.objects.state import ATTRIBUTES_ROW, ENTRY_ROWS, VERIFIER_ROW, Attributes, unpack_attributes, unpack_entry
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.lease import leases_in, object_of
 from qunfs.protocol.model.messages import Hold
@@ -53,8 +53,8 @@ def is_local(attributes: Attributes) -> bool:
     return attributes.size > 0 and attributes.store not in (b"", REPLICATED)
 
 
-def _entries_in(rows: dict[bytes, bytes]) -> int:
-    return sum(key.startswith(ENTRY_ROWS, ID_BYTES) for key in rows)
+def _sum_of_entries(rows: dict[bytes, bytes]) -> int:
+    return sum(unpack_entry(value).obj for key, value in rows.items() if key.startswith(ENTRY_ROWS, ID_BYTES))
 
 
 class Mirror(Copier):
@@ -72,8 +72,8 @@ class Mirror(Copier):
         self._db = self._notes.db
         self._db.executescript(_SCHEMA)
         self.totals: Counter[str] = Counter()
-        """The numbers of ``directories``, ``files`` and ``local_files``, the files' ``size``, and the number of
-        ``links`` that no entry accounts for."""
+        """The numbers of ``directories``, ``files`` and ``local_files``, the files' ``size``, and the sum of the ids
+        of all ``links`` that no entry accounts for."""
         self._leases: dict[int, bytes] = {}
         """The latest write-back lease of each lease object that may still be open."""
         for (packed,) in self._db.execute("SELECT packed FROM state").fetchall():
@@ -97,12 +97,12 @@ class Mirror(Copier):
     def close(self) -> None:
         self._notes.close()
 
-    async def update(self, client: Client, timeout_s: float, rests: float = 0.0) -> bool:
+    async def update(self, client: Client, timeout_s: float) -> bool:
         """Copy all updates that were acknowledged before the call.  Return whether the mirror is of one moment.
 
-        After the first pass, which pauses ``rests`` times as long as it works, it tries for ``timeout_s`` seconds.
+        After the first pass, it tries for ``timeout_s`` seconds.
         """
-        await self.one_pass(client, rests=rests)
+        await self.one_pass(client)
         await self._flush_holders(client)
         deadline = trio.current_time() + timeout_s
         while not (is_moment := await self._catch_up(client) or await self._finish_in_hold(client)):
@@ -116,8 +116,8 @@ class Mirror(Copier):
         return is_moment
 
     def has_matching_links(self) -> bool:
-        """Return whether there are as many entries as links.  At one moment, only damage makes them differ."""
-        return self.totals["links"] == 1  # The root has no entry.
+        """Return whether the entries match the link counts.  At one moment, only damage makes them differ."""
+        return self.totals["links"] == ROOT  # The root has no entry.
 
     def rows(self, start: bytes = b"", stop: bytes = _END) -> Iterator[tuple[bytes, bytes]]:
         """Yield the rows of a range of keys in order."""
@@ -136,7 +136,8 @@ class Mirror(Copier):
 
     def touch(self, keys: Sequence[bytes]) -> None:
         """Discard the memos of the spans with these keys."""
-        self._db.executemany(_TOUCH, [(key,) for key in keys])
+        if self._db.execute("SELECT 1 FROM span LIMIT 1").fetchall():
+            self._db.executemany(_TOUCH, [(key,) for key in keys])
 
     async def _flush_holders(self, client: Client) -> None:
         async def flush(lease: bytes) -> None:
@@ -200,21 +201,22 @@ class Mirror(Copier):
             old = dict(self.rows(prefix + page.start[0], prefix + (page.stop[0] if page.stop else _END)))
             new = {prefix + key: value for key, _, value in page.chunks if key not in (FINAL_KEY, VERIFIER_ROW)}
             if (key := prefix + ATTRIBUTES_ROW) in old:
-                self._count(unpack_attributes(old[key]), -1)
+                self._count(page.obj, unpack_attributes(old[key]), -1)
             if key in new:
-                self._count(attributes := unpack_attributes(new[key]), 1)
+                self._count(page.obj, attributes := unpack_attributes(new[key]), 1)
                 if attributes.type == ftype3.NF3REG and any(attributes.rdev):  # Notes concern only the live file.
                     attributes.rdev = (0, 0)
                     new[key] = attributes.pack()
-            self.totals["links"] += _entries_in(old) - _entries_in(new)
+            if is_directory(page.obj):
+                self.totals["links"] += _sum_of_entries(old) - _sum_of_entries(new)
             written += [(key, value) for key, value in new.items() if old.pop(key, None) != value]
             deleted += old
-        self._db.executemany("REPLACE INTO row VALUES (?, ?)", written)
+        self._db.executemany("REPLACE INTO row VALUES (?, ?)", sorted(written))
         self._db.executemany("DELETE FROM row WHERE key = ?", [(key,) for key in deleted])
         self.touch(deleted + [key for key, _ in written])
 
-    def _count(self, attributes: Attributes, sign: int) -> None:
-        self.totals["links"] += sign * (1 if attributes.is_directory else attributes.nlink)
+    def _count(self, obj: int, attributes: Attributes, sign: int) -> None:
+        self.totals["links"] += sign * obj * (1 if attributes.is_directory else attributes.nlink)
         if attributes.is_directory:
             self.totals["directories"] += sign
         else:

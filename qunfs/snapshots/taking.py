@@ -46,7 +46,7 @@ _UNSTORED_BYTES_MAX: Final = 4 << 20
 _SIZE_MAX: Final = (1 << 63) - 1
 _SHOWN_MAX: Final = 20
 _RESTS: Final = 1.0
-"""The first pass pauses for as long as it works."""
+"""A walk pauses for as long as it works."""
 _MOMENT_S: Final = 60.0
 """How long to try for one moment.  An exhausted budget for holds recovers within this time."""
 
@@ -130,7 +130,7 @@ class Taker:
             raise LocalError(f"the disks of the block servers are full: {HOW_TO_FREE}")
 
     async def _from_mirror(self, mirror: Mirror) -> Taken:
-        moment = await mirror.update(self._survey.core, _MOMENT_S, _RESTS)
+        moment = await mirror.update(self._survey.core, _MOMENT_S)
         if moment and mirror.has_matching_links():
             return await self._store_mirror(mirror)
         with Copy(self._holders.quorums.n) as copy:
