@@ -85,7 +85,7 @@ class Queries:
         grant = await self._access.grant(call, handle)
         data, attributes = await self._data.read(grant.credentials, grant.obj, offset, min(count, DATA_BYTES_MAX))
         if self._locks is not None:
-            self._locks.admit_read(call.peer, grant.credentials.uid, grant.obj)
+            self._locks.fence(call.peer, grant.credentials.uid, call.uid, grant.obj)
         eof = offset + len(data) >= attributes.size
         return self._result(grant, _OK, attributes, uints(len(data), eof)) + opaque(data)
 

@@ -65,7 +65,7 @@ class Updates:
     async def _grant(self, call: RpcCall, handle: bytes) -> Grant:
         grant = await self._access.grant(call, handle, to_change=True)
         if self._locks is not None:
-            await self._locks.admit_change(call.peer, grant.credentials.uid, grant.obj, call.arrival)
+            await self._locks.admit_change(call.peer, grant.credentials.uid, grant.obj, call.arrival, call.uid)
         return grant
 
     # ---- attributes and contents

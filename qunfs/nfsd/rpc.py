@@ -75,6 +75,11 @@ class RpcCall(NamedTuple):
     arguments: Reader
     arrival: Arrival = NEVER_LATE
 
+    @property
+    def uid(self) -> int | None:
+        """The user as claimed, before an export maps it."""
+        return self.credentials.uid if self.credentials else None
+
 
 Procedure = Callable[[RpcCall], Awaitable[bytes]]
 """Gives the encoded result.  It reads all its arguments, which may raise Garbage, before it does anything."""

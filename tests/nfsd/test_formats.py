@@ -47,7 +47,8 @@ def test_the_list_of_lock_holders_of_7d482ee_and_9489ef97(tmp_path):
 def test_the_list_with_server_addresses_and_lost_locks(tmp_path):
     text = (
         b'{"format": 1, "state": %d, "hosts": [], "clients": [{"address": "192.0.2.7", "server": "192.0.2.1", '
-        b'"boot": [3, 4045], "names": ["ann"], "lost": [["ann", "0123456789abcdef", 7, 1000, 99, 10, 20, 3, true]]}]}\n'
+        b'"boot": [3, 4045], "names": ["ann"], '
+        b'"lost": [["ann", "0123456789abcdef", 7, 1000, 99, 10, 20, 3, true, 0]]}]}\n'
     )
     (path := tmp_path / "lock-clients.json").write_bytes(text % 2000000001)
     found, ann = (

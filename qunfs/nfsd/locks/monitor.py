@@ -24,6 +24,8 @@ REVIEW_S: Final = 15.0
 """A client that has sent no reclaim for so long has no more locks."""
 UNREACHABLE_S: Final = 2.0
 """A newcomer of which neither lockd nor rpc.statd has answered by then is taken for one without locks."""
+_RECONNECT_STEPS: Final = 3
+"""The first reclaim after a restart may take so many times RECLAIM_S longer, since lockd has to reconnect."""
 _CLIENTS_KEPT: Final = 16_384
 
 Job = Callable[[], Awaitable[None]]
@@ -51,6 +53,8 @@ class Client:
     reclaims: int = 0
     is_unaware: bool = False
     """An earlier run has listed it, and it has not heard of the restart."""
+    is_cut_off: bool = False
+    """It fell silent in the grace period, and may have missed some reclaims."""
     is_suspect: bool = False
     """It may have dropped locks without telling this server."""
     needs_no_monitor: bool = False
@@ -154,8 +158,14 @@ class Monitor:
         if client.state is State.NOTIFYING and client.settled is settled:
             client.state = state
             client.is_unaware &= state is State.UNREACHABLE
+            client.is_cut_off &= client.is_unaware
         client.seen_at = trio.current_time()  # Otherwise a call that is late by now would start over.
         settled.set()
+
+    async def check_contact(self, client: Client) -> None:
+        """Make a client unknown if it does not answer at the end of the grace period."""
+        if await self._callbacks.state_of(client.link) is None:
+            client.state, client.is_unaware, client.is_cut_off = State.UNKNOWN, True, True
 
     def review(self, client: Client, lost: list[Lock], held: list[Lock], end: Callable[[list[Lock]], None]) -> None:
         """Start a review, which calls ``end`` with the ranges that the client no longer believes in."""
@@ -189,7 +199,7 @@ class Monitor:
 
     async def _await_reclaims(self, client: Client, quiet_s: float) -> None:
         """Wait until no reclaim has come for so long.  Steps are counted, since this process may be suspended."""
-        silent_s = 0.0
+        silent_s = -_RECONNECT_STEPS * RECLAIM_S if client.is_unaware else 0.0
         while silent_s < (quiet_s if client.doubted else RECLAIM_S):
             before, was_busy = client.reclaims, self._is_reclaiming(client.link)
             await trio.sleep(RECLAIM_S)

@@ -84,7 +84,7 @@ class MonitorList:
             clients[host.link]["names"].append(host.name.decode(_NAME_ENCODING))
         for lock in self.lost:
             (host, svid, handle), origin = owner_of(lock), origin_of(lock)
-            numbers = (svid, lock.uid, lock.obj, lock.start, lock.end, origin.state, origin.secure)
+            numbers = (svid, lock.uid, lock.obj, lock.start, lock.end, origin.state, origin.secure, origin.caller)
             clients[host.link]["lost"].append([host.name.decode(_NAME_ENCODING), handle.hex(), *numbers])
         # Older programs read only "hosts", and would let those reclaim lost locks.
         hosts = self.hosts - {owner_of(lock).host for lock in self.lost}
@@ -114,10 +114,11 @@ def _parse(found: dict[str, Any]) -> tuple[frozenset[Host], dict[Link, Boot], li
         if not 0 <= boot.port < 1 << 16:
             raise ValueError(boot.port)
         hosts.update(Host(address, name.encode(_NAME_ENCODING), local) for name in client["names"])
-        for name, handle, *numbers in client["lost"]:
+        for name, handle, *numbers, caller in client["lost"]:
             svid, uid, obj, start, end, state, secure = map(int, numbers)
             owner = Owner(Host(address, name.encode(_NAME_ENCODING), local), svid, bytes.fromhex(handle))
-            lost.append(Lock(obj, owner, start, end, True, note=Origin(state, bool(secure)), uid=uid))
+            origin = Origin(state, bool(secure), caller=None if caller is None else int(caller))
+            lost.append(Lock(obj, owner, start, end, True, note=origin, uid=uid))
     return frozenset(hosts), boots, lost
 
 

@@ -71,6 +71,8 @@ class Origin(NamedTuple):
     is_monitored: bool = True
     export: bytes = b""
     """The exported path through which the lock was taken."""
+    caller: int | None = None
+    """The user as the client names it.  The exports may map it to another one later."""
 
 
 Doomed = Callable[[Host, Origin], bool]

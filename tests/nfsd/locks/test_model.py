@@ -8,7 +8,7 @@ import trio
 
 from qunfs.nfsd.access import Access
 from tests.nfsd.in_process import exports_of
-from tests.nfsd.locks.client import DENIED, GRANTED
+from tests.nfsd.locks.client import BLOCKED, DENIED, GRANTED
 from tests.nfsd.locks.model import FILES, FLOATING, World, soon
 from tests.nfsd.locks.test_cluster import cancelled_at_the_end, cluster
 
@@ -139,6 +139,52 @@ async def test_nor_is_one_that_its_client_has_not_shown_yet(world, holder):
     winner.machine.reclaim_s = 0.9
     await world.restart()
     assert [await holder.write(), await winner.write()] == [False, True]
+
+
+@pytest.mark.parametrize("is_back_in_time", [False, True])
+async def test_nor_is_one_whose_client_was_cut_off_between_two_reclaims(world, holder, is_back_in_time):
+    machine, loser, winner = holder.machine, holder.machine.programs[3], world.machines[1].programs[0]
+    assert await loser.lock(1)
+    loser.belief.is_reclaimed, loser.belief.may_be_lost = False, True
+    await world.restart()
+    await trio.sleep(3)
+    machine.is_deaf = True
+    assert await winner.lock(1)
+    loser.belief.is_reclaimed, machine.is_deaf, winner.machine.reclaim_s = True, False, 0.9
+    await trio.sleep(60 * is_back_in_time)
+    await world.restart()
+    assert [await loser.write(), await winner.write(), await holder.write()] == [False, True, is_back_in_time]
+
+
+async def test_a_loser_that_is_slow_to_reclaim_does_not_write_meanwhile(world, holder):
+    await miss_a_restart(world, holder.machine)
+    assert await world.is_free(0)
+    holder.machine.reclaim_s = 3.5
+    assert not await holder.write()
+
+
+async def test_a_fence_follows_a_user_whom_the_exports_map_anew(world, holder):
+    world.cluster.access.exports.update(exports_of("/ localhost(rw,all_squash)").given)
+    await world.break_locks(0)
+    assert not await holder.write()
+    await world.restart()
+    assert not await holder.write()
+
+
+async def test_a_reclaim_that_crosses_a_downgrade_is_no_loss(world, holder):
+    assert await holder.call(2, holder.client(0).locking(exclusive=False)) == GRANTED
+    await holder.mount.reclaim()
+    assert await holder.write()
+
+
+async def test_nor_is_one_that_overtakes_the_answer_to_an_offer(world, holder):
+    waiter = world.machines[1].programs[0]
+    assert await waiter.call(2, waiter.client(0).locking(block=True)) == BLOCKED
+    waiter.machine.is_deaf = True  # The offer stays open.
+    await holder.unlock()
+    await trio.sleep(2)
+    await waiter.call(2, waiter.client(0).locking(reclaim=True))
+    assert await waiter.write()
 
 
 @pytest.mark.parametrize("how", ["firewall", "only lockd"])
