@@ -217,6 +217,7 @@ TIERS: Final = {
     "rolling/test_command.py::test_a_cluster_with_protocol_12_starts_and_finishes_its_upgrade": FULL,
     "rolling/test_command.py::test_the_old_file_does_not_undo_the_finish": FULL,
     "rolling/test_promise.py::test_a_changed_format_is_noticed_and_a_changed_comment_is_not": FULL,
+    "rolling/test_promise.py::test_calls_and_messages_of_older_protocols_mean_the_same_too": LONG,
     "rolling/test_promise.py::test_recorded_calls_and_messages_mean_the_same_to_both_releases": FULL,
     "rolling/test_promise.py::test_the_replay_notices_a_change_unless_it_has_a_new_protocol": LONG,
     "rolling/test_rolling.py": LONG,

@@ -98,23 +98,25 @@ def test_arguments_of_all_kinds_reach_every_method():
     assert reached == set(ARGUMENTS)
 
 
+def record(protocol, calls):
+    """Record today's tests in a released protocol.  Those that need a later one fail, which does not matter."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST", "QUNFS_TEST"))}
+    words = ["-p", "tests.rolling.recording", "-p", "no:cacheprovider", "--quick", "-q", "--tb=no"]
+    tests = RECORDED + (RECORDED_RESIZES if protocol >= RESIZING else ())
+    ended = subprocess.run(
+        [sys.executable, "-m", "pytest", *words, *(f"tests/{one}" for one in tests)],
+        env=environment | {"QUNFS_RECORD": str(calls), "QUNFS_RECORD_PROTOCOL": str(protocol)},
+        cwd=THIS.folder,
+        capture_output=True,
+        text=True,
+    )
+    assert ended.returncode in (0, 1), ended.stdout + ended.stderr
+    return calls
+
+
 @pytest.fixture(scope="module")
 def recorded(previous, tmp_path_factory):
-    """Record today's tests in each released protocol.  Those that need a later one fail, which does not matter."""
-    calls = tmp_path_factory.mktemp("recorded") / "calls"
-    environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST", "QUNFS_TEST"))}
-    words = ["-p", "tests.rolling.recording", "-p", "no:cacheprovider", "--quick", "-q"]
-    for protocol in range(FIRST, previous.protocol + 1):
-        tests = RECORDED + (RECORDED_RESIZES if protocol >= RESIZING else ())
-        ended = subprocess.run(
-            [sys.executable, "-m", "pytest", *words, *(f"tests/{one}" for one in tests)],
-            env=environment | {"QUNFS_RECORD": str(calls), "QUNFS_RECORD_PROTOCOL": str(protocol)},
-            cwd=THIS.folder,
-            capture_output=True,
-            text=True,
-        )
-        assert ended.returncode in (0, 1), ended.stdout + ended.stderr
-    return calls
+    return record(previous.protocol, tmp_path_factory.mktemp("recorded") / "calls")
 
 
 def replayed(release, calls):
@@ -131,6 +133,12 @@ def test_recorded_calls_and_messages_mean_the_same_to_both_releases(previous, re
     assert not differences(before, now), REMEDY
     methods = {name for name, version in REGISTRY._methods if version == version_in(previous.protocol)}
     assert not methods - {line.split()[0] for line in now}, "these methods are missing from the recording"
+
+
+def test_calls_and_messages_of_older_protocols_mean_the_same_too(previous, tmp_path):
+    for protocol in range(FIRST, previous.protocol):
+        calls = record(protocol, tmp_path / str(protocol))
+        assert not differences(replayed(previous, calls), replayed(THIS, calls)), REMEDY
 
 
 def test_the_replay_notices_a_change_unless_it_has_a_new_protocol(previous, successor, recorded, tmp_path):
