@@ -329,7 +329,7 @@ def test_other_disks_are_asked_for_and_a_full_one_stops_nobody(tmp_path):
                 (small / str(server)).mkdir()
                 new.blocks_directory(server).symlink_to(small / str(server))
             told = said("resize", c, code=1)
-            assert "no room for blocks" in told
+            assert "its disk is too small" in told
             assert "mounts work on" in told
             done("resize", c, "--cancel")
         assert "HEALTHY" in said("status", c, "--check", "--timeout", 60)
