@@ -21,7 +21,8 @@ class Action(Enum):
     ROTATE = "cannot get other keys now", VOTES | METADATA | BLOCKS | CONFIG
     REBUILD = "cannot start empty now", VOTES | METADATA | BLOCKS
     REPLACE = "cannot be replaced now", VOTES | METADATA | BLOCKS | CONFIG
-    RESIZE = "cannot be retired now", VOTES | METADATA | BLOCKS
+    # A resize tolerates liars, and is a way to get rid of one.
+    RESIZE = "cannot be retired now", VOTES | METADATA | BLOCKS, Code.SERVER_LIES
     # Waiting for a server that has just started.  Only a client can give it its blocks, and only afterwards.
     JOIN = "is not ready", VOTES | METADATA
 
@@ -37,7 +38,7 @@ def faults(view: ClusterView, action: Action) -> list[Problem]:
 def obstacles(view: ClusterView, action: Action, server: int | None = None) -> list[Problem]:
     """Return the problems that forbid an action on a server, or on a healthy one if ``server`` is None.
 
-    With t = 0 operations wait in any case, and it is enough that nothing else is wrong.  A resize tolerates no known
+    With t = 0 operations wait in any case, and it is enough that nothing else is wrong.  A resize tolerates no other
     fault, because it retires all servers at once.
     """
     others = [one for one in faults(view, action) if server is None or one.server != server]
