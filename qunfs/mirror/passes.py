@@ -69,7 +69,7 @@ class Copier(ABC):
     method: tuple[str, int]
     """The name and version of the query that reads a page."""
     who: str
-    """What error messages call the servers."""
+    """The name of the servers in error messages."""
     uses_differences = True
     """False if some replicas may be too old to send the changed rows of an object."""
     needs_all_pages = False

@@ -33,7 +33,7 @@ class _Shown(NamedTuple):
     name: bytes
     cookie: int
     attributes: bytes
-    """Those of its root.  They stay in memory, so that one damaged snapshot cannot fail the listing of all."""
+    """The attributes of its root, kept in memory so that one damaged snapshot cannot fail the listing of all."""
 
 
 class _Inodes:

@@ -1,10 +1,12 @@
 """A block server's store with a snapshot, as its first format wrote them, stays readable."""
 
 import lzma
+import shutil
 import tarfile
 from contextlib import closing
 from pathlib import Path
 
+from qunfs import cluster
 from qunfs.block_server.store import BlockStore
 from qunfs.blocks.sealing import Seal
 from qunfs.mirror.namespace import FORMAT, Mirror
@@ -50,3 +52,13 @@ def test_a_mirror_opens_as_long_as_its_format_has_the_same_name(tmp_path: Path) 
     with closing(Mirror(threshold(0), print, str(path))) as mirror:
         assert (mirror.totals["directories"], mirror.totals["files"], mirror.has_matching_links()) == (3, 5, True)
         assert ROOT.to_bytes(8) + b"ed" in dict(mirror.rows())
+
+
+def test_a_stored_order_to_drop_the_oldest_snapshots(tmp_path: Path) -> None:
+    shutil.copy(Path(__file__).with_name("cluster-with-drop.toml"), tmp_path / "cluster.toml")
+    assert cluster.load(tmp_path).snapshots.drops == ((2, 1798600000, (1798640000 * 10**9,)),)
+
+
+def test_a_stored_head_that_follows_a_misdated_one() -> None:
+    head = parse_head_untrusted(Path(__file__).with_name("head-with-after.json").read_bytes())
+    assert (head.keep_s, head.after_ns) == (3600, 1900000000 * 10**9)

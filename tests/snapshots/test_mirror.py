@@ -106,6 +106,27 @@ async def test_only_changes_are_read_and_pinned_and_the_table_is_the_same(scene:
     assert (third.moment, third.directories, third.files) == (True, 3, FILES // 2 + 5)
 
 
+async def test_a_large_directory_is_patched(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    names, written, write = [b"%0255d" % number for number in range(220)], [], Mirror._write
+
+    async def counting_write(mirror, pages):
+        written.extend(chunk for page in pages for chunk in page.chunks)
+        await write(mirror, pages)
+
+    async with scene.user() as user:
+        file = await user.create(b"linked")
+        for name in names:
+            await user.service.link(SUPERUSER, file, ROOT, name)
+        await scene.snapshot(30)
+        await user.service.remove(SUPERUSER, ROOT, names[200])
+        await user.service.rename(SUPERUSER, ROOT, b"7", ROOT, names[100])
+    monkeypatch.setattr(Mirror, "_write", counting_write)
+    patched = await scene.snapshot(2)
+    assert len(written) < 10
+    mirror_path(scene.cluster).unlink()
+    assert patched.head[5:] == (await scene.snapshot(2)).head[5:]
+
+
 async def test_a_snapshot_that_outlasts_the_earlier_ones_pins_everything(scene: Scene) -> None:
     await scene.snapshot(2)
     scene.require_pins(await scene.snapshot(30))

@@ -43,7 +43,7 @@ class State(Enum):
 
 @dataclass(eq=False, slots=True)
 class Client:
-    """What the server knows of one client at one of its own addresses."""
+    """The state of one client at one server address."""
 
     link: Link
     boot: Boot = field(default_factory=Boot)
@@ -60,7 +60,7 @@ class Client:
     needs_no_monitor: bool = False
     """It has called SHARE or NM_LOCK."""
     doubted: dict[int, list[Lock]] = field(default_factory=dict)
-    """By file, the ranges that it has yet to reclaim in a review."""
+    """The ranges of each file that it has yet to reclaim in a review."""
     last_review: float = -math.inf
     next_review: float = -math.inf
 
