@@ -179,7 +179,7 @@ def test_gc_does_not_run_when_the_root_cannot_be_read(
     monkeypatch.setattr(upkeep_run, "collect", lambda *given: runs.append(given) or collect(*given))
     monkeypatch.setattr(records, "_RACE_S", 0.0)
     with monkeypatch.context() as unreadable:
-        unreadable.setattr(upkeep_run, name, value)
+        unreadable.setattr(f"qunfs.snapshots.schedule.{name}", value)
         refused = gc_that_is_due()
     assert refused.trouble.startswith("the root directory cannot be read")
     assert (refused.failures, len(runs)) == (1, 0)
