@@ -257,7 +257,7 @@ def _of_upkeep(view: ClusterView) -> Iterator[Problem]:
     if view.has_lost_namespace:
         yield Problem(Code.NAMESPACE_LOST, None, LOST_NAMESPACE)
     if newest := view.inconsistent_snapshot:
-        yield Problem(Code.SNAPSHOT_INCONSISTENT, None, f"the newest snapshot, {newest}, is not crash-consistent")
+        yield Problem(Code.SNAPSHOT_INCONSISTENT, None, f"newest snapshot {newest.id} is not crash-consistent")
     if (snapshots := view.snapshots()) is not None:
         newest_s = max((one.at_ns // 10**9 for one in snapshots if one.at_ns < now * 1e9 + SKEW_NS), default=0)
         if is_missed(view.cluster, newest_s, now, up_s):
