@@ -4,5 +4,9 @@ A rule whose mutant nothing kills is untested or superfluous.  ``python -m tests
 """
 
 import os
+import sys
 
-os.environ["QUNFS_PURE"] = "1"  # compiled code has no functions to exchange
+# Compiled code has no functions to exchange.  Under pytest, qunfs is already imported uncompiled, and the variable
+# would only reach the servers and mounts of other tests.
+if "qunfs" not in sys.modules:
+    os.environ["QUNFS_PURE"] = "1"
