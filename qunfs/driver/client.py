@@ -3,7 +3,7 @@
 import os
 import random
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from typing import Any, Final, cast
@@ -50,6 +50,8 @@ class QuClient(Driver[Client]):
         client = self._machine(identity, cluster.quorums, registry, uniform, cluster.limits, objects_kept=objects_kept)
         super().__init__(cluster, principal, client, cluster.n)
         self.observers: Final[list[Observer]] = []
+        self.on_waited: Callable[[str, float], None] | None = None
+        """Called with the kind and duration of each operation sent to the replicas.  It costs less than an observer."""
         self._fastest_s, self._fastest_until = 0.0, 0.0
         self._greeted = [OLDEST] * cluster.n
         """Each server has last greeted with this protocol.  The client's own file may be ahead of the servers'."""
@@ -76,7 +78,7 @@ class QuClient(Driver[Client]):
         """
         self._client.wall_ns = WALL.now()
         began, before = time.monotonic(), self._answered_locally()
-        if self.observers and calls:
+        if (self.observers or self.on_waited) and calls:
             answers: list[Answer] = await self._observed("query", calls)
         else:
             answers = await self._finish(self._client.submit_query(calls, began))
@@ -109,7 +111,7 @@ class QuClient(Driver[Client]):
         A cancelled update may or may not take effect.
         """
         self._client.wall_ns = WALL.now()
-        if self.observers:
+        if self.observers or self.on_waited:
             return cast(bytes, await self._observed("update", [call]))
         answer: bytes = await self._finish(self._client.submit_update(call, time.monotonic()))
         return answer
@@ -141,7 +143,11 @@ class QuClient(Driver[Client]):
             outcome = error
             raise
         finally:
-            tell(self.observers, Observed(kind, calls, outcome, time.monotonic() - began, is_local))
+            seconds = time.monotonic() - began
+            if self.on_waited and not is_local:
+                self.on_waited(kind, seconds)
+            if self.observers:
+                tell(self.observers, Observed(kind, calls, outcome, seconds, is_local))
         return outcome
 
     def _answered_locally(self) -> int:

@@ -8,13 +8,13 @@ from typing import Final
 from prometheus_client import Histogram, Metric
 
 from qunfs.driver.client import QuClient
-from qunfs.driver.observing import Observed
 from qunfs.host.mounts import MountRecord
 from qunfs.metrics import address, page
 
 _STALE_S: Final = 15.0
 """The record is renewed every second, unless the process hangs."""
 _BUCKETS_S: Final = (0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0, 30.0)
+_LOCAL_COUNTERS: Final = {"query": "queries answered here", "update": "updates gathered"}
 _FIGURES: Final[page.Table] = {
     "round_trips_total": ("round_trips", "Rounds of requests to replicas."),
     "retries_total": ("retries", "Updates tried again."),
@@ -40,24 +40,33 @@ class ClientMetrics:
         self._seconds = Histogram(
             "qunfs_client_operation_seconds", about, [*labels, "kind"], registry=None, buckets=_BUCKETS_S
         )
-        self._kinds = {kind: self._seconds.labels(**labels, kind=kind) for kind in ("query", "update")}
+        self._kinds = {kind: self._seconds.labels(**labels, kind=kind) for kind in _LOCAL_COUNTERS}
         self.note(record)
         if page.serve(*address.parse(where), self._collect):
-            core.observers.append(self._observe)
+            core.on_waited = self._observe
 
     def note(self, record: MountRecord) -> None:
         """Show this from now on."""
         self._record, self._noted = record, time.monotonic()
 
-    def _observe(self, operation: Observed) -> None:
-        self._kinds[operation.kind].observe(operation.seconds)
+    def _observe(self, kind: str, seconds: float) -> None:
+        self._kinds[kind].observe(seconds)
+
+    def _durations(self) -> Iterator[Metric]:
+        """Yield the histogram.  Local answers count as instant, because timing each would slow them down."""
+        local = {kind: self._record.statistics.get(counter, 0) for kind, counter in _LOCAL_COUNTERS.items()}
+        for metric in self._seconds.collect():
+            for index, sample in enumerate(metric.samples):
+                if sample.name.endswith(("_bucket", "_count")):
+                    metric.samples[index] = sample._replace(value=sample.value + local[sample.labels["kind"]])
+            yield metric
 
     def _collect(self) -> Iterator[Metric]:
         if time.monotonic() - self._noted > _STALE_S:
             raise page.NoFigures
         record, make, servers = self._record, self._make, range(self._core.cluster.n)
         yield from make.of(_FIGURES, record.statistics)
-        yield from self._seconds.collect()
+        yield from self._durations()
         yield make.one("waiting", "1 while an operation has waited for seconds.", record.waiting is not None)
         yield make.one("config_version", "The version of cluster.toml in use.", record.file_version)
         reached = {server: server not in record.unreached for server in servers}
