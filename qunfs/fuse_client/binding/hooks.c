@@ -6,8 +6,10 @@
 #include <dlfcn.h>
 #include <fuse_lowlevel.h>
 #include <link.h>
+#include <linux/fuse.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/uio.h>
 #include <unistd.h>
 
 enum kind { GETLK = 1, SETLK, FLOCK, FALLOCATE, LSEEK, COPY_FILE_RANGE };
@@ -89,6 +91,18 @@ static void note(fuse_req_t req)
     }
 KNOWN(DEFINE)
 
+/* libfuse before 3.17 accepts FUSE_CAP_PARALLEL_DIROPS, but leaves it out of its reply to INIT.  The kernel then sends
+ * the lookups of a directory one at a time.  So the flag is added to that reply, which is the next one that it writes. */
+static int adds_parallel_dirops;
+
+static ssize_t write_reply(int fd, const struct iovec *parts, int count)
+{
+    if (adds_parallel_dirops && count == 2 && parts[1].iov_len >= FUSE_COMPAT_22_INIT_OUT_SIZE)
+        ((struct fuse_init_out *)parts[1].iov_base)->flags |= FUSE_PARALLEL_DIROPS;
+    adds_parallel_dirops = 0;
+    return writev(fd, parts, count);
+}
+
 /* The kernel may refuse an open with O_TRUNC after its OPEN, so it is to truncate by a SETATTR of its own.
  * It is to send the parts of a call with O_DIRECT one after the other.  Otherwise it would not interrupt them, and
  * would send more of an append behind a part that was refused.
@@ -99,6 +113,8 @@ static void on_init(void *data, struct fuse_conn_info *connection)
     if (current->revalidates_pages)
         connection->want &= ~FUSE_CAP_AUTO_INVAL_DATA;
     pyfuse3.init(data, connection);
+    connection->want |= connection->capable & FUSE_CAP_PARALLEL_DIROPS;
+    adds_parallel_dirops = !!(connection->want & FUSE_CAP_PARALLEL_DIROPS);
 }
 
 static void on_readlink(fuse_req_t req, fuse_ino_t ino)
@@ -209,12 +225,18 @@ static struct fuse_session *new_session(struct fuse_args *args, const struct fus
 #define SYMBOL_OF ELF32_R_SYM
 #endif
 
-/* This makes a library call the two above in place of libfuse's, by changing its table of imported addresses. */
-static int redirect(struct dl_phdr_info *library, size_t size, void *path)
+struct redirection {
+    const char *library, *name;
+    void *replacement;
+};
+
+/* Make a library call one of our functions in place of another, by changing its table of imported addresses. */
+static int redirect(struct dl_phdr_info *library, size_t size, void *data)
 {
+    const struct redirection *wanted = data;
     uintptr_t base = library->dlpi_addr, page = sysconf(_SC_PAGESIZE), sealed = 0, sealed_end = 0, tags[DT_NUM] = {0};
     (void)size;
-    if (strcmp(library->dlpi_name, path))
+    if (strcmp(library->dlpi_name, wanted->library))
         return 0;
     for (const ElfW(Phdr) *part = library->dlpi_phdr; part < library->dlpi_phdr + library->dlpi_phnum; part++) {
         if (part->p_type == PT_GNU_RELRO) {
@@ -239,10 +261,8 @@ static int redirect(struct dl_phdr_info *library, size_t size, void *path)
         for (uintptr_t at = 0; at < tables[table][1]; at += tables[table][2]) {
             const ElfW(Rel) *relocation = (void *)(tables[table][0] + at);
             const char *name = (char *)ADDRESS(DT_STRTAB) + symbols[SYMBOL_OF(relocation->r_info)].st_name;
-            if (!strcmp(name, "fuse_session_new"))
-                *(void **)(base + relocation->r_offset) = new_session;
-            if (!strcmp(name, "fuse_session_new_versioned"))
-                *(void **)(base + relocation->r_offset) = new_versioned_session;
+            if (!strcmp(name, wanted->name))
+                *(void **)(base + relocation->r_offset) = wanted->replacement;
         }
     mprotect((void *)sealed, sealed_end - sealed, PROT_READ);
     return 1;
@@ -250,9 +270,14 @@ static int redirect(struct dl_phdr_info *library, size_t size, void *path)
 
 void qunfs_hook(char *path_of_pyfuse3, struct current *notes, void (*tell)(int64_t, int64_t))
 {
+    Dl_info libfuse;
     plain_new = dlsym(RTLD_DEFAULT, "fuse_session_new");
     versioned_new = dlsym(RTLD_DEFAULT, "fuse_session_new_versioned");
     current = notes;
     interrupted = tell;
-    dl_iterate_phdr(redirect, path_of_pyfuse3);
+    dl_iterate_phdr(redirect, &(struct redirection){path_of_pyfuse3, "fuse_session_new", new_session});
+    dl_iterate_phdr(redirect,
+                    &(struct redirection){path_of_pyfuse3, "fuse_session_new_versioned", new_versioned_session});
+    if (dladdr(dlsym(RTLD_DEFAULT, "fuse_reply_err"), &libfuse))
+        dl_iterate_phdr(redirect, &(struct redirection){libfuse.dli_fname, "writev", write_reply});
 }
