@@ -31,7 +31,7 @@ class AttributeProcedures(Procedures):
         if row := self._row_here(object, cred):
             return GETATTR3res(nfsstat3.NFS3_OK, fattr3_of(object, row))
         reply = await self._query(cred, "attr.getattr", object)
-        return GETATTR3res(reply.status, reply.attributes(object))
+        return GETATTR3res(reply.status, self._attributes_with_root(cred, object, reply))
 
     async def setattr(
         self, cred: Credentials, object: nfs_fh3, new_attributes: sattr3, guard: int | None = None

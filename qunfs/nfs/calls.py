@@ -160,6 +160,8 @@ class Procedures:
         """Whether an update of an object waits for write-back.  Others see it late, so no belief is outlasted."""
         self._row_here: Callable[[int, Credentials], bytes | None] = getattr(core, "attributes_here", lambda *_: None)
         """This returns the attribute row of an object that is delegated to the core."""
+        self.on_root: Callable[[fattr3, Credentials, bytes], None] | None = None
+        """Called with each root of replicated contents that arrives, its file's attributes and the user who asked."""
         self._beliefs = Beliefs()
         self._full: dict[int, None] = {}
         """Directories last seen with NEAR_MAX subdirectories or more."""
@@ -200,6 +202,14 @@ class Procedures:
         """Finish an update that has given a name to an object."""
         if not self._is_queued(obj):
             await self._beliefs.outlast_type(directory, name, reply.attributes(obj))
+
+    def _attributes_with_root(self, cred: Credentials, obj: int, reply: Reply) -> fattr3 | None:
+        """Return the attributes in a reply to GETATTR or CONTENTS, and pass its root to ``on_root``."""
+        attributes = reply.attributes(obj)
+        # The replicas may still refuse a queued commit, so its root must not be cached.
+        if self.on_root and attributes and isinstance(reply.result, bytes) and not self._is_queued(obj):
+            self.on_root(attributes, cred, reply.result)
+        return attributes
 
     def _new_id(self, parent: int, is_directory: bool) -> tuple[int, bytes]:
         """An id and its nonce.  Files and the first few directories share their parent's preferred quorum."""

@@ -28,7 +28,9 @@ class ContentsProcedures(Procedures):
     async def contents(self, cred: Credentials, file: nfs_fh3) -> CONTENTSres:
         """The root, for those who may read the file."""
         reply = await self._query(cred, "attr.contents", file)
-        return CONTENTSres(reply.status, reply.attributes(file), reply.result if reply.ok else b"")
+        return CONTENTSres(
+            reply.status, self._attributes_with_root(cred, file, reply), reply.result if reply.ok else b""
+        )
 
     async def commit(
         self,

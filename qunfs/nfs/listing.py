@@ -89,8 +89,8 @@ class ListingProcedures(Procedures):
         if for_update:
             calls = [replace(call, for_update=True) for call in calls]
         answers = await self._query_all(calls) if calls else []
-        asked = {obj: parse_answer(answer.value).attributes(obj) for obj, answer in zip(order, answers, strict=True)}
-        return here | asked
+        replies = zip(order, [parse_answer(answer.value) for answer in answers], strict=True)
+        return here | {obj: self._attributes_with_root(cred, obj, reply) for obj, reply in replies}
 
     def batches(self, objects: Iterable[int]) -> list[list[int]]:
         """Objects in parts that :meth:`attributes_of` needs one round trip for."""

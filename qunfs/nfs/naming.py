@@ -4,6 +4,7 @@ Each is one query or one update.  CREATE goes on with what is there when the nam
 the id that goes: from the caller, or from a lookup before; the method compares, and tells the right one if it differs.
 """
 
+from collections.abc import Sequence
 from typing import Final
 
 from qunfs.nfs.calls import (
@@ -66,7 +67,9 @@ class NamingProcedures(Procedures):
                 return LOOKUP3res(reply.status, dir_attributes=attributes)
             obj = reply.result[0]
             if child.ok:
-                return LOOKUP3res(reply.status, obj, child.attributes(obj), reply.attributes(dir))
+                return LOOKUP3res(
+                    reply.status, obj, self._attributes_with_root(cred, obj, child), reply.attributes(dir)
+                )
             if _names_nothing(obj, missing):
                 return LOOKUP3res(nfsstat3.NFS3ERR_IO, dir_attributes=reply.attributes(dir))
         return LOOKUP3res(nfsstat3.NFS3ERR_JUKEBOX)
@@ -75,6 +78,22 @@ class NamingProcedures(Procedures):
         """LOOKUP without the attributes of what it finds."""
         reply = await self._query(cred, "dir.find", dir, name)
         return LOOKUP3res(reply.status, reply.result[0] if reply.ok else 0, None, reply.attributes(dir))
+
+    async def find_all(
+        self, cred: Credentials, names: Sequence[tuple[int, bytes]], last: tuple[int, bytes]
+    ) -> list[LOOKUP3res]:
+        """Look up names in directories that share a preferred quorum, in one message.
+
+        Only the result for ``last``, if that is among the names, can have the attributes of its object.
+        """
+        calls = [query_call(cred, "dir.lookup" if name == last else "dir.find", *name) for name in names]
+        results = []
+        for (directory, _), answer in zip(names, await self._query_all(calls), strict=True):
+            reply = parse_answer(answer.value)
+            obj = reply.result[0] if reply.ok else 0
+            found = self._attributes_with_root(cred, obj, parse_answer(answer.followed)) if answer.followed else None
+            results.append(LOOKUP3res(reply.status, obj, found, reply.attributes(directory)))
+        return results
 
     async def _lookup(self, cred: Credentials, dir: nfs_fh3, name: bytes) -> tuple[Reply, Reply]:
         """The directory's reply and the child's own; the child may be gone by the time that it is asked."""

@@ -8,7 +8,7 @@ from qunfs.objects.argument_types import Nothing, fields
 from qunfs.objects.attributes import parse_changes, set_attributes
 from qunfs.objects.codes import REPLICATED, ftype3, nfsstat3
 from qunfs.objects.invocation import Invocation, Node, Refusal, query, update
-from qunfs.objects.permissions import EXECUTE, READ, allows, is_owner, require_write
+from qunfs.objects.permissions import is_owner, may_have_root, require_write
 from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import ROOT_ROW, blocks_in
 from qunfs.protocol.model.operation import Operation
@@ -32,8 +32,8 @@ def contents(call: Invocation) -> bytes:
     """The root; empty if there is none."""
     node = call.node(call.only)
     root = _root_of(node)
-    if root:
-        _require_reader(call, node)
+    if root and not may_have_root(node.attributes, call.credentials):
+        raise Refusal(nfsstat3.NFS3ERR_ACCES)
     return root
 
 
@@ -107,13 +107,6 @@ def is_root(root: bytes, size: int) -> bool:
 
 def _root_of(node: Node) -> bytes:
     return node.view.get(ROOT_ROW) or b""
-
-
-def _require_reader(call: Invocation, node: Node) -> None:
-    """Who has the root has the bytes.  To run a program is to read it (RFC 1813, section 4.4)."""
-    attributes, cred = node.attributes, call.credentials
-    if not (is_owner(cred, attributes) or allows(attributes, cred, READ) or allows(attributes, cred, EXECUTE)):
-        raise Refusal(nfsstat3.NFS3ERR_ACCES)
 
 
 def _require_unchanged(node: Node, root: bytes, size: int) -> None:

@@ -57,6 +57,14 @@ def allows(attributes: Attributes, cred: Credentials, wanted: int) -> bool:
     return granted(attributes.mode, attributes.uid, attributes.gid, cred) & wanted == wanted
 
 
+def may_have_root(attributes: Attributes, cred: Credentials) -> bool:
+    """Return whether a user may learn the root of a file's contents, which gives access to its bytes.
+
+    Running a program counts as reading it (RFC 1813, section 4.4).
+    """
+    return is_owner(cred, attributes) or allows(attributes, cred, READ) or allows(attributes, cred, EXECUTE)
+
+
 def require(attributes: Attributes, cred: Credentials, wanted: int) -> None:
     """Refuse with ACCES unless the mode bits grant all of ``wanted``."""
     if not allows(attributes, cred, wanted):

@@ -40,6 +40,12 @@ class Contents(ABC):
     async def fetch(self, file: OpenFile, who: Credentials) -> None:
         """Learn from the replicas what the file is now."""
 
+    def use_cached(self, _file: OpenFile, _who: Credentials, attributes: fattr3, asked: float, /) -> bool:
+        """Try to use cached attributes in place of :meth:`fetch`, and return whether they suffice."""
+        if suffices := attributes.store == self._store.identity:  # No other mount writes these contents.
+            self._files.learn(attributes, asked)
+        return suffices
+
     async def know(self, file: OpenFile, who: Credentials) -> None:
         """Have attributes of a file that are not older than the attribute time-out."""
         if cached := self._files.cached(file.object):

@@ -133,8 +133,11 @@ class ReplicatedContents(Contents):
             if not file.removed:  # by this mount, meanwhile
                 raise
 
+    def use_cached(self, file: OpenFile, who: Credentials, attributes: fattr3, asked: float, /) -> bool:
+        return self._roots.use_cached(file, who, attributes, asked) or super().use_cached(file, who, attributes, asked)
+
     async def know(self, file: OpenFile, who: Credentials) -> None:
-        await self.fetch(file, who)  # A root is never cached.
+        await self.fetch(file, who)  # Only an open may use a cached root.
 
     def may_be_outdated(self, file: OpenFile) -> bool:
         return is_replicated(file) and (root_ctime(file) != file.known.ctime or not self._files.cached(file.object))

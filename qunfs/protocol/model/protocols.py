@@ -14,6 +14,8 @@ HEARTBEATS: Final = 14
 """The protocol that added heartbeats to leases."""
 MIRRORS: Final = 14
 """The protocol that added holds and row differences, and opened change lists to admin clients."""
+ROOTS_IN_GETATTR: Final = 14
+"""The protocol from which GETATTR also returns the root of a file's contents."""
 PROTOCOL: Final = 14
 """This is the newest protocol that this release speaks."""
 OLDEST: Final = FIRST if PROTOCOL <= HEARTBEATS else PROTOCOL - 1

@@ -3,7 +3,7 @@
 from qunfs.blocks import pieces, tree
 from qunfs.blocks.patch import runs_of
 from qunfs.delegation import stand_in
-from qunfs.objects import contents, naming, notes, rename
+from qunfs.objects import contents, naming, notes, permissions, rename
 from qunfs.vfs import roots
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -49,7 +49,7 @@ def roots_are_gathered() -> None:
 @mutant("only readers get the root", WHERE, f"{TESTS}::test_only_readers_get_the_root")
 def everybody_gets_the_root() -> None:
     """Any client reads any file."""
-    returns(contents._require_reader, None)
+    returns(permissions.may_have_root, True, inside=contents.contents)
 
 
 @mutant("a busy writer pauses", WHERE, f"{TESTS}::test_a_busy_writer_does_not_starve_another")

@@ -1,0 +1,64 @@
+"""What only a real kernel shows of opens: that their paths can be read, and that lookups run in parallel."""
+
+import ctypes
+import mmap
+import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import trio
+
+from qunfs.fuse_client import purposes
+from tests.fuse.conftest import needs_calls
+from tests.support.programs import PATIENCE_S, eventually
+
+
+def open_call(address):
+    return max(purposes._FLAGS_AT, key=int) + b" 0xffffff9c %#x 0x0 0x0" % address
+
+
+@pytest.mark.parametrize("before_page_end", [2000, 5, 1])
+def test_a_path_is_read_from_memory_also_across_pages(before_page_end):
+    path, start = b"some/long/path", mmap.PAGESIZE - before_page_end
+    memory = mmap.mmap(-1, 2 * mmap.PAGESIZE)
+    memory[start : start + len(path)] = path
+    address = ctypes.addressof(ctypes.c_char.from_buffer(memory)) + start
+    assert trio.run(purposes.path_of_open, threading.get_native_id(), open_call(address)) == path
+
+
+@pytest.mark.parametrize("address", [0, (1 << 64) - 8])
+def test_a_bad_address_gives_no_path(address):
+    assert trio.run(purposes.path_of_open, threading.get_native_id(), open_call(address)) == b""
+
+
+@needs_calls
+def test_the_components_of_an_open_are_asked_for_together(mounter, namespace):
+    """Nothing is answered, so only queries that wait for no earlier one can arrive."""
+    mount = mounter(namespace, "m", "attr_timeout=1000", "entry_timeout=0.000001")
+    path = mount.path / "a" / "b" / "c" / "d" / "f"
+    path.parent.mkdir(parents=True)
+    path.write_text("text")
+    namespace.hold(answers_only=True)
+    before = namespace.calls()
+    with ThreadPoolExecutor() as pool:
+        try:
+            reading = pool.submit(path.read_text)
+            eventually(lambda: sum(namespace.calls().values()) >= sum(before.values()) + 5)
+            assert namespace.calls()["dir.find"] == before.get("dir.find", 0) + 4
+        finally:
+            namespace.go_on()
+        assert reading.result(PATIENCE_S) == "text"
+
+
+def test_lookups_in_one_directory_run_in_parallel(frozen, namespace):
+    os.stat(frozen.path)
+    namespace.hold()
+    before = namespace.asked()
+    with ThreadPoolExecutor(4) as pool:
+        try:
+            found = pool.map(os.path.exists, [frozen.path / f"f{number}" for number in range(4)])
+            eventually(lambda: namespace.asked() >= before + 4)
+        finally:
+            namespace.go_on()
+        assert not any(found)

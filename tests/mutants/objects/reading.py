@@ -1,0 +1,37 @@
+"""Opens that use too old an answer."""
+
+from qunfs.fuse_client import path_resolver
+from qunfs.objects import attributes, permissions
+from qunfs.vfs import inodes
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import returns, wrap
+
+WHERE = "docs/internals/file-layer.md, reading"
+TESTS = "tests/fuse/test_reading.py"
+
+
+@mutant("GETATTR gives the root only to readers", WHERE, f"{TESTS}::test_only_readers_get_a_root_with_the_attributes")
+def getattr_gives_everybody_the_root() -> None:
+    """Any client reads any file that it can look up."""
+    returns(permissions.may_have_root, True, inside=attributes.getattr_)
+
+
+@mutant("a cached root belongs to one ctime", WHERE, f"{TESTS}::test_a_root_is_not_used_with_newer_attributes")
+def roots_outlive_their_ctime() -> None:
+    """An open reads old bytes under new attributes."""
+
+    def root_of(real, table, seen, who):
+        cached = table.use(seen.fileid).root
+        return real(table, seen._replace(ctime=cached[0]) if cached else seen, who)
+
+    wrap(inodes.Inodes.root_of, root_of)
+
+
+@mutant(
+    "a path is resolved at once only below unchanged directories",
+    WHERE,
+    f"{TESTS}::test_an_open_never_sees_a_directory_as_it_was_before_it_came_back",
+)
+def paths_lead_through_changed_directories() -> None:
+    """An open reads a version of a file that never had its path."""
+    returns(path_resolver._is_unchanged, True)
