@@ -14,7 +14,7 @@ from qunfs.fuse_client.binding.attributes import entry_attributes, times_set_to_
 from qunfs.fuse_client.binding.handlers import Change
 from qunfs.fuse_client.callers import SUPERUSER, CredentialCache, owns_by_capability
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import SET_TO_CLIENT_TIME, SETXATTRres, fattr3, nfsstat3, sattr3, time_how
+from qunfs.nfs.types import SET_TO_CLIENT_TIME, SETXATTRres, fattr3, ftype3, nfsstat3, sattr3, time_how
 from qunfs.objects.codes import TIME_MAX, TIME_MIN
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import StatusError
@@ -25,6 +25,7 @@ from qunfs.vfs.open_file import Handle, OpenFile
 
 SET_ID: Final = stat.S_ISUID | stat.S_ISGID
 _ATTEMPTS: Final = 256
+_DIRECTORY: Final = ftype3.NF3DIR
 
 _XATTR_SPACES: Final = (b"user.", b"trusted.")
 """Only these namespaces reach the service.  The kernel asks for security.capability at every write(2)."""
@@ -54,8 +55,10 @@ class AttributeReader:
 
     def entry(self, attributes: fattr3, asked: float, entry_timeout: float = 0.0) -> pyfuse3.EntryAttributes:
         """Return the kernel's entry for an object, with local changes and what is left of the attribute time-out."""
-        seen = self._files.with_true_use(self._files.seen_here(attributes))
-        may_keep = self._files.kernel.answered(seen.fileid, seen.size, self._files.find)
+        seen, may_keep = self._files.seen_here(attributes), True
+        if seen.type is not _DIRECTORY:
+            seen = self._files.with_true_use(seen)
+            may_keep = self._files.kernel.answered(seen.fileid, seen.size, self._files.find)
         return entry_attributes(seen, self._inodes.left(asked) if may_keep else 0.0, entry_timeout)
 
     def learn(self, attributes: fattr3 | None, asked: float) -> fattr3:
