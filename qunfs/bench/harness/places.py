@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from qunfs.bench.harness.document import FOREIGN_MAX, HEALTHY, WITHOUT_SERVERS, Figures
 from qunfs.bench.harness.mounting import NoServers, mounted_with, passed_through, passthrough_directories
+from qunfs.bench.harness.processor import children
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.rounds import set_ratio
 from qunfs.bench.harness.runs import Servers, Strike
@@ -30,6 +31,8 @@ class Place:
     """Mounts it afresh for a block, which is given the processes that serve it."""
     trial: Callable[[Callable[[Strike], Figures]], Figures] = lambda measure: measure(contextlib.nullcontext)
     """Has the record of one run made, with this place's fault."""
+    pids: Sequence[int] = ()
+    """Processes that, with their descendants, serve it all the time, besides those of ``servers``."""
 
 
 def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> list[Place]:
@@ -84,9 +87,17 @@ def _as_it_is(name: str, directory: Path, **more: object) -> Place:
     return Place(made, directory, NoServers(), lambda: contextlib.nullcontext(()))
 
 
+def processes_behind(places: Sequence[Place]) -> list[int]:
+    """Return the lasting processes of all contestants.  Their background work does not count as a disturbance."""
+    found = list({pid for place in places for pid in (*place.servers.pids(), *place.pids) if pid})
+    for pid in found:
+        found += [child for child in children(pid) if child not in found]
+    return found
+
+
 def judged(place: Place, run: Figures) -> Figures:
-    """A rival's processes cannot be told from other people's, so only the hypervisor counts as disturbing it."""
-    if not place.configuration.get("rival"):
+    """Count only the hypervisor as disturbing a rival whose processes cannot be told from other people's."""
+    if place.pids or not place.configuration.get("rival"):
         return run
     return {**run, "foreign_cpu": run["stolen_cpu"], "disturbed": run["stolen_cpu"] > FOREIGN_MAX}
 
@@ -102,7 +113,7 @@ def conditions_of(one: Mapping[str, Any]) -> str:
 def name_of(one: Mapping[str, Any]) -> str:
     """Where a record was measured."""
     if one["b"] is None:
-        return str(one["variant"])
+        return f"{one['variant']}{conditions_of(one)}"
     return f"b={one['b']} {one['durability']}{conditions_of(one)}: {one['variant']}"
 
 
@@ -118,8 +129,11 @@ def set_shares(configurations: Sequence[Figures], runs: Sequence[Figures]) -> No
     turns = list(zip(configurations, runs, strict=True))
     for ours, run in turns:
         for theirs, other in turns:
-            if ours["b"] is None or theirs == ours:
+            are_rivals = ours.get("rival") and theirs.get("rival")
+            if (ours["b"] is None and not are_rivals) or theirs == ours:
                 continue
+            if theirs["b"] is None and theirs.get("delay_ms") not in (None, ours.get("delay_ms")):
+                continue  # a rival behind another delay
             likes = [name for name, change in easier.items() if theirs == ours | change]
             for name in [theirs["variant"]] if theirs["b"] is None else likes:
                 pairs = zip((run, *run.get("parts", ())), (other, *other.get("parts", ())), strict=True)

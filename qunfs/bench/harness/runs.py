@@ -71,7 +71,7 @@ def look(pids: Sequence[int], told: Sequence[Counters | None], others: Sequence[
     ``others``: processes besides the servers and this one that belong to the measurement.
     """
     block_servers = [child for pid in pids for child in children(pid)]
-    return Look(moment([*pids, *block_servers, *others]), look_at(pids, told))
+    return Look(moment({*pids, *block_servers, *others}), look_at(pids, told))
 
 
 class Window:

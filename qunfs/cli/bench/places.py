@@ -1,10 +1,11 @@
 """Where ``work`` and ``postmark`` run, as their options say: on clusters, and in rivals' directories."""
 
 import contextlib
+import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
-from itertools import product
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import chain, product
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -128,13 +129,36 @@ def rivals_of(texts: Sequence[str] | None) -> dict[str, Path]:
     return found
 
 
+def by_rival(flag: str, texts: Sequence[str] | None, names: Collection[str]) -> dict[str, str]:
+    """Parse an option that says something about rivals, as NAME=VALUE.  Raises typer.BadParameter."""
+    found: dict[str, str] = {}
+    for text in texts or ():
+        name, _, value = text.partition("=")
+        if name not in names or name in found or not value:
+            raise typer.BadParameter(f"{flag} {text}: give the name of a --rival once, then = and a value")
+        found[name] = value
+    return found
+
+
+def pids_of(texts: Sequence[str] | None, names: Collection[str]) -> dict[str, list[int]]:
+    """Parse --rival-pids.  Raises typer.BadParameter."""
+    found = {name: value.split(",") for name, value in by_rival("--rival-pids", texts, names).items()}
+    for pid in chain(*found.values()):
+        if not pid.isdecimal() or not os.path.exists(f"/proc/{pid}"):
+            raise typer.BadParameter(f"--rival-pids: {pid!r} is not the id of a running process")
+    return {name: list(map(int, pids)) for name, pids in found.items()}
+
+
 @contextlib.contextmanager
-def rivals(directories: Mapping[str, Path]) -> "Iterator[list[Place]]":
+def rivals(directories: Mapping[str, Path], pids: Mapping[str, Sequence[int]] | None = None) -> "Iterator[list[Place]]":
     """Make a scratch directory in each rival's directory for the block.  Raises LocalError."""
     from qunfs.bench.harness.places import rival
 
     with contextlib.ExitStack() as stack:
-        yield [stack.enter_context(rival(name, directory)) for name, directory in directories.items()]
+        yield [
+            replace(stack.enter_context(rival(name, directory)), pids=(pids or {}).get(name, ()))
+            for name, directory in directories.items()
+        ]
 
 
 def share_columns(records: Sequence[Figures]) -> list[Column]:

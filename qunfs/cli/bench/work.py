@@ -1,6 +1,9 @@
 """``qunfs bench work``: tar, find, git, make, rsync and rm, beside a passthrough."""
 
-from typing import Annotated, Any, Final
+import contextlib
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
@@ -26,7 +29,11 @@ from qunfs.cli.bench.options import (
 )
 from qunfs.cli.bench.output import Figures, View, field, number, sink
 from qunfs.cli.bench.places import OF_ASYNC as OF_ASYNC
+from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability
+
+if TYPE_CHECKING:
+    from qunfs.bench.workloads.work.reading import Reader, ReadingJob
 
 
 def work(
@@ -56,6 +63,22 @@ def work(
     client: ClientOption = None,
     faulty: FaultyOption = None,
     under: UnderOption = None,
+    reading: Annotated[
+        bool, typer.Option("--reading", help="Measure reading a tree that another mount wrote.")
+    ] = False,
+    rival_mount: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME=COMMAND", help="For --reading: a shell command that mounts that rival's DIR at $MOUNTPOINT."
+        ),
+    ] = None,
+    rival_pids: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME=PIDS",
+            help="That rival's processes, such as 71,85. They and their descendants disturb no run.",
+        ),
+    ] = None,
 ) -> None:
     """Run everyday programs on a tree of files.
 
@@ -66,12 +89,17 @@ def work(
     removes the tree with what git-commit has added; untars unpacks eight trees in a row, and untars-at-once side by
     side; postmark is a whole run of PostMark; cold-ls, cold-git-status and cold-rm each follow a remount.
 
+    With --reading, one mount writes the tree, with replicated contents, and fresh mounts read it.  The steps are then
+    random, grep, tar, random-again, git-status and imports.  It also times a warm open and counts stale ones.  Each
+    rival needs a --rival-mount.  Here --delay applies to the rivals too, and needs root.
+
     \b
     Example:
       qunfs bench work --also nocto --repeat 5 --json work.json --plot plots
       qunfs bench work --steps untar --durability async --durability sync
       qunfs bench work --steps untar --also writeback --delay 0 --delay 10
       qunfs bench work --steps untar,git-commit,rm-all,postmark --cluster c --rival nfs=/mnt/nfs
+      qunfs bench work --reading --entries 150 --delay 1 --also nocto
 
     Exit codes: 0 measured and the results are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
@@ -79,10 +107,14 @@ def work(
     from qunfs.bench.harness.mounting import variants_of
     from qunfs.bench.harness.places import name_of, yardsticks
     from qunfs.bench.system import interruptible, temporary_directory
+    from qunfs.bench.workloads.work.reading import Reader, ReadingJob, read_in_turns
     from qunfs.bench.workloads.work.steps import NAMES, ON_REQUEST, Job, steps_for
     from qunfs.bench.workloads.work.turns import in_turns
     from qunfs.host.fuse_checks import require_fuse
 
+    others = places.rivals_of(rival)
+    commands, pids = places.by_rival("--rival-mount", rival_mount, others), places.pids_of(rival_pids, others)
+    _check_reading(context, reading, others, commands)
     names = chosen(steps, (*NAMES, *(step.name for step in ON_REQUEST)), "step") if steps else NAMES
     if "rm-all" in names and (cold := [step.name for step in steps_for(names) if step.cold]):
         raise typer.BadParameter(f"rm-all leaves nothing for {cold[0]}: leave out one of them")
@@ -91,21 +123,67 @@ def work(
     refuse_beside_cluster(context)
     struck = faults_of(faults, faulty, under)
     clusters = places.Clusters(durability, contents, delay, cluster, client, place, faulty, struck)
-    others = places.rivals_of(rival)
     variants = variants_of(also or (), f"attr_timeout={timeout},entry_timeout={timeout}")
     require_fuse()
     with interruptible(), sink(json_to, plot_to) as out, View() as view:
         records: list[dict[str, Any]] = []
-        with places.rivals(others) as rivals, temporary_directory(place) as scratch:
+        with places.rivals(others, pids) as rivals, temporary_directory(place) as scratch:
             view.step("generating the tree and the expected results")
-            job = Job(scratch / "source", names, entries, seed, (files, transactions))
-            beside = yardsticks(scratch, timeout) + rivals
-            for b in faults:
-                with places.mounts(clusters, b, variants, view, with_waits=True) as ours:
-                    records += in_turns(job, ours + beside, repeat, attempts, view.step, view.progress)
+            if reading:
+                tree = ReadingJob(scratch / "source", entries, seed)
+                theirs = [Reader(one, commands[name]) for name, one in zip(others, rivals, strict=True)]
+                for one in rivals:
+                    tree.write(one.root)
+                for b in faults:
+                    with _readers(tree, clusters, b, variants, theirs, view) as readers:
+                        records += read_in_turns(tree, readers, repeat, attempts, view.step, view.progress)
+            else:
+                job = Job(scratch / "source", names, entries, seed, (files, transactions))
+                beside = yardsticks(scratch, timeout) + rivals
+                for b in faults:
+                    with places.mounts(clusters, b, variants, view, with_waits=True) as ours:
+                        records += in_turns(job, ours + beside, repeat, attempts, view.step, view.progress)
         records = [{**one, "kernel_timeout_s": timeout} for one in records]
         rows = [{**row, "where": name_of(one)} for one in records for row in _rows(one)]
-        out.finish(document("work", records), (*COLUMNS, *places.share_columns(records)), view, plot_to, rows)
+        columns = (*(_READING_COLUMNS if reading else COLUMNS), *places.share_columns(records))
+        out.finish(document("work", records), columns, view, plot_to, rows)
+
+
+def _check_reading(context: typer.Context, reading: bool, rivals: Collection[str], commands: Collection[str]) -> None:
+    """Raise typer.BadParameter for options that do not go with --reading, or that need it."""
+    if not reading:
+        if commands:
+            raise typer.BadParameter("--rival-mount is for --reading: give that too")
+    elif flags := given_of(context, ["steps", "files", "transactions", "contents", "cluster", "under", "plot_to"]):
+        raise typer.BadParameter(f"--reading does not take {flags[0]}: leave it out")
+    elif lacking := [name for name in rivals if name not in commands]:
+        raise typer.BadParameter(f"--reading must mount each rival afresh: give --rival-mount {lacking[0]}=COMMAND")
+
+
+@contextlib.contextmanager
+def _readers(
+    job: "ReadingJob",
+    clusters: places.Clusters,
+    b: int,
+    variants: Mapping[str, str],
+    rivals: "Sequence[Reader]",
+    view: View,
+) -> "Iterator[list[Reader]]":
+    """Start the clusters and the delay lines, and yield every contestant at every delay.  Raises LocalError."""
+    from qunfs.bench.workloads.work.line import delay_line
+    from qunfs.bench.workloads.work.reading import readers_of
+    from qunfs.daemons.mount_options import parse_options, typed_options
+
+    for options in variants.values():  # so that a misspelt one costs no run
+        typed_options(parse_options([options]))
+    with contextlib.ExitStack() as stack:
+        lines = {ms: stack.enter_context(delay_line(ms)) for ms in dict.fromkeys(clusters.delays_ms or ())}
+        ours = []
+        for starting in replace(clusters, contents=[Contents.REPLICATED], delays_ms=None).systems(b, view):
+            system = stack.enter_context(starting)
+            view.step("writing the tree")
+            ours += stack.enter_context(readers_of(system, job, variants))
+        yield [reader.at(ms, lines.get(ms)) for ms in lines or [0] for reader in (*ours, *rivals)]
 
 
 def _rows(one: Figures) -> list[Figures]:
@@ -124,4 +202,10 @@ COLUMNS: Final = (
     ("trips/entry", field("round_trips_per_op", digits=2)),
     ("of passthrough", field("share_of_passthrough", digits=2)),
     ("of directory", field("share_of_directory", digits=3)),
+)
+_READING_COLUMNS: Final = (
+    *COLUMNS[:4],
+    ("mount's CPU, s", field("mount_cpu_s")),
+    ("trips/open", field("open_round_trips", digits=1)),
+    ("stale opens", field("stale_opens", digits=0)),
 )

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import ClassVar, Final
 
 from qunfs.bench.workloads.postmark import postmark_trace
 from qunfs.bench.workloads.work import shell, tree
@@ -32,12 +32,12 @@ class Step:
     """The directory that it takes away, with the results of earlier steps in it."""
 
 
-_UNTAR: Final = 'tar -xf "$SOURCE/tree.tar"'
+UNTAR: Final = 'tar -xf "$SOURCE/tree.tar"'
 _TOPS: Final = "for n in 1 2 3 4 5 6 7 8; do mkdir -p {}/$n; done"
-_UNTARS: Final = f"for top in {{}}/*; do {_UNTAR} -C $top || echo failed {{}} done; wait"
+_UNTARS: Final = f"for top in {{}}/*; do {UNTAR} -C $top || echo failed {{}} done; wait"
 _MD5SUM: Final = "find tree/lib -type f -exec md5sum {} +"
 _FIND: Final = r"find tree/lib -type f -printf '%p %s %m %T@\n' -o -printf '%p %m %T@\n'"
-_COMMIT: Final = (
+COMMIT: Final = (
     "cd tree && git init -q && git add . && "
     "git -c user.name=qunfs -c user.email=qunfs@example.org -c maintenance.auto=false -c gc.auto=0 commit -qm tree && "
     "git rev-parse 'HEAD^{tree}'"
@@ -47,16 +47,16 @@ _LS: Final = "ls -lR tree/lib | grep ^- | tr -s ' ' | cut -d ' ' -f 1,5,9"
 _RSYNC: Final = 'rsync -a --itemize-changes "$SOURCE/tree/lib/" copy'
 
 STEPS: Final = (
-    Step("untar", ("tar",), _UNTAR, result="tree/lib"),
+    Step("untar", ("tar",), UNTAR, result="tree/lib"),
     Step("find", ("find",), _FIND, ("untar",)),
     Step("md5sum", ("find", "md5sum"), _MD5SUM, ("untar",)),
-    Step("git-commit", ("git",), _COMMIT, ("untar",)),
+    Step("git-commit", ("git",), COMMIT, ("untar",)),
     Step("git-clone", ("git",), 'git clone -q --no-local "$SOURCE/tree" clone', result="clone/lib"),
     Step("git-status", ("git",), _STATUS, ("untar", "git-commit")),
     Step("make", ("make",), 'make -s -j2 -f "$SOURCE/Makefile"', ("untar",), "mkdir build", "build"),
     Step("rsync", ("rsync",), _RSYNC, result="copy"),
     Step("rsync-again", ("rsync",), _RSYNC, ("rsync",)),
-    Step("rm", ("rm",), "rm -rf old/tree", before=f"mkdir old && {_UNTAR} -C old", result="old"),
+    Step("rm", ("rm",), "rm -rf old/tree", before=f"mkdir old && {UNTAR} -C old", result="old"),
     Step("cold-read", ("find", "md5sum"), _MD5SUM, ("untar",), cold=True),
 )
 NAMES: Final = tuple(step.name for step in STEPS)
@@ -92,15 +92,18 @@ ON_REQUEST: Final = (
 FILES_PER_TARGET: Final = 8
 
 
-def steps_for(names: Collection[str]) -> list[Step]:
+def steps_for(names: Collection[str], steps: Sequence[Step] = (*STEPS, *ON_REQUEST)) -> list[Step]:
     """These steps and those that they need, in the order in which they run."""
-    steps = (*STEPS, *ON_REQUEST)
     needed = {name for step in steps if step.name in names for name in (step.name, *step.needs)}
     return [step for step in steps if step.name in needed]
 
 
 class Job:
     """The steps' input in ``source``, and their results in an ordinary directory.  Making one raises LocalError."""
+
+    known: ClassVar[Sequence[Step]] = (*STEPS, *ON_REQUEST)
+    writes: ClassVar[bool] = True
+    """Whether a step must wait for its changes to be synced."""
 
     def __init__(
         self,
@@ -111,7 +114,7 @@ class Job:
         postmark: tuple[int, int] = POSTMARK_SIZE,
     ) -> None:
         self.source, self.measured, self.entries, self.seed = source, measured, entries, seed
-        self.steps = steps_for(measured)
+        self.steps = steps_for(measured, self.known)
         self.postmark = {"files": postmark[0], "transactions": postmark[1]} if "postmark" in measured else {}
         """Its size, if it runs."""
         if self.postmark:
@@ -144,7 +147,7 @@ class Job:
         (self.source / "rows.py").write_text(_ROWS.format(self.entries))
         self.run("tar --sort=name -cf tree.tar tree", self.source)
         if "git-clone" in self.measured:
-            self.run(f"{_COMMIT} && git repack -adq --window=0", self.source)
+            self.run(f"{COMMIT} && git repack -adq --window=0", self.source)
 
     def run(self, command: str, top: Path) -> list[str]:
         """What a command prints, if there is one.  Raises LocalError when it fails."""

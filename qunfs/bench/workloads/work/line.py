@@ -1,0 +1,106 @@
+"""A network namespace that reaches this machine through a delay line.
+
+``python -m qunfs.bench.workloads.work.line MS`` joins a new namespace to the current one with two tun devices, and
+holds each packet for half of MS.  Programs in there find this machine's servers at their usual addresses, 127.0.0.1
+included, so any file system can be mounted at a distance.  Devices and routes disappear with the process.  Not every
+kernel has netem, so the packets pass through user space.
+"""
+
+import contextlib
+import fcntl
+import os
+import secrets
+import select
+import struct
+import subprocess
+import sys
+import time
+from collections import deque
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from qunfs.bench.workloads.nfs_server import libc
+from qunfs.protocol.model.errors import LocalError
+
+_READY: Final = "ready"
+_TUNSETIFF: Final = 0x400454CA
+_IFF_TUN_NO_PI: Final = 0x1001
+_CLONE_NEWNET: Final = 0x40000000
+_MTU: Final = 60_000
+"""Large packets keep the line's own processor time low."""
+
+
+@contextlib.contextmanager
+def delay_line(round_trip_ms: float) -> Iterator[int]:
+    """Run a line for the block, and yield its process id.  Raises LocalError."""
+    if os.geteuid() != 0:
+        raise LocalError("--reading with --delay makes a network namespace: run it as root, or leave out --delay")
+    with subprocess.Popen(
+        [sys.executable, "-m", __name__, str(round_trip_ms)],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        start_new_session=True,
+    ) as child:
+        assert child.stdout is not None
+        if (said := child.stdout.readline().strip()) != _READY:
+            raise LocalError(f"cannot set up the delay, which needs /dev/net/tun and iproute2: {said}")
+        yield child.pid
+
+
+def behind(line: int) -> list[str]:
+    """Return the prefix that runs a command at the far end of a line."""
+    return ["nsenter", f"--net=/proc/{line}/ns/net"]
+
+
+def _device(name: str, *commands: str) -> int:
+    """Create a tun device, configure it with ``ip`` commands, and return its descriptor."""
+    tun = os.open("/dev/net/tun", os.O_RDWR)
+    fcntl.ioctl(tun, _TUNSETIFF, struct.pack("16sH22x", name.encode(), _IFF_TUN_NO_PI))
+    Path(f"/proc/sys/net/ipv4/conf/{name}/route_localnet").write_text("1")
+    for command in (f"link set mtu {_MTU} txqueuelen 10000 up", *commands):
+        subprocess.run(["ip", *command.split(), "dev", name], check=True)
+    return tun
+
+
+def _connect() -> tuple[int, int]:
+    """Move this process to a new namespace, and return the devices at both ends."""
+    # 198.18.0.0/15 is reserved for benchmarks.  The random part lets several lines coexist.
+    high, low = secrets.randbelow(256), 1 + secrets.randbelow(254)
+    name, address = f"qunfs-{high}-{low}", f"198.18.{high}.{low}"
+    near = _device(name, f"route add {address}")
+    libc.call("unshare", _CLONE_NEWNET)
+    # Loopback stays down so that 127.0.0.1 is routed over the line, but some clients must still bind to it.
+    Path("/proc/sys/net/ipv4/ip_nonlocal_bind").write_text("1")
+    return near, _device(name, f"address add {address}", "route add default")
+
+
+def forward(near: int, far: int, one_way_s: float, stop: int) -> None:
+    """Pass packets between two descriptors, in order and late, until ``stop`` becomes readable."""
+    under_way: deque[tuple[float, int, bytes]] = deque()
+    while True:
+        wait_s = max(0.0, under_way[0][0] - time.monotonic()) if under_way else None
+        for source in select.select([near, far, stop], [], [], wait_s)[0]:  # poll would round to milliseconds
+            if source == stop:
+                return
+            under_way.append((time.monotonic() + one_way_s, far if source == near else near, os.read(source, _MTU)))
+        while under_way and under_way[0][0] <= time.monotonic():
+            os.write(*under_way.popleft()[1:])
+
+
+def main(round_trip_ms: str) -> None:
+    """Run a line until standard input ends."""
+    try:
+        near, far = _connect()
+    except (OSError, subprocess.CalledProcessError) as error:
+        sys.exit(str(error))
+    with contextlib.suppress(OSError):
+        Path("/proc/self/timerslack_ns").write_text("1")  # the default would add 50 microseconds each way
+    print(_READY, flush=True)
+    forward(near, far, float(round_trip_ms) / 2000, sys.stdin.fileno())
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

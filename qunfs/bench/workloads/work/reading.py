@@ -1,0 +1,215 @@
+"""Reading a tree that another mount has written.
+
+Every contestant has a writer's mount, which stays, and a command that makes a reader's mount.  Ours and the rivals' are
+run in the same way, and behind the same line if there is a delay.
+"""
+
+import contextlib
+import os
+import shlex
+import subprocess
+import sys
+import sysconfig
+import tempfile
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from random import Random
+from statistics import median
+from typing import Final
+
+from qunfs.bench.harness.document import Figures, record, significant
+from qunfs.bench.harness.mounting import mounted_with
+from qunfs.bench.harness.places import Place, mounts_of, name_of, processes_behind
+from qunfs.bench.harness.replicas import observed
+from qunfs.bench.harness.runs import Tell
+from qunfs.bench.system import System, command_line, processes_of, scratch_name, temporary_directory
+from qunfs.bench.workloads.work.line import behind
+from qunfs.bench.workloads.work.steps import COMMIT, UNTAR, Job, Step
+from qunfs.bench.workloads.work.turns import measure, take_turns, whole
+from qunfs.cluster.model import TCP_ONLY
+from qunfs.host import mounts
+from qunfs.protocol.model.errors import LocalError
+
+OPENS: Final = 20
+"""Opens that each follow a change by the writer."""
+
+_EXPIRY_S: Final = 1.1
+"""Longer than the second for which mounts cache names and attributes by default."""
+_WARM_OPENS: Final = 9
+_BETWEEN_OPENS_S: Final = 0.13
+"""Longer than a mount trusts a directory.  All warm opens together span an expiry of the kernel's caches."""
+_MOUNT_SECONDS_MAX: Final = 120.0
+
+_DEEP: Final = "a/b/c/file"
+"""With the scratch directory, it is four directories deep."""
+_NOTE: Final = "note"
+_LIBRARY: Final = shlex.quote(sysconfig.get_path("stdlib"))
+_FILL: Final = (
+    f'{UNTAR} && cp -R "$SOURCE/tree/.git" tree && git -C tree status --porcelain && '  # that refreshes the index
+    f"mkdir -p py $(dirname {_DEEP}) && echo deep >{_DEEP} && echo >{_NOTE} && "
+    f"for name in asyncio json logging; do cp -RL --preserve=timestamps {_LIBRARY}/$name py || exit; done"
+)
+_RANDOM: Final = 'xargs cat <"$SOURCE/order" | md5sum'
+_IMPORTS: Final = "import asyncio, json, os; print(os.path.relpath(asyncio.__file__), os.path.relpath(json.__file__))"
+
+_WRITE: Final = Step("write", ("tar", "git", "cp"), _FILL)
+_MOUNTS: Final = (
+    (Step("random", ("xargs", "md5sum"), _RANDOM),),
+    (
+        Step("grep", ("grep",), "grep -rc name_7 tree/lib"),
+        Step("tar", ("tar",), "tar -cf - tree/lib | wc -c"),
+        Step("random-again", ("xargs", "md5sum"), _RANDOM),
+        Step("git-status", ("git",), "git --no-optional-locks -C tree status --porcelain"),
+        Step("imports", (), f"PYTHONPATH=py {shlex.quote(sys.executable)} -S -B -c '{_IMPORTS}'"),
+    ),
+)
+"""The steps of each fresh mount."""
+_AFTER_EXPIRY: Final = ("tar", "git-status")
+
+
+class ReadingJob(Job):
+    """The input of the reading steps, and what they print in an ordinary directory."""
+
+    known = (_WRITE, *(step for steps in _MOUNTS for step in steps))
+    writes = False
+
+    def __init__(self, source: Path, entries: int, seed: int) -> None:
+        super().__init__(source, [step.name for step in self.known], entries, seed)
+
+    def _make_input(self) -> None:
+        super()._make_input()
+        files = sorted(path for path in (self.source / "tree").rglob("*") if path.is_file())
+        Random(self.seed).shuffle(files)  # noqa: S311 - it must be repeatable
+        (self.source / "order").write_text("".join(f"{path.relative_to(self.source)}\n" for path in files))
+        self.run(f"{COMMIT} && git repack -adq --window=0", self.source)
+
+    def write(self, top: Path) -> None:
+        """Put everything that the readers need into an empty directory.  Raises LocalError."""
+        self.check_output(_WRITE, self.run(_WRITE.command, top))
+
+
+@dataclass(frozen=True, slots=True)
+class Reader:
+    """A contestant.  The root of its place is the writer's scratch directory."""
+
+    place: Place
+    command: str
+    """A shell command that mounts the parent of that directory at $MOUNTPOINT, and then returns."""
+    line: int | None = None
+    """The process of the delay line that the mount is behind."""
+
+    def at(self, delay_ms: float, line: int | None) -> "Reader":
+        """Return the same contestant behind a line."""
+        place = replace(self.place, configuration=self.place.configuration | {"delay_ms": delay_ms})
+        return Reader(place, self.command, line)
+
+    @contextlib.contextmanager
+    def mounted(self, scratch: Path) -> Iterator[tuple[Path, list[int]]]:
+        """Mount afresh below ``scratch``, and yield the reader's view of the root and the mount's processes.
+
+        Raises LocalError.
+        """
+        with temporary_directory(scratch) as own, tempfile.TemporaryFile("w+", errors="replace") as said:
+            (mountpoint := own / "mnt").mkdir()
+            # Unix sockets would bypass the line.
+            prefix = [] if self.line is None else [*behind(self.line), "env", f"{TCP_ONLY}=1"]
+            try:
+                code = subprocess.call(
+                    [*prefix, "/bin/sh", "-c", self.command, mountpoint],  # the clean-up finds it by that name
+                    env={**os.environ, "MOUNTPOINT": str(mountpoint)},
+                    stdin=subprocess.DEVNULL,
+                    stdout=said,
+                    stderr=said,
+                    start_new_session=True,
+                    timeout=_MOUNT_SECONDS_MAX,
+                )
+            except subprocess.TimeoutExpired:
+                raise LocalError("the mount command did not return; it must not stay in the foreground") from None
+            if code != 0:
+                said.seek(0)
+                raise LocalError(f"the mount command failed: {(said.read().splitlines() or [f'exit code {code}'])[-1]}")
+            top = mountpoint / self.place.root.name
+            if mounts.filesystem_at(mountpoint) is None or not top.is_dir():
+                raise LocalError(f"the mount command must mount {self.place.root.parent} again, at $MOUNTPOINT")
+            yield top, processes_of(own)
+
+
+@contextlib.contextmanager
+def readers_of(system: System, job: ReadingJob, variants: Mapping[str, str]) -> Iterator[list[Reader]]:
+    """Write the tree to a system that is not mounted, and yield a reader for each variant.  Raises LocalError."""
+    root = system.mountpoint / scratch_name()
+    with mounted_with(system, ""):  # it ends so that the first reader need not recall its delegations
+        root.mkdir()
+        job.write(root)
+    # A new contents folder for each mount, so that no blocks are cached.
+    mount = f'{shlex.join(command_line(system, "mount"))} "$MOUNTPOINT" --contents "$MOUNTPOINT.contents"'
+    with observed(system) as servers, mounted_with(system, "") as writer:
+        yield [
+            Reader(
+                replace(place, root=root, pids=writer),
+                f"{mount} {shlex.join(['--client', system.clients[1], '-o', options])}",
+            )
+            for place, options in zip(mounts_of(system, servers, variants), variants.values(), strict=True)
+        ]
+
+
+def read_in_turns(
+    job: ReadingJob, readers: Sequence[Reader], repeat: int, attempts: int, step: Tell, tell: Tell
+) -> list[Figures]:
+    """Return a record for each reader, with a part for each step.  Raises LocalError if a step fails or is wrong."""
+    places = [reader.place for reader in readers]
+    lines = [reader.line for reader in readers if reader.line is not None]
+
+    def once(reader: Reader) -> Figures:
+        run = _turn(job, reader, [*processes_behind(places), *lines], tell)
+        what = {"workload": "reading", "operation": "all steps"}
+        return record(reader.place.configuration | what, [run], entries=job.entries, seed=job.seed, opens=OPENS)
+
+    return take_turns(places, [partial(once, reader) for reader in readers], repeat, attempts, step, tell)
+
+
+def _turn(job: ReadingJob, reader: Reader, others: Sequence[int], tell: Tell) -> Figures:
+    place, parts, probes = reader.place, [], {}
+    for steps in _MOUNTS:
+        with reader.mounted(job.source) as (top, serving):
+            for step in steps:
+                tell(f"{name_of(place.configuration)}: {step.name}")
+                if step.name in _AFTER_EXPIRY:
+                    time.sleep(_EXPIRY_S)
+                part = measure(job, step, top, place, serving, others)
+                parts.append(part | {"mount_cpu_s": significant(part["client_cpu_us_per_op"] * job.entries / 1e6)})
+            if steps is _MOUNTS[-1]:
+                probes = _warm_opens(top / _DEEP, place.configuration["delay_ms"])
+                probes["stale_opens"] = stale_opens(place.root / _NOTE, top / _NOTE)
+    total_s = significant(sum(part["mount_cpu_s"] for part in parts))
+    return {**whole(parts, place.servers), "mount_cpu_s": total_s, **probes}
+
+
+def _warm_opens(file: Path, delay_ms: float) -> Figures:
+    """Time opens of a file that the mount has read before."""
+    file.read_bytes()
+    each_ms = []
+    for _ in range(_WARM_OPENS):
+        time.sleep(_BETWEEN_OPENS_S)
+        began = time.monotonic()
+        descriptor = os.open(file, os.O_RDONLY)
+        each_ms.append((time.monotonic() - began) * 1000)
+        os.close(descriptor)
+    return {
+        "open_ms": significant(median(each_ms)),
+        "open_round_trips": significant(median(each_ms) / delay_ms) if delay_ms else None,
+        "open_round_trips_max": significant(max(each_ms) / delay_ms) if delay_ms else None,
+    }
+
+
+def stale_opens(written: Path, read: Path) -> int:
+    """Rewrite a file through one path, and count how often an open of the other path then finds different bytes."""
+    stale = 0
+    for number in range(OPENS):
+        data = b"%04d" % number * (1 + number % 3)  # the size varies, so a stale size shows too
+        written.write_bytes(data)
+        stale += read.read_bytes() != data
+    return stale
