@@ -60,7 +60,7 @@ def test_the_worst_attack_counts_and_figures_without_results_go(tmp_path):
 
 def test_figures_are_written_without_further_rivals_and_a_changed_one_is_noticed(tmp_path):
     def one(variant, seconds, **more):
-        size = {"repeat": 5, "entries": 10, "files": 1, "transactions": 10}
+        size = {"durability": "sync", "repeat": 5, "entries": 10, "files": 1, "transactions": 10}
         parts = [{"operation": "untar", "seconds": seconds}]
         return record("work", None) | size | {"variant": variant, "parts": parts, **more}
 
@@ -80,7 +80,7 @@ def test_figures_are_written_without_further_rivals_and_a_changed_one_is_noticed
 @pytest.mark.parametrize("disturbed", [None, "fuse", "glusterfs", "passthrough", "directory"])
 def test_the_summary_is_marked_where_either_side_of_a_ratio_was_disturbed(tmp_path, disturbed):
     def one(variant, b=None, **more):
-        return record("work", b, variant=variant, disturbed=variant == disturbed, **more)
+        return record("work", b, variant=variant, durability="sync", disturbed=variant == disturbed, **more)
 
     ours = one("fuse", 1, contents="local", share_of_glusterfs=1, share_of_passthrough=1)
     save(document("work", [ours, *map(one, ("glusterfs", "passthrough", "directory"))]), tmp_path / "work.json")
@@ -114,14 +114,42 @@ def test_the_plot_is_drawn_from_the_kept_results_and_says_if_they_were_disturbed
     assert ("disturbed" in (kept / "levels.svg").read_text()) == disturbed
 
 
+def test_reading_is_shown_against_both_peers_with_the_stale_opens_that_were_counted(tmp_path):
+    def one(variant, b, stale, **more):
+        size = {"delay_ms": 20, "entries": 10, "opens": 20, "durability": "sync", "contents": "replicated"}
+        found = {"mount_cpu_s": 4, "open_round_trips": 1.04, "open_round_trips_max": 5, "stale_opens": stale}
+        parts = [{"operation": "grep", "seconds": 3}]
+        return record("reading", b, variant=variant, parts=parts, **size, **found, **more)
+
+    made = [
+        one("fuse", 1, 0, share_of_glusterfs=0.5, share_of_moosefs=0.8),
+        one("glusterfs", None, 17, rival=True),
+        one("moosefs", None, 0, rival=True, share_of_glusterfs=0.6),
+    ]
+    for part in ("reading", "far"):
+        save(document("work", made), tmp_path / f"{part}.json")
+    top = checkout(tmp_path / "top", "reading_summary", "promises", "far", "opens")
+    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    page = (top / "README.md").read_text()
+    assert "| qunfs, replicated contents | 0.50 | 0.80 |\n" in page
+    assert "stale data in 17 of 20 opens" in page
+    assert "copies | 3.00 | 1.00 | 4.00 |\n| MooseFS, three copies | 3.00 | 0.60 | 4.00 |\n" in page
+    assert "| GlusterFS, three copies | 1.0 | 5.0 | 17 |\n" in page
+
+
 @needs_fuse
-@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("glusterd"), reason="needs root and glusterfs-server")
+@pytest.mark.skipif(
+    os.geteuid() != 0 or not all(map(shutil.which, ("glusterd", "mfsmaster", "mfschunkserver", "mfsmount"))),
+    reason="needs root, GlusterFS and MooseFS",
+)
 def test_a_run_beside_glusterfs_leaves_only_its_results(tmp_path):
     (place := tmp_path / "place").mkdir()
     size = ("--rounds=1", "--attempts=1", "--entries=10", "--files=10", "--transactions=10")
-    ended = script("measure-figures", tmp_path / "out", "--parts=work", *size, "--in", place)
+    ended = script("measure-figures", tmp_path / "out", "--parts=work,reading", *size, "--in", place)
     assert ended.returncode == 0, ended.stderr
     assert (list(place.iterdir()), processes_of(place), mounts.mounted_below(place)) == ([], [], [])
-    top = checkout(tmp_path / "top", "machine", "summary", "work")
+    top = checkout(tmp_path / "top", "machine", "summary", "work", "reading", "promises")
     assert script("build-figures", tmp_path / "out", "--root", top).returncode == 0
-    assert "| GlusterFS, three copies" in (top / "README.md").read_text()
+    page = (top / "README.md").read_text()
+    assert (page.count("| GlusterFS, three copies"), page.count("| MooseFS, three copies")) == (2, 2)
+    assert "| qunfs, no fsync" in page

@@ -1,0 +1,97 @@
+"""The parts of ``qunfs bench work --reading`` that need no mount."""
+
+import os
+import shutil
+import socket
+import subprocess
+import threading
+from dataclasses import replace
+
+import pytest
+import typer
+
+from qunfs.bench.harness.mounting import NoServers
+from qunfs.bench.harness.places import Place, judged, processes_behind, rival, set_shares
+from qunfs.bench.workloads.work.line import delay_line, forward
+from qunfs.bench.workloads.work.reading import OPENS, Reader, ReadingJob, stale_opens
+from qunfs.cli.bench.places import by_rival, pids_of
+from qunfs.protocol.model.errors import LocalError
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
+def test_wrong_bytes_and_missing_files_change_what_the_steps_print(tmp_path):
+    job, top = ReadingJob(tmp_path / "source", 10, 1), tmp_path / "top"
+    top.mkdir()
+    job.write(top)
+    steps = {step.name: step for step in job.steps[1:]}
+    assert list(steps) == ["random", "grep", "tar", "random-again", "git-status", "imports"]
+    for step in steps.values():
+        job.check_output(step, job.run(step.command, top))
+    (top / "tree/lib/__init__.py").write_text("damaged")
+    shutil.rmtree(top / "py/json")  # Python would then import its own
+    for step in steps.values():
+        with pytest.raises(LocalError, match=f"output of {step.name} differs"):
+            job.check_output(step, job.run(step.command, top))
+
+
+def test_stale_opens_are_counted(tmp_path):
+    (old := tmp_path / "old").write_text("0000")
+    assert stale_opens(tmp_path / "new", tmp_path / "new") == 0
+    assert stale_opens(tmp_path / "new", old) == OPENS - 1
+
+
+def test_rivals_are_compared_at_the_same_delay_and_with_each_other():
+    kinds = [{"b": 1, "variant": "fuse"}, *({"b": None, "variant": name, "rival": True} for name in "xy")]
+    runs = [{"ops_per_s": rate} for rate in (10, 20, 40, 4, 2, 1)]
+    set_shares([kind | {"delay_ms": ms} for ms in (1, 20) for kind in kinds], runs)
+    assert [run.get("share_of_x") for run in runs] == [0.5, None, 2, 2, None, 0.5]
+
+
+def test_a_rival_with_known_processes_is_judged_like_the_others(tmp_path):
+    unknown = Place({"rival": True}, tmp_path, NoServers(), None)
+    known, run = replace(unknown, pids=[os.getpid()]), {"foreign_cpu": 0.5, "stolen_cpu": 0, "disturbed": True}
+    assert [judged(place, run)["disturbed"] for place in (unknown, known)] == [False, True]
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
+        found = processes_behind([unknown, known, known])
+    assert (found.count(os.getpid()), found.count(child.pid)) == (1, 1)
+
+
+@pytest.mark.parametrize(
+    ("command", "why"),
+    [("echo no such volume; false", "failed: no such volume"), ("exit 3", "exit code 3"), ("true", "must mount")],
+)
+def test_a_mount_command_that_mounts_nothing_is_reported(tmp_path, command, why):
+    with rival("x", tmp_path) as place, pytest.raises(LocalError, match=why), Reader(place, command).mounted(tmp_path):
+        pass
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_line_keeps_the_order_of_packets_in_both_directions():
+    (here, near), (far, there), (stopper, stop) = (socket.socketpair(type=socket.SOCK_SEQPACKET) for _ in range(3))
+    line = threading.Thread(target=forward, args=(near.fileno(), far.fileno(), 0.001, stop.fileno()))
+    with here, near, far, there, stop:
+        line.start()
+        with stopper:
+            for sender, receiver in ((here, there), (there, here)):
+                receiver.settimeout(60)
+                for packet in (b"a", b"bc", b"d"):
+                    sender.send(packet)
+                assert [receiver.recv(9) for _ in range(3)] == [b"a", b"bc", b"d"]
+        line.join()
+
+
+def test_a_line_needs_root(monkeypatch):
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    with pytest.raises(LocalError, match="run it as root"), delay_line(1):
+        pass
+
+
+def test_options_about_rivals_are_parsed():
+    assert by_rival("--rival-mount", ["x=mount -o a=b"], ["x", "y"]) == {"x": "mount -o a=b"}
+    assert pids_of([f"x={os.getpid()},{os.getppid()}"], ["x"]) == {"x": [os.getpid(), os.getppid()]}
+
+
+@pytest.mark.parametrize("texts", [["y=1"], ["x"], ["x=1", "x=1"], ["x=self"], ["x=1,"], ["x=99999999"]])
+def test_wrong_process_ids_are_refused(texts):
+    with pytest.raises(typer.BadParameter):
+        pids_of(texts, ["x"])
