@@ -68,16 +68,17 @@ class PathResolver:
 
         ``step`` is the result of :meth:`next_step`.  It may be left over from an open that the kernel has abandoned.
         """
-        if step is None and not self._subdirectory(directory, name):
-            return None
+        inodes = self._files.inodes
+        if not inodes.left(inodes.now()) or (step is None and not self._subdirectory(directory, name)):
+            return None  # Steps rely on cached attributes, and only a known directory has names below it.
         path = await path_of_open(thread, call)
-        if step is not None and (step.call, step.path) == (call, path) and self._files.inodes.left(step.asked):
+        if step is not None and (step.call, step.path) == (call, path) and inodes.left(step.asked):
             return step
         self._ahead.pop(thread, None)
         names = self._names_from(directory, name, path, is_read_only(call))
         if len(names) < 2:
             return None
-        asked = self._files.inodes.now()
+        asked = inodes.now()
         objects = await self._look_up(names, who, asked)
         steps = [Step(*each, obj, asked, call, path) for each, obj in zip(names, objects, strict=False)]
         remember(self._ahead, thread, steps)
@@ -88,13 +89,20 @@ class PathResolver:
         obj = self._files.names.object_at(directory, name)
         return obj if obj and is_directory(obj) else 0
 
+    def _components_after(self, directory: int, name: bytes, path: bytes) -> list[bytes]:
+        """Return what follows a name in a path, or nothing if the name comes from a symbolic link's target.
+
+        The name may occur several times.  In doubt take the last place, so that the call does not end before its steps.
+        """
+        parts = [part for part in path.split(b"/") if part not in (b"", b".")]
+        places = [place for place, part in enumerate(parts) if part == name]
+        if len(places) > 1 and (inode := self._files.inodes.get(directory)) and inode.names:
+            places = [place for place in places if not place or parts[place - 1] == inode.names[-1].name] or places
+        return parts[places[-1] + 1 :] if places else []
+
     def _names_from(self, directory: int, name: bytes, path: bytes, is_reading: bool) -> list[Name]:
         """Return the LOOKUPs that the kernel will probably send for a path, starting with the one at hand."""
-        parts = [part for part in path.split(b"/") if part not in (b"", b".")]
-        if name not in parts:  # It is in the target of a symbolic link.
-            return []
-        # Of equal components, take the last: then the call cannot end before the steps do.
-        rest = parts[len(parts) - parts[::-1].index(name) :]
+        rest = self._components_after(directory, name, path)
         if not is_reading:  # An update needs authenticated histories, which only a single query brings.
             del rest[-1:]
         names = [(directory, name)]

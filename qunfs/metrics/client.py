@@ -36,7 +36,7 @@ class ClientMetrics:
         self._core = core
         mount = os.fsencode(record.mountpoint).decode(errors="backslashreplace")
         self._make = page.Families("qunfs_client", core.cluster.identity, client=record.client, mount=mount)
-        labels, about = self._make.labels, "How long operations took."
+        labels, about = self._make.labels, "How long operations took. Each local answer counts as instant."
         self._seconds = Histogram(
             "qunfs_client_operation_seconds", about, [*labels, "kind"], registry=None, buckets=_BUCKETS_S
         )

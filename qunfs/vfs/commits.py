@@ -40,11 +40,9 @@ class Contents(ABC):
     async def fetch(self, file: OpenFile, who: Credentials) -> None:
         """Learn from the replicas what the file is now."""
 
-    def use_cached(self, _file: OpenFile, _who: Credentials, attributes: fattr3, asked: float, /) -> bool:
-        """Try to use cached attributes in place of :meth:`fetch`, and return whether they suffice."""
-        if suffices := attributes.store == self._store.identity:  # No other mount writes these contents.
-            self._files.learn(attributes, asked)
-        return suffices
+    def use_cached(self, _file: OpenFile, _who: Credentials, _attributes: fattr3, _asked: float, /) -> bool:
+        """Try to use cached attributes in place of :meth:`fetch` for a reader, and return whether they suffice."""
+        return False
 
     async def know(self, file: OpenFile, who: Credentials) -> None:
         """Have attributes of a file that are not older than the attribute time-out."""

@@ -134,7 +134,7 @@ class ReplicatedContents(Contents):
                 raise
 
     def use_cached(self, file: OpenFile, who: Credentials, attributes: fattr3, asked: float, /) -> bool:
-        return self._roots.use_cached(file, who, attributes, asked) or super().use_cached(file, who, attributes, asked)
+        return self._roots.use_cached(file, who, attributes, asked)
 
     async def know(self, file: OpenFile, who: Credentials) -> None:
         await self.fetch(file, who)  # Only an open may use a cached root.

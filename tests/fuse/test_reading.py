@@ -173,11 +173,33 @@ async def test_so_does_an_open_of_a_missing_file(pair):
     assert await reader.round_trips(fail()) == 1
 
 
-async def test_an_open_for_writing_takes_one_more(pair):
+async def test_so_does_an_open_of_a_path_that_repeats_a_name(pair):
     reader, _ = pair
-    await warm(pair)
+    reader.core.round_trip_s, path = 0.3, b"app/modules/a/modules/b/f"
+    await warm(pair, path)
+    await trio.sleep(2)
+    directory = await reader.look_up(b"app")
+    assert await reader.round_trips(reader.read(path.removeprefix(b"app/"), start=directory)) == 1
+
+
+@pytest.mark.parametrize("path", [b"a/b/f", b"a/b/c/d/e/g/h/f"])
+async def test_an_open_for_writing_asks_for_directories_name_and_file(pair, path):
+    reader, _ = pair
+    await warm(pair, path)
     reader.flags = os.O_RDWR
-    assert await reader.round_trips(reader.read(DEEP)) == 2
+    assert await reader.round_trips(reader.read(path)) == 3
+
+
+@nocto
+async def test_nocto_opens_no_replaced_file_for_writing(pair):
+    """ESTALE makes the kernel look the name up again."""
+    reader, writer = pair
+    obj = await warm(pair)
+    await writer.write(b"new", b"new")
+    await writer.rename(b"new", DEEP)
+    with pytest.raises(pyfuse3.FUSEError) as error:
+        await reader.mount.open(obj, os.O_RDWR, reader.user)
+    assert error.value.errno == errno.ESTALE
 
 
 @nocto
@@ -231,11 +253,15 @@ async def test_an_open_without_its_own_lookup_asks(pair):
     assert await reader.contents(obj) == b"new"
 
 
-async def test_the_lookup_of_an_open_that_failed_serves_no_other_call(pair):
+@pytest.mark.parametrize("sign", ["other flags", "a GETATTR", "time"])
+async def test_the_lookup_of_an_open_that_failed_serves_no_other_call(pair, sign):
     reader, writer = pair
     obj = await warm(pair)
-    reader.flags = os.O_DIRECTORY
+    reader.flags = os.O_DIRECTORY if sign == "other flags" else os.O_RDONLY
     await reader.look_up(DEEP)
+    if sign == "a GETATTR":
+        await reader.mount.getattr(obj, reader.user)
+    await trio.sleep(0.06 if sign == "time" else 0)
     await writer.write(DEEP, b"new")
     reader.flags = os.O_RDONLY
     assert await reader.contents(obj) == b"new"
