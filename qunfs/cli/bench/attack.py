@@ -96,18 +96,22 @@ def attack(
             console().print(f"{one.name} ({'servers' if one.by_servers else 'clients'}): {one.description}")
         return
     length = seconds or (QUICK_SECONDS if quick else SECONDS)
-    timing = Timing(length, length / 4, repeat)
+    timing = Timing(length, length / 4)
     chosen = [attacking.ATTACKS[name] for name in kinds or attacking.USUAL]
     with interruptible(), sink(json_to, plot_to) as out, View() as view:
         records: list[dict[str, Any]] = []
         for b in faults:
             plan = attacking.plan(b, chosen, attackers)
-            with attacking.battlefield(b, clients, attackers[-1], durability.value, place, view.of(b)) as found:
-                battles = attacking.Battles(*found, clients, timing, view.progress)
-                for turn, (chosen_one, count) in enumerate(plan, 1):
-                    what = "no attack" if chosen_one is None else f"{chosen_one.name}, attackers: {count}"
-                    view.step(f"b={b}: {turn} of {len(plan)}: {what}")
-                    records += battles.measure(chosen_one, count)
+            rounds: list[list[dict[str, Any]]] = [[] for _ in range(repeat)]
+            for number, done in enumerate(rounds, 1):
+                # Each round gets a new cluster, because servers remember who has lied.
+                with attacking.battlefield(b, clients, attackers[-1], durability.value, place, view.of(b)) as found:
+                    battles = attacking.Battles(*found, clients, timing, view.progress)
+                    for turn, (chosen_one, count) in enumerate(plan, 1):
+                        what = "no attack" if chosen_one is None else f"{chosen_one.name}, attackers: {count}"
+                        view.step(f"b={b}: {f'round {number}, ' * (repeat > 1)}{turn} of {len(plan)}: {what}")
+                        done += battles.measure(chosen_one, count)
+            records += attacking.joined(rounds)
         out.finish(document("attack", records, quick=quick), COLUMNS, view, plot_to, rows(records))
 
 

@@ -230,6 +230,16 @@ def shares(one: Figures, without: Figures) -> Figures:
     }
 
 
+def joined(rounds: Sequence[Sequence[Figures]]) -> list[Figures]:
+    """Join rounds that have the same records in the same order.  Each share is the median of the rounds' shares."""
+    found = []
+    for same in zip(*rounds, strict=True):
+        of_rounds = [{name: one[name] for name in shares(one, one)} for one in same]
+        runs = [run | its for one, its in zip(same, of_rounds, strict=True) for run in one["runs"]]
+        found.append(record(same[0], runs))
+    return found
+
+
 # ---- processes of malevolent clients
 
 
