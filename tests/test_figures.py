@@ -58,6 +58,21 @@ def test_the_worst_attack_counts_and_figures_without_results_go(tmp_path):
     assert "\nold\n" not in page
 
 
+def test_an_attack_counts_by_its_median_and_the_worst_round_is_named(tmp_path):
+    def beside(variant, *shares):
+        same = {"variant": variant, "attackers": 1, "goodput_share": sorted(shares)[1], "repeat": 3}
+        runs = [{"goodput_share": share} for share in shares]
+        return [record("attack", **same, work=work, runs=runs) for work in WORKS]
+
+    runs = [*beside("fickle", 0.5, 0.5, 0.5), *beside("newer-barriers", 0.25, 0.6, 0.7)]
+    save(document("attack", runs), tmp_path / "attack.json")
+    top = checkout(tmp_path / "top", "attack")
+    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    page = (top / "README.md").read_text()
+    assert "| 1 server, `b=1` | 0.50 | 0.50 | 0.50 |" in page
+    assert "The worst single round left 0.25, with `newer-barriers`." in page
+
+
 def test_figures_are_written_without_further_rivals_and_a_changed_one_is_noticed(tmp_path):
     def one(variant, seconds, **more):
         size = {"repeat": 5, "entries": 10, "files": 1, "transactions": 10}

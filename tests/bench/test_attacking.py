@@ -18,9 +18,9 @@ from qunfs.bench.harness.closed_loop import Schedule, run_loops
 from qunfs.bench.harness.latencies import unpacked
 from qunfs.bench.system import System
 from qunfs.bench.workloads.attack import attacking
-from qunfs.bench.workloads.attack.attacked_client import FILES, PatientRecorder, _groups
+from qunfs.bench.workloads.attack.attacked_client import FILES, PatientRecorder
 from qunfs.bench.workloads.attack.attacking import ATTACKS, NONE, USUAL, Attack, plan, shares
-from qunfs.bench.workloads.postmark.postmark_trace import Kind
+from qunfs.bench.workloads.postmark.postmark_trace import Kind, endless
 
 PATIENCE_S = 100.0
 
@@ -80,7 +80,7 @@ def test_the_first_operation_counts_too() -> None:
 
 
 def test_transactions_come_after_the_files() -> None:
-    groups = _groups()
+    groups = endless(FILES)
     assert [action.kind for action in next(groups)] == [Kind.CREATE] * FILES
     assert all(1 <= len(next(groups)) <= 2 for _ in range(100))
 

@@ -67,7 +67,7 @@ def test_the_sentences_say_what_a_level_costs_with_and_without_liars():
     tolerance, step, faults = answers.sentences(table_of(comparison()))
     assert "50% slower at b=1 and 62% slower at b=2, compared with b=0" in tolerance
     assert "11 servers instead of 6, and PostMark is 25% slower without a liar and 50% slower with liars" in step
-    assert re.search("90% to 95% with dead servers and at 53% to 80% with liars.*140 ms.* 60 lies", faults)
+    assert re.search("too few runs to tell what faults cost.*140 ms.* 60 lies", faults)
 
 
 @pytest.mark.parametrize(
@@ -127,8 +127,11 @@ def test_what_time_did_not_allow_is_said_once_in_terminal_and_page(capsys):
 
 
 def test_a_difference_within_the_spread_of_the_runs_is_called_so():
-    some = [record("counter", 0, 110), record("counter", 1, 100), record("counter", 2, 50)]
-    assert "9% slower (which may be chance) at b=1 and 55% slower at b=2" in answers.sentences(table_of(some))[0]
+    def runs(b, *rates):
+        return record("counter", b, rates[0], runs=[{"ops_per_s": rate, "latency_us": {}} for rate in rates])
+
+    said = answers.sentences(table_of([runs(0, 110, 110), runs(1, 100, 112), runs(2, 50, 52)]))[0]
+    assert "not measurably slower or faster at b=1 and 55% slower at b=2" in said
 
 
 def test_direct_calls_never_pass_for_postmark():
@@ -280,6 +283,7 @@ def test_a_turn_that_its_fault_misses_costs_no_other_turn():
 
 def test_a_fault_that_seems_to_speed_things_up_is_called_chance():
     some = [measured("postmark", 1, "healthy", 100), measured("postmark", 1, "lying", 110)]
+    some = [one | {"runs": one["runs"] * 3} for one in some]
     assert "110% with liars (more than 100% may be chance)" in answers.sentences(table_of(some))[2]
 
 

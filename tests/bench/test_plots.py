@@ -165,7 +165,7 @@ def test_no_marker_is_cut_off(ys: tuple[float, float]) -> None:
     figures = (
         drawing.lines_plot([line], "", "", ""),
         drawing.panels_plot({"": [line, line]}, "", ""),
-        drawing.shares_plot({"": [line]}, ["a", "b"], ""),
+        drawing.shares_plot([drawing.Panel("", [line], ["a", "b"], "")]),
     )
     assert [cut_off(made) for made in figures] == [[], [], []]
 
@@ -190,7 +190,7 @@ def test_every_level_has_bars_and_the_legend_is_whole_and_covers_none(contents: 
 def test_the_plot_of_levels_can_be_read_on_a_phone() -> None:
     stored = read(Path(__file__).parents[2] / "docs/figures/levels.json")
     (table,) = levels.tables([stored])
-    made = level_plot.plot_of(table, levels.MEASURES)
+    made = drawing.shares_plot(level_plot.panels(table))
     assert cut_off(made) == []
     (legend,) = made.legends
     pixels_per_point = 330 / (made.get_figwidth() * 72)  # A screen of 360 pixels has margins.

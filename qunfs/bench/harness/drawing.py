@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import cycle
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from qunfs.protocol.model.errors import LocalError
 
@@ -165,17 +165,24 @@ def lines_plot(
     return made
 
 
-def shares_plot(panels: Mapping[str, Sequence[Line]], x_names: Sequence[str], y_label: str) -> "Figure":
-    """Return small plots by their titles, over named places, in a column as narrow as a phone.
+class Panel(NamedTuple):
+    """A small plot over named places.  A line's position among the lines decides its look."""
 
-    A line's place in its panel decides its look.
-    """
+    title: str
+    lines: Sequence[Line]
+    x_names: Sequence[str]
+    y_label: str
+
+
+def shares_plot(panels: Sequence[Panel]) -> "Figure":
+    """Return small plots in a column as narrow as a phone."""
     import matplotlib
     from matplotlib.figure import Figure
 
     with matplotlib.rc_context(_RC):
         made = Figure(figsize=(3.6, 0.7 + 2.2 * len(panels)), layout="constrained")
-        for axes, (title, lines) in zip(made.subplots(len(panels), squeeze=False).flat, panels.items(), strict=True):
+        grid = made.subplots(len(panels), squeeze=False)
+        for axes, (title, lines, x_names, y_label) in zip(grid.flat, panels, strict=True):
             _draw(axes, lines)
             axes.set_title(title, fontsize=10)
             axes.set_xticks(range(len(x_names)), x_names)
@@ -200,6 +207,7 @@ def _draw(axes: "Axes", lines: Sequence[Line]) -> None:
         color, marker = _COLORS[place % len(_COLORS)], _STYLES[place % (len(_STYLES) - 1)][0]
         if line.projected:
             axes.plot(line.x, line.y, label=line.label, color=color, linestyle="--", linewidth=1.6, marker=".")
+            axes.errorbar(line.x, line.y, yerr=(line.low, line.high), fmt="none", color=color, linewidth=1.6)
             continue
         style: dict[str, Any] = {"color": color, "marker": marker, "markersize": 6}
         axes.errorbar(line.x, line.y, yerr=(line.low, line.high), label=line.label, linewidth=1.6, capsize=3, **style)

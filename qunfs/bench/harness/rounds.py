@@ -2,6 +2,8 @@
 
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
+from statistics import median
+from typing import Final, NamedTuple
 
 from qunfs.bench.harness.document import Figures, record, significant
 from qunfs.bench.harness.runs import Tell
@@ -9,6 +11,40 @@ from qunfs.protocol.model.errors import LocalError
 
 Turn = Callable[[int], Sequence[Figures]]
 """What a contestant does in the round of a number, from 1: the same records each time, each of one run."""
+
+PARTS: Final = 5
+"""A series of rounds is cut into this many consecutive parts, to see how well a ratio repeats."""
+ROUNDS_MIN: Final = 3
+"""Fewer rounds may agree by chance."""
+SPREAD_MAX: Final = 0.15
+"""A ratio supports no conclusion if one of its parts is further from it than this."""
+
+
+class Ratio(NamedTuple):
+    """The median of the ratios within rounds, and the lowest and highest median of a part of the rounds."""
+
+    value: float
+    low: float
+    high: float
+    rounds: int
+
+    @property
+    def strays(self) -> float:
+        """The greatest distance of a part from the value, as a share of the value."""
+        return max(self.high - self.value, self.value - self.low) / self.value if self.value else 0.0
+
+    @property
+    def is_steady(self) -> bool:
+        """Whether the parts agree.  A single round agrees with itself."""
+        return self.strays <= SPREAD_MAX
+
+
+def ratio_of(ours: Sequence[float], theirs: Sequence[float]) -> Ratio:
+    """Compare two series that have a value for each round."""
+    ratios = [one / other for one, other in zip(ours, theirs, strict=True)]
+    count, cuts = len(ratios), min(PARTS, len(ratios))
+    parts = [median(ratios[count * part // cuts : count * (part + 1) // cuts]) for part in range(cuts)]
+    return Ratio(median(ratios), min(parts), max(parts), count)
 
 
 def in_rounds(

@@ -32,10 +32,14 @@ class Plan:
     clients: Sequence[int] = (1, 16)
     seconds_per_level: float = math.inf
     """For the whole comparison."""
+    short_turns_s: float = 0.0
+    """For each level: how long the healthy levels take short turns."""
 
 
-QUICK: Final = Plan(Timing(0.5, 0.1, repeat=3, attempts=1), postmark=(50, 150), seconds_per_level=60.0)
-FULL: Final = Plan(Timing(3.0, 0.7, repeat=3, attempts=2), postmark=(500, 2000))
+QUICK: Final = Plan(
+    Timing(0.5, 0.1, repeat=3, attempts=1), postmark=(50, 150), seconds_per_level=60.0, short_turns_s=18.0
+)
+FULL: Final = Plan(Timing(3.0, 0.7, repeat=3, attempts=2), postmark=(500, 2000), short_turns_s=90.0)
 
 
 def why_no_postmark() -> str | None:

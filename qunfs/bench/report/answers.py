@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from qunfs.bench.harness.document import DEAD, HEALTHY, LYING
+from qunfs.bench.harness.rounds import ROUNDS_MIN, Ratio
 from qunfs.bench.report.levels import (
     LATENCY,
     POSTMARK,
@@ -10,13 +11,13 @@ from qunfs.bench.report.levels import (
     Figures,
     Level,
     Measure,
+    Place,
     Table,
     counted,
     milliseconds,
+    percent_range,
     rounded,
 )
-
-Place = tuple[Level, str]
 
 
 def sentences(table: Table) -> list[str]:
@@ -30,7 +31,7 @@ def sentences(table: Table) -> list[str]:
 
 def warnings(table: Table) -> list[str]:
     """Return the reasons to distrust a whole table."""
-    are_most = 2 * sum(one["disturbed"] for one in table.records.values()) > len(table.records)
+    are_most = 2 * sum(table.is_disturbed(*cell) for cell in table.records) > len(table.records)
     return ["Other programs disturbed most of these runs. Measure again on an idle machine."] if are_most else []
 
 
@@ -76,7 +77,8 @@ def _step(table: Table, measure: Measure, levels: list[Level]) -> str:
     changes = []
     if low != levels[0]:  # The first sentence has the healthy step from the first level.
         changes.append(_change(table, measure, (high, HEALTHY), (low, HEALTHY)))
-    if all(table.value(level, LYING, measure) for level in (low, high)):
+    # Beside short turns, runs with liars can be compared only with those of their own level.
+    if not table.turns and all(table.value(level, LYING, measure) for level in (low, high)):
         lying = _change(table, measure, (high, LYING), (low, LYING))
         changes.append(f"{lying} with liars ({high.b} lying against {low.b})")
     speed = f", and {_subject(measure)} is {' without a liar and '.join(changes)}" if changes else ""
@@ -84,35 +86,46 @@ def _step(table: Table, measure: Measure, levels: list[Level]) -> str:
 
 
 def _faults(table: Table, measure: Measure, levels: list[Level]) -> str:
-    costs, most = [], 0.0
+    costs, doubts, most = [], [], 0.0
     for fault, who in ((DEAD, "dead servers"), (LYING, "liars")):
-        kept = [
-            value / (table.value(level, HEALTHY, measure) or 1)
-            for level in levels
-            if (value := table.value(level, fault, measure)) is not None
-        ]
-        if kept:
-            most = max(most, *kept)
-            costs.append(f"{' to '.join(dict.fromkeys((f'{min(kept):.0%}', f'{max(kept):.0%}')))} with {who}")
-    if not costs:
+        kept = [ratio for level in levels if (ratio := table.ratio(measure, (level, fault), (level, HEALTHY)))]
+        if not kept:
+            continue
+        values, rounds = [one.value for one in kept], min(one.rounds for one in kept)
+        if rounds < ROUNDS_MIN:
+            doubts.append(f"There are too few runs to tell what faults cost (give --repeat {ROUNDS_MIN}).")
+        elif not all(one.is_steady for one in kept):
+            spread = percent_range(min(one.low for one in kept), max(one.high for one in kept))
+            doubts.append(f"The runs differ too much to tell what {who} cost ({spread} of the healthy speed).")
+        else:
+            most = max(most, *values)
+            costs.append(f"{percent_range(min(values), max(values))} with {who}")
+    if not costs and not doubts:
         return "No server died or lied in these runs: qunfs bench compare measures that on temporary clusters."
-    told = f"Against the same level when healthy, {_subject(measure)} runs at {' and at '.join(costs)}"
-    if round(most, 2) > 1:
-        told += " (more than 100% may be chance)"
+    told = list(dict.fromkeys(doubts))
+    if costs:
+        chance = " (more than 100% may be chance)" * (round(most, 2) > 1)
+        speeds = " and at ".join(costs)
+        told.insert(0, f"Against the same level when healthy, {_subject(measure)} runs at {speeds}{chance}.")
     stalls = [ms for level in levels for fault in (DEAD, LYING) if (ms := table.stall_ms(level, fault))]
     if stalls:
-        told += f"; it stalled for {milliseconds(max(stalls))} at most"
+        told.append(f"The longest stall under a fault was {milliseconds(max(stalls))}.")
     runs = {id(run): run for one in table.records.values() for run in one["runs"]}.values()
-    lies = sum(int(run.get("lies", 0) + run.get("block_lies", 0)) for run in runs)
-    return f"{told}, and all results were right despite {counted(lies, 'lie')}." if lies else f"{told}."
+    if lies := sum(int(run.get("lies", 0) + run.get("block_lies", 0)) for run in runs):
+        told.append(f"All results were right despite {counted(lies, 'lie')}.")
+    return " ".join(told)
 
 
 def _change(table: Table, measure: Measure, ours: Place, theirs: Place) -> str:
-    """How much slower or faster, and whether the runs bear that out."""
-    change = (table.value(*ours, measure) or 0) / (table.value(*theirs, measure) or 1) - 1
-    if not round(change, 2):
-        return "as fast"
-    told = f"{abs(change):.0%} {'faster' if change > 0 else 'slower'}"
-    one, other = table.runs(*ours, measure), table.runs(*theirs, measure)
-    overlap = one and other and min(one) <= max(other) and min(other) <= max(one)
-    return f"{told} (which may be chance)" if overlap else told
+    ratio = table.ratio(measure, ours, theirs)
+    return "not measured" if ratio is None else change_of(ratio)
+
+
+def change_of(speed: Ratio) -> str:
+    """Say how much slower or faster something is, or that its runs do not tell."""
+    if not speed.is_steady:
+        return f"too unsteady to judge (runs gave {percent_range(speed.low, speed.high)} of the speed)"
+    change = speed.value - 1
+    if not round(change, 2) or speed.low <= 1 <= speed.high:
+        return "not measurably slower or faster"
+    return f"{abs(change):.0%} {'faster' if change > 0 else 'slower'}"

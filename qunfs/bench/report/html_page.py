@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from qunfs.bench.harness.document import MEASURED
-from qunfs.bench.harness.drawing import as_svg, why_no_plots
-from qunfs.bench.report import answers, level_plot, levels
+from qunfs.bench.harness.drawing import Panel, as_svg, shares_plot, why_no_plots
+from qunfs.bench.report import answers, level_plot, levels, projection
 from qunfs.bench.report.plots import plot
 
 Figures = Mapping[str, Any]
@@ -32,6 +32,9 @@ th, td { padding: .15rem .3rem; text-align: right; border-bottom: 1px solid #ddd
 .healthy i { color: #0072b2; } .dead i { color: #e69f00; } .lying i { color: #b5367f; }
 .plots { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(26rem, 100%), 1fr)); gap: .8rem; }
 .plots.shares { grid-template-columns: repeat(auto-fill, minmax(min(17rem, 100%), 1fr)); margin: 1rem 0; }
+.projection { display: flex; flex-wrap: wrap; gap: 1rem 2rem; align-items: flex-start; margin-bottom: 1rem; }
+.projection > div { flex: 1 1 20rem; min-width: 0; } .projection img { max-width: 20rem; }
+.projection table { width: 100%; font-size: 15px; } .projection tr > :first-child { text-align: left; }
 img { width: 100%; height: auto; }
 details { border-top: 1px solid #ccc; padding: .45rem 0; } summary { cursor: pointer; }
 code { background: #f2f2f2; padding: 0 .2rem; } .small, dl { color: #444; font-size: 13px; } dt { font-weight: bold; }
@@ -39,7 +42,7 @@ code { background: #f2f2f2; padding: 0 .2rem; } .small, dl { color: #444; font-s
   body { font-size: 15px; } h1 { font-size: 1.25rem; } .levels { font-size: 12px; } .levels thead { font-size: 10px; }
   .levels th, .levels td { padding: .15rem .15rem; } .levels td:nth-last-child(-n+2) { white-space: normal; }
   .levels .about { display: none; } .levels .band { display: table-row; background: #f0f0f0; }
-  .levels small { display: block; min-width: 0; font-size: 11px; }
+  .levels small { display: block; min-width: 0; font-size: 11px; } .projection table { font-size: 12px; }
 }
 """
 _MARKERS: Final = dict(zip(levels.SHOWN_FAULTS, ("&#9679;", "&#9632;", "&#9650;"), strict=True))
@@ -67,7 +70,7 @@ def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[
         "<p class='small'>At level b, qunfs stays correct and available while b servers lie.</p>" * bool(tables),
         *(f"<p class='damaged'><b>Missing from this page:</b> {html.escape(why)}</p>" for why in missing),
         *(f"<p>{html.escape(line)}</p>" for line in answers.uncompiled(documents)),
-        *(f"<h2>{html.escape(table.conditions)}</h2>" * (len(tables) > 1) + _answer(table) for table in tables),
+        *(_heading(table, len(tables)) + _answer(table) + _projection(table) for table in tables),
         *(f"<p class='small'>{html.escape(line)}</p>" for line in answers.for_want_of_time(documents)),
         _folded(_title_of_plots(documents), f"<div class='plots'>{''.join(drawn)}</div>", is_open=not tables)
         if drawn
@@ -91,6 +94,29 @@ def _name_of(document: Figures) -> str:
     return "direct calls" if is_direct else str(document["workload"])
 
 
+def _heading(table: levels.Table, among: int) -> str:
+    if among > 1:
+        return f"<h2>{html.escape(table.conditions)}</h2>"
+    return f"<h2>{projection.MEASURED_TITLE}</h2>" * bool(table.projected)
+
+
+def _panels(panels: Sequence[Panel]) -> str:
+    return "" if why_no_plots() else "".join(_image(one.title, as_svg(shares_plot([one]))) for one in panels)
+
+
+def _projection(table: levels.Table) -> str:
+    if not table.projected:
+        return ""
+    head, *body = projection.rows(table)
+    lines = [f"<tr>{''.join(f'<th>{name}</th>' for name in head)}</tr>"]
+    lines += [f"<tr>{''.join(f'<td>{html.escape(cell)}</td>' for cell in row)}</tr>" for row in body]
+    return (
+        f"<h2>{projection.TITLE}</h2><p>{html.escape(projection.sentence(table))}</p><div class='projection'>"
+        f"<div><div class='wide'><table>{''.join(lines)}</table></div>"
+        f"<p class='small'>{' '.join(projection.LEGEND)}</p></div>{_panels(level_plot.projected(table))}</div>"
+    )
+
+
 def _answer(table: levels.Table) -> str:
     said = "".join(f"<li>{html.escape(sentence)}</li>" for sentence in answers.sentences(table))
     said += "".join(f"<li><b>{warning}</b></li>" for warning in answers.warnings(table))
@@ -98,8 +124,7 @@ def _answer(table: levels.Table) -> str:
     figures = "".join(f"<th>{name}</th>" for name in levels.HEAD)
     head = f"<thead><tr>{about}<th class='text'>state</th>{figures}</tr></thead>"
     body = "".join(_level(table, level) for level in table.levels)
-    plotted = [] if why_no_plots() else level_plot.plotted(table)
-    drawn = "".join(_image(one.name, as_svg(level_plot.plot_of(table, [one]))) for one in plotted)
+    drawn = _panels(level_plot.measured(table))
     return (
         f"<ul class='answers'>{said}</ul><div class='wide'><table class='levels'>{head}{body}</table></div>"
         f"<p class='small'>{'<br>'.join(map(html.escape, table.legend()))}</p><div class='plots shares'>{drawn}</div>"

@@ -4,9 +4,11 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePath
+from statistics import median
 from typing import Any, Final, NamedTuple
 
 from qunfs.bench.harness.document import DEAD, HEALTHY, LYING, fault_of
+from qunfs.bench.harness.rounds import PARTS, ROUNDS_MIN, SPREAD_MAX, Ratio, ratio_of
 
 Figures = Mapping[str, Any]
 
@@ -43,6 +45,10 @@ class Level(NamedTuple):
     def state(self, fault: str) -> str:
         """What went wrong in a run."""
         return {HEALTHY: HEALTHY, DEAD: f"{self.t} dead", LYING: f"{self.b} lying"}[fault]
+
+
+Place = tuple[Level, str]
+"""A level under a fault."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +91,7 @@ class Cell(NamedTuple):
     figure: str = "-"
 
     def __str__(self) -> str:
-        return f"{self.share} ({self.figure})" if self.share else self.figure
+        return f"{self.share} ({self.figure})" if self.share and self.figure else self.share or self.figure
 
 
 @dataclass(slots=True)
@@ -98,6 +104,11 @@ class Table:
     records: dict[tuple[Level, str, Measure], Figures] = field(default_factory=dict)
     missed: Sequence[str] = ()
     """The names of the runs that were left out because their fault did not show."""
+    turns: dict[tuple[Level, str], Sequence[float]] = field(default_factory=dict)
+    """The values of the healthy levels' short turns, by the measure's name.  Empty unless all levels took part."""
+    are_turns_disturbed: bool = False
+    projected: dict[Level, Sequence[float]] = field(default_factory=dict)
+    """The throughput with a machine for each server, in each round of short turns."""
 
     @property
     def levels(self) -> list[Level]:
@@ -114,6 +125,8 @@ class Table:
 
     def value(self, level: Level, fault: str, measure: Measure) -> float | None:
         """A figure, if it was measured."""
+        if fault == HEALTHY and (level, measure.name) in self.turns:
+            return median(self.turns[level, measure.name])
         one = self.records.get((level, fault, measure))
         return None if one is None else measure.value(one)
 
@@ -121,10 +134,47 @@ class Table:
         """The same in each run."""
         return [value for run in self.records[level, fault, measure]["runs"] if (value := measure.value(run))]
 
+    def ratio(self, measure: Measure, ours: Place, theirs: Place) -> Ratio | None:
+        """Compare two cells of a column, by their short turns if both have some."""
+        turns = [self.turns.get((level, measure.name)) for level, fault in (ours, theirs) if fault == HEALTHY]
+        if len(turns) == 2 and turns[0] and turns[1]:
+            return ratio_of(turns[0], turns[1])
+        if (*ours, measure) not in self.records or (*theirs, measure) not in self.records:
+            return None
+        value, yardstick = (measure.value(self.records[*place, measure]) for place in (ours, theirs))
+        if value is None or not yardstick:
+            return None
+        one, other = self.runs(*ours, measure) or [value], self.runs(*theirs, measure) or [yardstick]
+        rounds = min(len(one), len(other))
+        if len(one) != len(other):  # Their rounds cannot be paired, so assume the worst.
+            one, other = [min(one), max(one)], [max(other), min(other)]
+        ratios = [value / yardstick, *(mine / its for mine, its in zip(one, other, strict=True))]
+        return Ratio(ratios[0], min(ratios), max(ratios), rounds)
+
+    def estimate(self, level: Level, fault: str, measure: Measure) -> Ratio | None:
+        """Compare a cell with the first level, healthy.
+
+        Runs with faults are longer than short turns and made later.  Each is therefore compared with a healthy run of
+        its own level, and the result is scaled by that level's share.
+        """
+        first = self.levels[0], HEALTHY
+        if fault == HEALTHY or not self.turns:
+            return self.ratio(measure, (level, fault), first)
+        kept, share = self.ratio(measure, (level, fault), (level, HEALTHY)), self.estimate(level, HEALTHY, measure)
+        if kept is None or share is None:
+            return None
+        return Ratio(kept.value * share.value, kept.low * share.low, kept.high * share.high, kept.rounds)
+
     def share(self, level: Level, fault: str, measure: Measure) -> float | None:
         """A figure over that of the first level, healthy."""
-        value, yardstick = self.value(level, fault, measure), self.value(self.levels[0], HEALTHY, measure)
-        return value / yardstick if value is not None and yardstick else None
+        found = self.estimate(level, fault, measure)
+        return None if found is None else found.value
+
+    def is_disturbed(self, level: Level, fault: str, measure: Measure) -> bool:
+        """Return whether others disturbed the measurement of a cell."""
+        if fault == HEALTHY and self.turns:
+            return self.are_turns_disturbed
+        return bool(self.records[level, fault, measure]["disturbed"])
 
     @property
     def waits(self) -> Measure:
@@ -143,19 +193,26 @@ class Table:
         return [*(self._cell(level, fault, one) for one in MEASURES), *(Cell("", milliseconds(ms)) for ms in waits)]
 
     def _cell(self, level: Level, fault: str, measure: Measure) -> Cell:
-        value, share = self.value(level, fault, measure), self.share(level, fault, measure)
+        value, share = self.value(level, fault, measure), self.estimate(level, fault, measure)
         if value is None:
             return Cell()
         figure = milliseconds(value) if measure.is_time else f"{rounded(value)}/s"
-        mark = "*" * bool(self.records[level, fault, measure]["disturbed"])
-        return Cell("" if share is None else f"{share:.1f}x" if measure.is_time else f"{share:.0%}", figure + mark)
+        mark = "*" * self.is_disturbed(level, fault, measure)
+        if share is None:
+            return Cell("", figure + mark)
+        text = (f"{share.value:.1f}x" if measure.is_time else f"{share.value:.0%}") + "?" * self._is_uncertain(share)
+        return Cell(text + mark, "") if self.turns and fault != HEALTHY else Cell(text, figure + mark)
+
+    def _is_uncertain(self, share: Ratio) -> bool:
+        """Without short turns, the legend already says if all figures are from one run."""
+        return not share.is_steady or (bool(self.turns) and share.rounds < ROUNDS_MIN)
 
     def legend(self) -> list[str]:
         """What the columns mean, and how far to trust them."""
         lines = [f"Shares are of {self.levels[0].name}, healthy. {self.conditions}."]
         if postmarks := self.of(POSTMARK):
             one = postmarks[0]
-            count = f"{one['transactions']:,} " if "transactions" in one else ""
+            count = f"{one['transactions']:,} " if "transactions" in one and not self.turns else ""
             size = f" with {one['files']:,} files" if "files" in one else ""
             how = "" if one["variant"] == "fuse" else f" ({one['variant']})"
             caches = f" with caches of {kept:g} s" if (kept := one.get("kernel_timeout_s", 1)) != 1 else ""
@@ -169,8 +226,10 @@ class Table:
         lines.append(f"p99: 99% of {what} took no longer. Stall: the longest one.")
         if any(fault != HEALTHY for _, fault, _ in self.records):
             lines.append("Faults strike during the run. Speeds include the stall, so short runs overstate their cost.")
-        lines.append(self._spread())
-        if any(one["disturbed"] for one in self.records.values()):
+        lines += self._spread()
+        if any(self._is_uncertain(share) for key in self.records if (share := self.estimate(*key))):
+            lines.append(f"? Uncertain: its runs are too few, or stray more than {SPREAD_MAX:.0%} from this share.")
+        if any(self.is_disturbed(*key) for key in self.records):
             lines.append("* Disturbed: other programs or virtual machines used more than 5% of the processors.")
         if gaps := self._gaps():
             lines.append(f"Dashes stand for runs that were left out or not made: {'; '.join(gaps)}.")
@@ -188,12 +247,26 @@ class Table:
             if self.of(measure) and (level, fault, measure) not in self.records
         ]
 
-    def _spread(self) -> str:
+    def _spread(self) -> list[str]:
+        """Return how the figures were measured, and how well they repeat."""
+        if self.turns:
+            return self._spread_of_turns()
         spreads = [max(runs) / min(runs) - 1 for key in self.records if len(runs := self.runs(*key)) > 1]
         if not spreads:
-            return "Each figure is from one run, so small differences may be chance."
+            return ["Each figure is from one run, so small differences may be chance."]
         middle = sorted(spreads)[len(spreads) // 2]
-        return f"Figures are medians. Their runs differ by {middle:.0%} as a rule, and by {max(spreads):.0%} at most."
+        return [f"Figures are medians. Their runs differ by {middle:.0%} as a rule, and by {max(spreads):.0%} at most."]
+
+    def _spread_of_turns(self) -> list[str]:
+        shares = [ratio_of(values, self.turns[self.levels[0], name]) for (_, name), values in self.turns.items()]
+        lines = [f"Healthy figures are medians over {min(one.rounds for one in shares)} rounds of short turns."]
+        if len(self.levels) > 1:
+            lines[0] += (
+                f" In {PARTS} parts of the run, shares strayed by up to {max(one.strays for one in shares):.0%}."
+            )
+        if runs := [len(one["runs"]) for (_, fault, _), one in self.records.items() if fault != HEALTHY]:
+            lines.append(f"Faults are measured in {counted(max(runs), 'longer run')}, against the same level healthy.")
+        return lines
 
 
 def counted(number: int, thing: str) -> str:
@@ -211,6 +284,11 @@ def milliseconds(value: float | None) -> str:
     return "-" if value is None else f"{rounded(value)} ms"
 
 
+def percent_range(low: float, high: float) -> str:
+    """Format a range of shares."""
+    return " to ".join(dict.fromkeys((f"{low:.0%}", f"{high:.0%}")))
+
+
 def tables(documents: Sequence[Figures]) -> list[Table]:
     """One for each set of conditions, the fullest first.  Of two records for one cell the later counts."""
     groups: dict[str, list[tuple[Figures, Figures]]] = {}
@@ -221,15 +299,35 @@ def tables(documents: Sequence[Figures]) -> list[Table]:
         table = Table(conditions, group[-1][0].get("without_postmark") or "")
         table.missed = list(dict.fromkeys(turn for document, _ in group for turn in document.get("missed", ())))
         planned = {clients for document, _ in group for clients in document.get("loads", ())}
-        paths = {_level(one).cluster for _, one in group}
-        are_unlike = len({PurePath(path).name for path in paths}) == len(paths)
+        names = _short_names({_level(one) for _, one in group})
         for measure in MEASURES:
             for one in _comparable([one for _, one in group if measure.takes(one)], measure, planned):
-                level = _level(one)
-                level = level._replace(cluster=PurePath(level.cluster).name) if are_unlike else level
-                table.records[level, fault_of(one), measure] = one
+                table.records[names[_level(one)], fault_of(one), measure] = one
+        shown = {id(one) for one in table.records.values()}
+        _add_turns(table, [document.get("turns") for document, one in group if id(one) in shown], names)
         found.append(table)
     return sorted((table for table in found if table.records), key=lambda table: -len(table.records))
+
+
+def _short_names(levels: set[Level]) -> dict[Level, Level]:
+    """Shorten the paths of clusters to their last part, if that tells them apart."""
+    paths = {level.cluster for level in levels}
+    are_unlike = len({PurePath(path).name for path in paths}) == len(paths)
+    return {level: level._replace(cluster=PurePath(level.cluster).name) if are_unlike else level for level in levels}
+
+
+def _add_turns(table: Table, of_records: Sequence[Figures | None], names: Mapping[Level, Level]) -> None:
+    """Give a table the latest projection, and the short turns if all its records are from the same comparison."""
+    turns = next(filter(None, reversed(of_records)), None)
+    if turns is None:
+        return
+    is_one_comparison = all(other == turns for other in of_records)
+    table.are_turns_disturbed = turns["disturbed"]
+    for series in turns["series"]:
+        if series["measure"] == "projection":
+            table.projected[_level(series)] = series["values"]
+        elif is_one_comparison and any(one.name == series["measure"] and table.of(one) for one in MEASURES):
+            table.turns[names[_level(series)], series["measure"]] = series["values"]
 
 
 def _candidates(documents: Sequence[Figures]) -> Iterable[tuple[Figures, Figures]]:
@@ -289,13 +387,3 @@ def rows(table: Table) -> list[list[str]]:
             about = ["", "", ""] if place else [level.name, str(level.n), level.survives]
             found.append([*about, level.state(fault), *map(str, table.cells(level, fault))])
     return found
-
-
-def markdown(documents: Sequence[Figures]) -> str:
-    """The tables with their legends."""
-    blocks = []
-    for table in tables(documents):
-        head, *body = rows(table)
-        lines = ["| " + " | ".join(row) + " |" for row in (head, ["---"] * len(head), *body)]
-        blocks += ["\n".join(lines), "\n".join(table.legend())]
-    return "\n\n".join(blocks).replace("*", r"\*")

@@ -16,6 +16,9 @@ THROUGHPUT: Final[Mapping[str, Mapping[int, float]]] = {
 LOST: Final[Mapping[str, float]] = {"Q/U": 0.36, "BFT": 0.83}
 """The share of the throughput that is lost from b=1 to b=5 (section 4.2)."""
 
+COMPARED_LEVELS: Final = (1, 5)
+"""Those two levels."""
+
 RESPONSE_US: Final[Mapping[str, float]] = {"preferred": 402, "random": 598}
 """An increment by a single client at b=1, by quorum access policy (section 4.3)."""
 

@@ -40,7 +40,7 @@ ALL_LEVELS: Final = Numbers(range(6))
 assert ALL_LEVELS[-1] <= FAULTS_MAX
 ALL_FAULTS: Final = "healthy,dead,lying"
 _NOT_IN_THE_PAPER: Final = ("faulty", "contents", "cluster")
-_FOR_THE_TABLE: Final = 0.8
+_FOR_THE_TABLE: Final = 0.55
 """The table gets this share of the time, and no round begins that would end later.
 
 The paper's benchmarks get the rest.
@@ -51,7 +51,7 @@ def compare(
     context: typer.Context,
     faults: FaultsOption = ALL_LEVELS,
     quick: Annotated[
-        bool, typer.Option("--quick", help="A minute for each level instead of fifteen: short runs, small numbers.")
+        bool, typer.Option("--quick", help="Up to a minute for each level instead of fifteen: short runs.")
     ] = False,
     durability: Annotated[
         Durability, typer.Option(help="Of the replicas in the paper's benchmarks; the table is always with fsync.")
@@ -82,7 +82,7 @@ def compare(
     repeat: Annotated[
         int | None,
         typer.Option(
-            min=1, max=100, metavar="R", help="Rounds for the table, however long they take; otherwise up to 3."
+            min=1, max=100, metavar="R", help="Rounds with faults, however long they take; otherwise up to 3."
         ),
     ] = None,
     transactions: Annotated[
@@ -92,9 +92,10 @@ def compare(
 ) -> None:
     """Find out what fault levels cost.
 
-    The levels take turns at PostMark on a mount and at counters: healthy, with dead servers and with liars.  Clusters
-    and mounts have their default settings.  It prints a table, and leaves report.html, plots and JSON files in a
-    directory.  Unless -t, --contents or --cluster is given, the paper's other benchmarks follow, with PBFT beside them.
+    The levels take short turns at PostMark on a mount and at counters, and then longer ones with dead servers and with
+    liars.  Clusters and mounts have their default settings.  A second table projects the throughput with a machine for
+    each server.  It leaves report.html, plots and JSON files in a directory.  Unless -t, --contents or --cluster is
+    given, the paper's other benchmarks follow, with PBFT beside them.
 
     \b
     Example:
@@ -133,7 +134,7 @@ def compare(
         others = [] if unlike_the_paper else _of_the_paper(faults, quick, until, lack, durability, place, out, view)
         _present([levels, *others], out, plot_to or out, view)
         every = [one for made in others or [levels] for one in made["results"]]
-        about = {name: levels[name] for name in ("quick", "without_postmark", "loads", "missed")}
+        about = {name: levels[name] for name in ("quick", "without_postmark", "loads", "missed", "turns")}
         target.only_json(document("compare", every, **about, levels=levels["results"]))
         if target.wants_table:
             print_levels([levels, *others])
@@ -149,9 +150,9 @@ def _levels(
     view: View,
 ) -> dict[str, Any]:
     """The document for the table, which is saved after each round."""
-    from qunfs.bench.harness.document import document, save
+    from qunfs.bench.harness.document import HEALTHY, document, save
     from qunfs.bench.harness.replicas import observed
-    from qunfs.bench.levels import turns
+    from qunfs.bench.levels import short_turns, turns
     from qunfs.bench.levels.faults import Faults
 
     until = time.monotonic() + _FOR_THE_TABLE * plan.seconds_per_level * len(systems)
@@ -164,8 +165,14 @@ def _levels(
 
     with contextlib.ExitStack() as stack:
         levels = [Faults(one, stack.enter_context(observed(one))) for one in map(stack.enter_context, systems)]
+        short = None
+        if HEALTHY in faults:
+            files, seconds = None if lack else plan.postmark[0], plan.short_turns_s * len(levels)
+            short = short_turns.compare(levels, plan.clients, files, seconds, view.step)
         for records in turns.rounds(levels, faults, trials, plan.timing, view.step, until, on_miss):
-            made = document("levels", records, quick=quick, without_postmark=lack, loads=plan.clients, missed=missed)
+            made = document(
+                "levels", records, quick=quick, without_postmark=lack, loads=plan.clients, missed=missed, turns=short
+            )
             save(made, out / "levels.json")
     if not records:
         raise LocalError("no fault has shown in any run; leave out --quick")
@@ -205,7 +212,7 @@ def _present(documents: list[dict[str, Any]], out: Path, plots_in: Path, view: V
     from qunfs.bench.harness.drawing import why_no_plots
     from qunfs.bench.report import level_plot
     from qunfs.bench.report.html_page import page
-    from qunfs.bench.report.levels import markdown
+    from qunfs.bench.report.markdown import markdown
     from qunfs.bench.report.plots import plot
 
     paths = []

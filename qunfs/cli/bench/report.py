@@ -85,20 +85,28 @@ def print_levels(documents: Sequence[Figures]) -> None:
     from rich.table import Table
     from rich.text import Text
 
-    from qunfs.bench.report import answers, levels
+    from qunfs.bench.report import answers, levels, projection
+
+    def drawn(head: Sequence[str], rows: Sequence[Sequence[str]], labels: int) -> Table:
+        shown = Table(box=SIMPLE_HEAD, show_edge=False, pad_edge=False, collapse_padding=True)
+        for place, name in enumerate(head):
+            shown.add_column(name, justify="left" if place < labels else "right", no_wrap=place > 2, overflow="fold")
+        for row in rows:
+            shown.add_row(*map(Text, row))
+        return shown
 
     out = console()
     for table in levels.tables(documents):
-        shown = Table(box=SIMPLE_HEAD, show_edge=False, pad_edge=False, collapse_padding=True)
         head, *rows = levels.rows(table)
         is_narrow = out.width < sum(2 + max(map(len, column)) for column in zip(head, *rows, strict=True))
         if is_narrow:  # without the figures behind the shares
             rows = [[*row[:4], *(re.sub(r" \(.*?(\*?)\)", r"\1", cell) for cell in row[4:])] for row in rows]
-        for place, name in enumerate(head):
-            shown.add_column(name, justify="left" if place < 4 else "right", no_wrap=place > 2, overflow="fold")
-        for row in rows:
-            shown.add_row(*map(Text, row))
-        for part in ("", shown, "", *table.legend(), "", *answers.sentences(table), *answers.warnings(table)):
+        parts = ["", drawn(head, rows, 4), "", *table.legend(), "", *answers.sentences(table), *answers.warnings(table)]
+        if table.projected:
+            head, *rows = projection.rows(table)
+            parts = ["", projection.MEASURED_TITLE, *parts, "", projection.TITLE, "", drawn(head, rows, 2), ""]
+            parts += [*projection.LEGEND, "", projection.sentence(table)]
+        for part in parts:
             out.print(part, markup=False)
     for line in answers.for_want_of_time(documents):
         out.print(line, markup=False)

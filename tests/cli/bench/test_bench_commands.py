@@ -275,6 +275,12 @@ def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path, mo
     assert [
         (one["b"], one["fault"], one["variant"], one["durability"]) for one in levels if one["workload"] == "postmark"
     ] == [(b, fault, "fuse", "sync") for b, fault in ((0, "healthy"), (1, "healthy"), (1, "lying"), (1, "dead"))]
+    series = json.loads((out / "levels.json").read_text())["turns"]["series"]
+    assert [(one["measure"], one["b"]) for one in series if one["share"] > 0] == [
+        *((measure, b) for measure in ("PostMark", "latency", "throughput") for b in (0, 1)),
+        *(("projection", b) for b in (1, 5, 0)),
+    ]
+    assert "(a projection)" in text.partition("<details")[0]
     assert 'src="http' not in text
     assert [one["b"] for one in json.loads((out / "pbft.json").read_text())["results"]] == [1, 1]
     (out / "report.html").unlink()

@@ -5,11 +5,9 @@ given up, with the time that it has waited: under attack that may be everything.
 """
 
 import sys
-from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
-from itertools import groupby
 from typing import Any, Final
 
 from qunfs.base import garbage_collection
@@ -20,11 +18,9 @@ from qunfs.bench.harness.metered_service import Task as ServiceTask
 from qunfs.bench.workloads.counters.counter_client import loop_of
 from qunfs.bench.workloads.metadata.direct_postmark import Mailbox
 from qunfs.bench.workloads.postmark import postmark_trace
-from qunfs.bench.workloads.postmark.postmark_trace import Action
 
 FILES: Final = 50
 """PostMark's files before its transactions."""
-_ENDLESS: Final = 1 << 40
 
 
 class Work(StrEnum):
@@ -94,7 +90,7 @@ async def run(fields: dict[str, Any]) -> None:
 async def _transactions(bench: Bench) -> Operation:
     """PostMark's next transaction, over and over; its files are there already."""
     box = Mailbox(bench, await bench.new_directory("mail", first_server=0))  # the first servers are those that lie
-    left = _groups()
+    left = postmark_trace.endless(FILES)
 
     async def transaction() -> None:
         for action in next(left):
@@ -102,13 +98,6 @@ async def _transactions(bench: Bench) -> Operation:
 
     await transaction()  # all files are made in the first one
     return transaction
-
-
-def _groups() -> Iterator[list[Action]]:
-    """The creation of all files, then each transaction; the same again when PostMark has run out of files."""
-    while True:
-        for _, together in groupby(postmark_trace.actions(FILES, _ENDLESS), lambda action: action.transaction):
-            yield list(together)
 
 
 main = partial(closed_loop.main, run)

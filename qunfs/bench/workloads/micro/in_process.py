@@ -47,8 +47,8 @@ EVERYBODY: Final = Rights(True, Squash.NONE, (0, 2**32 - 2), (0, 2**32 - 2))
 class InProcess:
     """QueryUpdate over replicas that are called; ``spent_ns`` is what each request took one of them."""
 
-    def __init__(self, directory: Path, b: int, stack: ExitStack) -> None:
-        quorums, chance = threshold(b), Random(1)  # noqa: S311 - nobody attacks this
+    def __init__(self, directory: Path, b: int, stack: ExitStack, t: int | None = None) -> None:
+        quorums, chance = threshold(b, t), Random(1)  # noqa: S311 - nobody attacks this
         n = quorums.n
         keys = {(i, j): chance.randbytes(32) for i in range(n) for j in range(i, n)}
         genesis = genesis_rows(0, 0, 0o755, time.time_ns())

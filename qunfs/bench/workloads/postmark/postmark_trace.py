@@ -5,10 +5,12 @@ actions that it does, which the four counts of any run show.
 """
 
 import random
+import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import StrEnum
+from itertools import groupby
 from typing import Final
 
 from qunfs.bench.workloads.postmark.postmark import Counts, Phase
@@ -138,6 +140,13 @@ def actions(files: int, transactions: int, seed: int = SEED) -> Iterator[Action]
         yield from _transaction(table, number)
     for entry in table.left():
         yield Action(Phase.DELETION, Kind.DELETE, table.delete(entry), 0)
+
+
+def endless(files: int) -> Iterator[list[Action]]:
+    """Yield the creation of all files, then each transaction, and begin again when PostMark runs out of files."""
+    while True:
+        for _, together in groupby(actions(files, sys.maxsize), lambda action: action.transaction):
+            yield list(together)
 
 
 def _transaction(table: _Files, number: int) -> Iterator[Action]:

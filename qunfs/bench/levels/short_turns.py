@@ -1,0 +1,154 @@
+"""Compare healthy levels in turns of some tens of milliseconds, so that all of them meet the same noise.
+
+The same rounds measure one replica's work for an update, from which the throughput with a machine for each server is
+projected.  Those replicas run in this process, one at a time, so they do not compete for the processors.
+"""
+
+import contextlib
+import random
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from statistics import median
+from typing import Final
+
+import trio
+
+from qunfs.bench.harness.clients import Clients, client_processes
+from qunfs.bench.harness.document import FOREIGN_MAX, Figures, significant
+from qunfs.bench.harness.mounting import mounted_with
+from qunfs.bench.harness.processor import children, foreign, moment
+from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.rounds import PARTS, blamed_on, ratio_of
+from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.servers import projected_ops_per_s
+from qunfs.bench.levels.faults import Faults
+from qunfs.bench.report.paper import COMPARED_LEVELS
+from qunfs.bench.workloads.counters import counter
+from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, increment_of
+from qunfs.bench.workloads.micro.in_process import InProcess, measure
+from qunfs.protocol.model.quorum import threshold
+
+_MODULE: Final = "qunfs.bench.levels.turn_client"
+_TRANSACTIONS: Final = 6
+"""A count and not a time, so that neighbouring turns perform the same transactions."""
+_LATENCY_S: Final = 0.015
+_THROUGHPUT_S: Final = 0.05
+_INCREMENTS: Final = 8
+_PASSES: Final = {"PostMark": 1, "latency": 3, "throughput": 1, "projection": 3}
+"""How many turns a level takes in each round.  The shortest turns vary most, and cost least."""
+_WARM_UP_ROUNDS: Final = 2
+
+
+@dataclass(slots=True)
+class _Series:
+    """The turns of one level at one measure."""
+
+    level: Figures
+    take_turn: Callable[[], float]
+    values: list[float] = field(default_factory=list)
+
+
+def compare(levels: Sequence[Faults], loads: Sequence[int], files: int | None, seconds: float, step: Tell) -> Figures:
+    """Let the levels take turns for about ``seconds``, and return the ``turns`` of levels.json.
+
+    ``loads`` are numbers of clients: the fewest give the latency and the most the throughput.  ``files`` is the size of
+    PostMark, or None to leave it out.  Raises LocalError.
+    """
+    with contextlib.ExitStack() as stack:
+        measures: dict[str, list[_Series]] = {}
+        pids: list[int] = []
+        for level in sorted(levels, key=lambda one: (one.system.cluster.b, one.system.cluster.n)):
+            step(f"{level.name}: starting the clients")
+            if files:
+                pids += stack.enter_context(mounted_with(level.system, ""))
+            client = stack.enter_context(_client(level, max(loads), files))
+            replicas = level.servers.pids()
+            pids += [*client.pids, *replicas, *(child for pid in replicas for child in children(pid))]
+            made = configuration(level.system, "")
+            about = {name: made[name] for name in ("b", "t", "n", "cluster")}
+            turns = {"PostMark": partial(_postmark, client)} if files else {}
+            turns["latency"] = partial(_latency_ms, client, min(loads))
+            turns["throughput"] = partial(_throughput, client, max(loads))
+            for name, turn in turns.items():
+                measures.setdefault(name, []).append(_Series(about, turn))
+        if levels[0].system.is_temporary:
+            step("preparing the projection")
+            measures["projection"] = list(_projections(levels, stack))
+        before = moment(pids)
+        rounds = _take_turns(measures, seconds, step)
+        others = foreign(before, moment(pids)).share
+    series = [one for name, same in measures.items() for one in _described(name, same)]
+    return {"rounds": rounds, "foreign_cpu": significant(others), "disturbed": others > FOREIGN_MAX, "series": series}
+
+
+def _take_turns(measures: dict[str, list[_Series]], seconds: float, step: Tell) -> int:
+    """Fill the series until the time is over, and return the number of rounds."""
+    chance = random.Random(0)  # noqa: S311 - only an order
+    began, rounds = time.monotonic(), -_WARM_UP_ROUNDS
+    step(f"the healthy levels take short turns for {seconds:.0f} s")
+    while rounds < PARTS or time.monotonic() - began < seconds:
+        for name, same in measures.items():
+            # Servers tidy up after their turn.  In a fixed order, the same level would always pay for that.
+            for series in (one for _ in range(_PASSES[name]) for one in chance.sample(same, len(same))):
+                with blamed_on(f"short turns, {name}, b={series.level['b']}"):
+                    value = series.take_turn()
+                if rounds >= 0:
+                    series.values.append(significant(value))
+        rounds += 1
+    return rounds
+
+
+def _described(name: str, same: Sequence[_Series]) -> Iterator[Figures]:
+    """Yield the series of a measure, each with its share of the first."""
+    for series in same:
+        share = ratio_of(series.values, same[0].values)
+        shares = {"share": significant(share.value), "spread": [significant(share.low), significant(share.high)]}
+        yield {"measure": name, **series.level, **shares, "values": series.values}
+
+
+@contextlib.contextmanager
+def _client(level: Faults, loops: int, files: int | None) -> Iterator[Clients]:
+    system = level.system
+    with counter.placed(system, level.servers, counter.Load(loops)) as load:
+        task = {
+            "cluster": str(system.cluster.directory),
+            "client": system.clients[-1],  # The mount takes the first.
+            "counters": counter.counters_of(load, system.cluster.n),
+            "directory": str(system.mountpoint),
+            "files": files,
+        }
+        with client_processes(_MODULE, [task], system.scratch) as client:
+            yield client
+            client.ask({"end": True})
+
+
+def _postmark(client: Clients) -> float:
+    return float(client.ask({"transactions": _TRANSACTIONS})[0])
+
+
+def _latency_ms(client: Clients, loops: int) -> float:
+    ((latencies, _),) = client.ask({"loops": loops, "seconds": _LATENCY_S})
+    return float(median(latencies)) * 1000
+
+
+def _throughput(client: Clients, loops: int) -> float:
+    ((latencies, seconds),) = client.ask({"loops": loops, "seconds": _THROUGHPUT_S})
+    return len(latencies) / float(seconds)
+
+
+def _projections(levels: Sequence[Faults], stack: contextlib.ExitStack) -> Iterator[_Series]:
+    """Yield a series for the two levels that the paper compares, which need no cluster, and for each measured one."""
+    measured = [(one.system.cluster.b, one.system.cluster.quorums.t) for one in levels]
+    for b, t in dict.fromkeys([*((b, b) for b in COMPARED_LEVELS), *measured]):
+        quorums, directory = threshold(b, t), levels[0].system.scratch / f"projection-{b}-{t}"
+        directory.mkdir()
+        turn = partial(_projected, InProcess(directory, b, stack, t), quorums.n, quorums.q)
+        yield _Series({"b": b, "t": t, "n": quorums.n, "cluster": None}, turn)
+
+
+def _projected(core: InProcess, n: int, q: int) -> float:
+    call = increment_of(FIRST_COUNTER)
+    replica_us, _ = trio.run(measure, core, lambda _: core.update(call), _INCREMENTS, len)
+    return projected_ops_per_s(n, q, replica_us, round_trips=1) or 0.0

@@ -1,0 +1,43 @@
+"""The projection of what fault levels would cost with a machine for each server."""
+
+from statistics import median
+from typing import Final
+
+from qunfs.bench.harness.rounds import Ratio, ratio_of
+from qunfs.bench.report import paper
+from qunfs.bench.report.answers import change_of
+from qunfs.bench.report.levels import Level, Table, percent_range, rounded
+
+MEASURED_TITLE: Final = "With all servers on one machine (measured)"
+TITLE: Final = "With a machine for each server (a projection)"
+YARDSTICK, _HIGHEST = (Level(b, b, 5 * b + 1, "") for b in paper.COMPARED_LEVELS)
+OF_THE_PAPER: Final = {YARDSTICK: 1.0, _HIGHEST: 1 - paper.LOST["Q/U"]}
+"""The shares that the paper measured."""
+LEGEND: Final = (
+    "This is calculated from one replica's time for an update, and from the part of the servers that an update needs.",
+    "It leaves out the network and fsync, and assumes healthy servers and enough clients.",
+)
+
+
+def shares(table: Table) -> dict[Level, Ratio]:
+    """Return each level's projected throughput as a share of the yardstick's."""
+    return {level: ratio_of(rates, table.projected[YARDSTICK]) for level, rates in sorted(table.projected.items())}
+
+
+def rows(table: Table) -> list[list[str]]:
+    """Return the projection as a table of plain text, the head first."""
+    found = [["level", "servers", "projected throughput", "spread", "the paper"]]
+    for level, share in shares(table).items():
+        figure = f"{share.value:.0%}{'?' * (not share.is_steady)} ({rounded(median(table.projected[level]))}/s)"
+        theirs = f"{OF_THE_PAPER[level]:.0%}" if level in OF_THE_PAPER else "-"
+        spread = "-" if level == YARDSTICK else percent_range(share.low, share.high)
+        found.append([level.name, str(level.n), figure, spread, theirs])
+    return found
+
+
+def sentence(table: Table) -> str:
+    """Return the conclusion, beside the paper's."""
+    return (
+        f"Projected, updating is {change_of(shares(table)[_HIGHEST])} at {_HIGHEST.name}, compared with "
+        f"{YARDSTICK.name}. The Q/U paper measured {paper.LOST['Q/U']:.0%} slower, on separate machines."
+    )
