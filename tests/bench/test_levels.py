@@ -131,7 +131,7 @@ def test_a_difference_within_the_spread_of_the_runs_is_called_so():
         return record("counter", b, rates[0], runs=[{"ops_per_s": rate, "latency_us": {}} for rate in rates])
 
     said = answers.sentences(table_of([runs(0, 110, 110), runs(1, 100, 112), runs(2, 50, 52)]))[0]
-    assert "not measurably slower or faster at b=1 and 55% slower at b=2" in said
+    assert "about as fast at b=1 and 55% slower at b=2" in said
 
 
 def test_direct_calls_never_pass_for_postmark():

@@ -32,7 +32,7 @@ def turns(highest=(0.25,) * 10):
         rates = [100 * speed * share for speed, share in zip(DRIFT, shares, strict=True)]
         found += [series("PostMark", b, rates), series("throughput", b, rates)]
         found.append(series("latency", b, [100 / rate for rate in rates]))
-    found += [series("projection", b, [rate * speed for speed in DRIFT]) for b, rate in ((1, 1000), (5, 750), (0, 900))]
+    found += [series("projection", b, [rate * speed for speed in DRIFT]) for b, rate in ((1, 1000), (5, 750), (2, 900))]
     return {"disturbed": False, "series": found}
 
 
@@ -79,7 +79,9 @@ def test_turns_are_not_compared_with_a_level_that_took_no_part():
 def test_unsteady_turns_give_no_conclusion():
     table = table_of(comparison(), turns=turns(highest=(0.25,) * 8 + (0.4,) * 2))
     said = answers.sentences(table)[0]
-    assert "50% slower at b=1 and too unsteady to judge (runs gave 25% to 40% of the speed) at b=2" in said
+    assert "PostMark is 50% slower at b=1, compared with b=0. The runs differ too much" in said
+    assert "(25% to 40% at b=2)" in said
+    assert answers.sentences(table)[1].endswith("instead of 6. The runs differ too much to tell what that costs.")
     assert "75%" not in said
     assert levels.rows(table)[-3][4].startswith("25%?")
 
@@ -105,10 +107,16 @@ def test_the_projection_is_labelled_and_stands_beside_the_paper(capsys, monkeypa
     monkeypatch.setattr(html_page, "why_no_plots", lambda: "they take long")
     made = document("levels", comparison(), turns=turns())
     for view in (*both_views(capsys, made), markdown([made])):
-        assert "25% slower at b=5, compared with b=1. The Q/U paper measured 36%" in view.partition(projection.TITLE)[2]
+        assert "75% of the throughput of b=1. The Q/U paper measured 64%" in view.partition(projection.TITLE)[2]
     (panel,) = level_plot.projected(levels.tables([made])[0])
     ours, theirs = (line for line in panel.lines if line.x)
-    assert (ours.projected, ours.x, ours.y, theirs.y) == (True, [0, 1, 5], [0.9, 1, 0.75], [1, 0.64])
+    assert (ours.projected, ours.x, ours.y, theirs.y) == (True, [0, 1, 4], [1, 0.9, 0.75], [1, 0.64])
+
+
+def test_an_unsteady_projection_gives_no_conclusion():
+    table = table_of(comparison(), turns=turns())
+    table.projected[max(table.projected)] = [750] * len(DRIFT)
+    assert projection.sentence(table).startswith("The runs differ too much for a projection")
 
 
 def test_the_replay_leaves_postmarks_files_and_can_clear_them(tmp_path):

@@ -1,6 +1,7 @@
 """What terminal and page say of the levels: what tolerance, one more level and faults cost, and what to beware of."""
 
 from collections.abc import Sequence
+from typing import Final
 
 from qunfs.bench.harness.document import DEAD, HEALTHY, LYING
 from qunfs.bench.harness.rounds import ROUNDS_MIN, Ratio
@@ -11,13 +12,14 @@ from qunfs.bench.report.levels import (
     Figures,
     Level,
     Measure,
-    Place,
     Table,
     counted,
     milliseconds,
     percent_range,
     rounded,
 )
+
+_UNSTEADY: Final = "The runs differ too much to tell"
 
 
 def sentences(table: Table) -> list[str]:
@@ -58,13 +60,24 @@ def _tolerance(table: Table, measure: Measure, levels: list[Level]) -> str:
         rate = rounded(table.value(first, HEALTHY, measure) or 0)
         done = f"PostMark makes {rate} transactions" if measure is POSTMARK else f"clients make {rate} updates"
         return f"At {first.name}, with all servers healthy, {done} a second."
-    ends = list(dict.fromkeys((others[0], others[-1])))
-    speeds = " and ".join(f"{_change(table, measure, (one, HEALTHY), (first, HEALTHY))} at {one.name}" for one in ends)
-    told = f"With all servers healthy, {_subject(measure)} is {speeds}, compared with {first.name}"
-    low, high = (table.value(one, HEALTHY, LATENCY) for one in (first, ends[-1]))
-    if low and high:
-        told += f"; one update takes {milliseconds(low)} at {first.name} and {milliseconds(high)} at {ends[-1].name}"
-    return f"{told}."
+    ends = {one: table.ratio(measure, (one, HEALTHY), (first, HEALTHY)) for one in (others[0], others[-1])}
+    speeds = [f"{_change(ratio)} at {one.name}" for one, ratio in ends.items() if ratio and ratio.is_steady]
+    told = []
+    if speeds:
+        text = f"With all servers healthy, {_subject(measure)} is {' and '.join(speeds)}, compared with {first.name}"
+        latency = table.estimate(others[-1], HEALTHY, LATENCY)
+        low, high = (table.value(one, HEALTHY, LATENCY) for one in (first, others[-1]))
+        if low and high and latency and latency.is_steady:
+            text += f"; one update takes {milliseconds(low)} at {first.name}"
+            text += f" and {milliseconds(high)} at {others[-1].name}"
+        told.append(f"{text}.")
+    if doubts := [
+        f"{percent_range(ratio.low, ratio.high)} at {one.name}"
+        for one, ratio in ends.items()
+        if ratio and not ratio.is_steady
+    ]:
+        told.append(f"{_UNSTEADY} the speed of {_subject(measure)} against {first.name} ({', '.join(doubts)}).")
+    return " ".join(told)
 
 
 def _step(table: Table, measure: Measure, levels: list[Level]) -> str:
@@ -74,15 +87,16 @@ def _step(table: Table, measure: Measure, levels: list[Level]) -> str:
     with_liars = [level for level in levels if level.b]
     low, high = with_liars[:2] if len(with_liars) > 1 else levels[-2:]
     servers = "as many servers" if high.n == low.n else f"{high.servers} instead of {low.n}"
-    changes = []
+    ratios = {}
     if low != levels[0]:  # The first sentence has the healthy step from the first level.
-        changes.append(_change(table, measure, (high, HEALTHY), (low, HEALTHY)))
-    # Beside short turns, runs with liars can be compared only with those of their own level.
-    if not table.turns and all(table.value(level, LYING, measure) for level in (low, high)):
-        lying = _change(table, measure, (high, LYING), (low, LYING))
-        changes.append(f"{lying} with liars ({high.b} lying against {low.b})")
+        ratios[""] = table.ratio(measure, (high, HEALTHY), (low, HEALTHY))
+    if not table.turns:  # Beside short turns, runs with liars are compared only with those of their own level.
+        ratios[f" with liars ({high.b} lying against {low.b})"] = table.ratio(measure, (high, LYING), (low, LYING))
+    changes = [_change(ratio) + when for when, ratio in ratios.items() if ratio and ratio.is_steady]
     speed = f", and {_subject(measure)} is {' without a liar and '.join(changes)}" if changes else ""
-    return f"Going from {low.name} to {high.name} takes {servers}{speed}."
+    doubt = next((when for when, ratio in ratios.items() if ratio and not ratio.is_steady), None)
+    told = f"Going from {low.name} to {high.name} takes {servers}{speed}."
+    return told if doubt is None else f"{told} {_UNSTEADY} what that costs{doubt}."
 
 
 def _faults(table: Table, measure: Measure, levels: list[Level]) -> str:
@@ -96,7 +110,7 @@ def _faults(table: Table, measure: Measure, levels: list[Level]) -> str:
             doubts.append(f"There are too few runs to tell what faults cost (give --repeat {ROUNDS_MIN}).")
         elif not all(one.is_steady for one in kept):
             spread = percent_range(min(one.low for one in kept), max(one.high for one in kept))
-            doubts.append(f"The runs differ too much to tell what {who} cost ({spread} of the healthy speed).")
+            doubts.append(f"{_UNSTEADY} what {who} cost ({spread} of the healthy speed).")
         else:
             most = max(most, *values)
             costs.append(f"{percent_range(min(values), max(values))} with {who}")
@@ -116,16 +130,9 @@ def _faults(table: Table, measure: Measure, levels: list[Level]) -> str:
     return " ".join(told)
 
 
-def _change(table: Table, measure: Measure, ours: Place, theirs: Place) -> str:
-    ratio = table.ratio(measure, ours, theirs)
-    return "not measured" if ratio is None else change_of(ratio)
-
-
-def change_of(speed: Ratio) -> str:
-    """Say how much slower or faster something is, or that its runs do not tell."""
-    if not speed.is_steady:
-        return f"too unsteady to judge (runs gave {percent_range(speed.low, speed.high)} of the speed)"
+def _change(speed: Ratio) -> str:
+    """Say how much slower or faster something is."""
     change = speed.value - 1
     if not round(change, 2) or speed.low <= 1 <= speed.high:
-        return "not measurably slower or faster"
+        return "about as fast"
     return f"{abs(change):.0%} {'faster' if change > 0 else 'slower'}"

@@ -26,7 +26,9 @@ _TITLES: Final = {
     LATENCY: "latency (lower is better)",
     THROUGHPUT: "throughput",
 }
-_PAPER: Final = "the Q/U paper, a machine each"
+_PAPER: Final = "paper, a machine each"
+_OFFSETS: Final = (0.0, -0.08, 0.08)
+"""Move the faults' points aside, so that their error bars do not cover each other."""
 
 
 def draw(documents: Sequence[Figures], stem: Path) -> list[Path]:
@@ -66,7 +68,7 @@ def projected(table: Table) -> list[Panel]:
     shares = projection.shares(table)
     # Levels without a point keep their place, or the slope would be wrong.
     levels = sorted({*shares, *(Level(b, b, 5 * b + 1, "") for b in range(min(shares).b, max(shares).b))})
-    line = Line("projected", projected=True)
+    line = Line("projected, a machine each", projected=True)
     for level, share in shares.items():
         line.add(levels.index(level), share.value, (share.low, share.high))
     theirs = paper_line(_PAPER, {levels.index(level): share for level, share in projection.OF_THE_PAPER.items()})
@@ -81,10 +83,11 @@ def _names(levels: Sequence[Level]) -> list[str]:
 
 def _lines(table: Table, measure: Measure) -> list[Line]:
     lines = [Line(_LABELS[fault]) for fault in SHOWN_FAULTS]
-    for line, fault in zip(lines, SHOWN_FAULTS, strict=True):
+    for line, fault, offset in zip(lines, SHOWN_FAULTS, _OFFSETS, strict=True):
         for x, level in enumerate(table.levels):
             if share := table.estimate(level, fault, measure):
-                line.add(x, share.value, (share.low, share.high), disturbed=table.is_disturbed(level, fault, measure))
+                is_disturbed = table.is_disturbed(level, fault, measure)
+                line.add(x + offset, share.value, (share.low, share.high), disturbed=is_disturbed)
     if measure is POSTMARK:
         lines.append(_of_the_paper(table))
     return lines

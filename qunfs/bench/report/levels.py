@@ -91,7 +91,7 @@ class Cell(NamedTuple):
     figure: str = "-"
 
     def __str__(self) -> str:
-        return f"{self.share} ({self.figure})" if self.share and self.figure else self.share or self.figure
+        return f"{self.share} ({self.figure})" if self.share and self.figure.strip("*") else self.share + self.figure
 
 
 @dataclass(slots=True)
@@ -201,7 +201,7 @@ class Table:
         if share is None:
             return Cell("", figure + mark)
         text = (f"{share.value:.1f}x" if measure.is_time else f"{share.value:.0%}") + "?" * self._is_uncertain(share)
-        return Cell(text + mark, "") if self.turns and fault != HEALTHY else Cell(text, figure + mark)
+        return Cell(text, mark if self.turns and fault != HEALTHY else figure + mark)
 
     def _is_uncertain(self, share: Ratio) -> bool:
         """Without short turns, the legend already says if all figures are from one run."""
@@ -265,7 +265,9 @@ class Table:
                 f" In {PARTS} parts of the run, shares strayed by up to {max(one.strays for one in shares):.0%}."
             )
         if runs := [len(one["runs"]) for (_, fault, _), one in self.records.items() if fault != HEALTHY]:
-            lines.append(f"Faults are measured in {counted(max(runs), 'longer run')}, against the same level healthy.")
+            lines.append(
+                f"Each fault has {counted(max(runs), 'longer run')}, compared with its own level when healthy."
+            )
         return lines
 
 

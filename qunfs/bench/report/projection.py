@@ -5,7 +5,6 @@ from typing import Final
 
 from qunfs.bench.harness.rounds import Ratio, ratio_of
 from qunfs.bench.report import paper
-from qunfs.bench.report.answers import change_of
 from qunfs.bench.report.levels import Level, Table, percent_range, rounded
 
 MEASURED_TITLE: Final = "With all servers on one machine (measured)"
@@ -14,7 +13,7 @@ YARDSTICK, _HIGHEST = (Level(b, b, 5 * b + 1, "") for b in paper.COMPARED_LEVELS
 OF_THE_PAPER: Final = {YARDSTICK: 1.0, _HIGHEST: 1 - paper.LOST["Q/U"]}
 """The shares that the paper measured."""
 LEGEND: Final = (
-    "This is calculated from one replica's time for an update, and from the part of the servers that an update needs.",
+    "It is calculated as n/q divided by one replica's time for an update, because each update needs q of n servers.",
     "It leaves out the network and fsync, and assumes healthy servers and enough clients.",
 )
 
@@ -37,7 +36,10 @@ def rows(table: Table) -> list[list[str]]:
 
 def sentence(table: Table) -> str:
     """Return the conclusion, beside the paper's."""
+    share = shares(table)[_HIGHEST]
+    if not share.is_steady:
+        return f"The runs differ too much for a projection ({percent_range(share.low, share.high)} at {_HIGHEST.name})."
     return (
-        f"Projected, updating is {change_of(shares(table)[_HIGHEST])} at {_HIGHEST.name}, compared with "
-        f"{YARDSTICK.name}. The Q/U paper measured {paper.LOST['Q/U']:.0%} slower, on separate machines."
+        f"By this projection, {_HIGHEST.name} has {share.value:.0%} of the throughput of {YARDSTICK.name}. "
+        f"The Q/U paper measured {OF_THE_PAPER[_HIGHEST]:.0%}, on separate machines."
     )

@@ -278,7 +278,7 @@ def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path, mo
     series = json.loads((out / "levels.json").read_text())["turns"]["series"]
     assert [(one["measure"], one["b"]) for one in series if one["share"] > 0] == [
         *((measure, b) for measure in ("PostMark", "latency", "throughput") for b in (0, 1)),
-        *(("projection", b) for b in (1, 5, 0)),
+        *(("projection", b) for b in (1, 5)),
     ]
     assert "(a projection)" in text.partition("<details")[0]
     assert 'src="http' not in text
