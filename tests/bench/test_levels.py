@@ -224,6 +224,9 @@ def test_levels_take_turns_and_change_their_order_until_the_time_is_over():
     assert " ".join(taken) == "0h 1h 2h 1d 2d 2h 1h 0h 2d 1d"
     assert [(one["b"], one["repeat"]) for one in records] == [(0, 2), (1, 2), (2, 2), (1, 2), (2, 2)]
     assert len(list(turns.rounds(*given, until=0))) == 1
+    taken.clear()
+    list(turns.rounds(*given, until=0, by_level=True))
+    assert " ".join(taken) == "0h 1h 1d 2h 2d"
 
 
 def test_postmarks_transactions_are_timed_by_the_names_that_come_and_go(tmp_path):

@@ -70,11 +70,14 @@ def rounds(
     step: Tell,
     until: float = math.inf,
     on_miss: Tell | None = None,
+    *,
+    by_level: bool = False,
 ) -> Iterator[list[Figures]]:
     """After each round, the records of all rounds so far.  Raises LocalError that names the turn which failed.
 
     Every other round has the levels in reverse.  No further round begins that would end after ``until``.  With
-    ``on_miss``, which is told its name, a turn that its fault has missed is left out, and is no error.
+    ``on_miss``, which is told its name, a turn that its fault has missed is left out, and is no error.  With
+    ``by_level``, a level's faults follow each other, which suits comparing them with its healthy run.
     """
     cells: dict[tuple[str, str, Faults], list[list[Figures]]] = {
         (name, fault, one): [] for name in named for fault in faults for one in levels if one.among([fault])
@@ -82,7 +85,10 @@ def rounds(
     for number in range(1, timing.repeat + 1):
         began = time.monotonic()
         order = levels if number % 2 else levels[::-1]
-        for name, fault, level in ((name, fault, one) for name in named for fault in faults for one in order):
+        pairs = [(fault, one) for fault in faults for one in order]
+        if by_level:
+            pairs = [(fault, one) for one in order for fault in faults]
+        for name, fault, level in ((name, *pair) for name in named for pair in pairs):
             if (name, fault, level) in cells:
                 what = f"round {number}, {name}, {level.name}, {fault}"
                 step(what)

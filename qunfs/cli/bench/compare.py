@@ -169,7 +169,7 @@ def _levels(
         if HEALTHY in faults:
             files, seconds = None if lack else plan.postmark[0], plan.short_turns_s * len(levels)
             short = short_turns.compare(levels, plan.clients, files, seconds, view.step)
-        for records in turns.rounds(levels, faults, trials, plan.timing, view.step, until, on_miss):
+        for records in turns.rounds(levels, faults, trials, plan.timing, view.step, until, on_miss, by_level=True):
             made = document(
                 "levels", records, quick=quick, without_postmark=lack, loads=plan.clients, missed=missed, turns=short
             )
