@@ -69,7 +69,7 @@ def test_nothing_is_drawn_of_the_papers_points_alone() -> None:
 def test_a_page_needs_no_other_file(written: list[Path]) -> None:
     text = page([document("compare", RESULTS, left_out=[4])], written)
     top, _, folded = text.partition("<details")
-    assert re.findall('alt="plot: (.*?)"', top) == ["latency", "throughput"]
+    assert re.findall(r'alt="plot: One machine: (\w+)', top) == ["latency", "throughput"]
     assert set(plots.ALL) - set(re.findall('alt="plot: (.*?)"', folded)) == {
         "postmark",
         "direct-calls",

@@ -69,6 +69,14 @@ def test_healthy_shares_come_from_the_turns_and_faults_from_their_own_level():
     assert rows[-2][3:5] == ["2 dead", "22%?"]  # 135 of 150, in a single run
 
 
+def test_a_fault_is_disturbed_if_its_healthy_run_was_and_a_single_run_has_no_error_bar():
+    records = [one | {"disturbed": (one["b"], one["fault"]) == (2, "healthy")} for one in comparison()]
+    table = table_of(records, turns=turns(highest=(0.25,) * 8 + (0.4,) * 2))
+    healthy, dead, *_ = level_plot.measured(table)[0].lines
+    assert (healthy.disturbed, dead.disturbed) == ([], [1])
+    assert (healthy.high[-1] > 0, dead.high) == (True, [0, 0])
+
+
 def test_turns_are_not_compared_with_a_level_that_took_no_part():
     later = document("postmark", [measured("postmark", 3, "healthy", 40)])
     (table,) = levels.tables([document("levels", comparison(), turns=turns()), later])

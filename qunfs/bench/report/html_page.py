@@ -128,7 +128,7 @@ def _answer(table: levels.Table) -> str:
     return (
         f"<ul class='answers'>{said}</ul><div class='wide'><table class='levels'>{head}{body}</table></div>"
         f"<p class='small'>{'<br>'.join(map(html.escape, table.legend()))}</p><div class='plots shares'>{drawn}</div>"
-    ) + "<p class='small'>Error bars show how far the parts of the run differ.</p>" * bool(drawn)
+    ) + "<p class='small'>Error bars show how far the parts of the run differ. A single run has none.</p>" * bool(drawn)
 
 
 def _level(table: levels.Table, level: levels.Level) -> str:

@@ -86,8 +86,9 @@ def _lines(table: Table, measure: Measure) -> list[Line]:
     for line, fault, offset in zip(lines, SHOWN_FAULTS, _OFFSETS, strict=True):
         for x, level in enumerate(table.levels):
             if share := table.estimate(level, fault, measure):
-                is_disturbed = table.is_disturbed(level, fault, measure)
-                line.add(x + offset, share.value, (share.low, share.high), disturbed=is_disturbed)
+                # A single run would show only the spread of its level's healthy share, and look better than it is.
+                spread = (share.low, share.high) if share.rounds > 1 else ()
+                line.add(x + offset, share.value, spread, disturbed=table.is_disturbed(level, fault, measure))
     if measure is POSTMARK:
         lines.append(_of_the_paper(table))
     return lines

@@ -171,10 +171,11 @@ class Table:
         return None if found is None else found.value
 
     def is_disturbed(self, level: Level, fault: str, measure: Measure) -> bool:
-        """Return whether others disturbed the measurement of a cell."""
-        if fault == HEALTHY and self.turns:
-            return self.are_turns_disturbed
-        return bool(self.records[level, fault, measure]["disturbed"])
+        """Return whether others disturbed any measurement that a cell rests on."""
+        if not self.turns:
+            return bool(self.records[level, fault, measure]["disturbed"])
+        runs = [self.records.get((level, its, measure), {}) for its in (fault, HEALTHY) if fault != HEALTHY]
+        return self.are_turns_disturbed or any(one.get("disturbed") for one in runs)
 
     @property
     def waits(self) -> Measure:
