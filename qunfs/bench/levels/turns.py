@@ -32,10 +32,14 @@ class Plan:
     clients: Sequence[int] = (1, 16)
     seconds_per_level: float = math.inf
     """For the whole comparison."""
+    short_turns_s: float = 0.0
+    """For each level: how long the healthy levels take short turns."""
 
 
-QUICK: Final = Plan(Timing(0.5, 0.1, repeat=3, attempts=1), postmark=(50, 150), seconds_per_level=60.0)
-FULL: Final = Plan(Timing(3.0, 0.7, repeat=3, attempts=2), postmark=(500, 2000))
+QUICK: Final = Plan(
+    Timing(0.5, 0.1, repeat=3, attempts=1), postmark=(50, 150), seconds_per_level=60.0, short_turns_s=18.0
+)
+FULL: Final = Plan(Timing(3.0, 0.7, repeat=3, attempts=2), postmark=(500, 2000), short_turns_s=90.0)
 
 
 def why_no_postmark() -> str | None:
@@ -66,11 +70,14 @@ def rounds(
     step: Tell,
     until: float = math.inf,
     on_miss: Tell | None = None,
+    *,
+    by_level: bool = False,
 ) -> Iterator[list[Figures]]:
     """After each round, the records of all rounds so far.  Raises LocalError that names the turn which failed.
 
     Every other round has the levels in reverse.  No further round begins that would end after ``until``.  With
-    ``on_miss``, which is told its name, a turn that its fault has missed is left out, and is no error.
+    ``on_miss``, which is told its name, a turn that its fault has missed is left out, and is no error.  With
+    ``by_level``, a level's faults follow each other, which suits comparing them with its healthy run.
     """
     cells: dict[tuple[str, str, Faults], list[list[Figures]]] = {
         (name, fault, one): [] for name in named for fault in faults for one in levels if one.among([fault])
@@ -78,7 +85,10 @@ def rounds(
     for number in range(1, timing.repeat + 1):
         began = time.monotonic()
         order = levels if number % 2 else levels[::-1]
-        for name, fault, level in ((name, fault, one) for name in named for fault in faults for one in order):
+        pairs = [(fault, one) for fault in faults for one in order]
+        if by_level:
+            pairs = [(fault, one) for one in order for fault in faults]
+        for name, fault, level in ((name, *pair) for name in named for pair in pairs):
             if (name, fault, level) in cells:
                 what = f"round {number}, {name}, {level.name}, {fault}"
                 step(what)

@@ -1,8 +1,10 @@
 """What terminal and page say of the levels: what tolerance, one more level and faults cost, and what to beware of."""
 
 from collections.abc import Sequence
+from typing import Final
 
 from qunfs.bench.harness.document import DEAD, HEALTHY, LYING
+from qunfs.bench.harness.rounds import ROUNDS_MIN, Ratio
 from qunfs.bench.report.levels import (
     LATENCY,
     POSTMARK,
@@ -13,10 +15,11 @@ from qunfs.bench.report.levels import (
     Table,
     counted,
     milliseconds,
+    percent_range,
     rounded,
 )
 
-Place = tuple[Level, str]
+_UNSTEADY: Final = "The runs differ too much to tell"
 
 
 def sentences(table: Table) -> list[str]:
@@ -30,7 +33,7 @@ def sentences(table: Table) -> list[str]:
 
 def warnings(table: Table) -> list[str]:
     """Return the reasons to distrust a whole table."""
-    are_most = 2 * sum(one["disturbed"] for one in table.records.values()) > len(table.records)
+    are_most = 2 * sum(table.is_disturbed(*cell) for cell in table.records) > len(table.records)
     return ["Other programs disturbed most of these runs. Measure again on an idle machine."] if are_most else []
 
 
@@ -57,13 +60,24 @@ def _tolerance(table: Table, measure: Measure, levels: list[Level]) -> str:
         rate = rounded(table.value(first, HEALTHY, measure) or 0)
         done = f"PostMark makes {rate} transactions" if measure is POSTMARK else f"clients make {rate} updates"
         return f"At {first.name}, with all servers healthy, {done} a second."
-    ends = list(dict.fromkeys((others[0], others[-1])))
-    speeds = " and ".join(f"{_change(table, measure, (one, HEALTHY), (first, HEALTHY))} at {one.name}" for one in ends)
-    told = f"With all servers healthy, {_subject(measure)} is {speeds}, compared with {first.name}"
-    low, high = (table.value(one, HEALTHY, LATENCY) for one in (first, ends[-1]))
-    if low and high:
-        told += f"; one update takes {milliseconds(low)} at {first.name} and {milliseconds(high)} at {ends[-1].name}"
-    return f"{told}."
+    ends = {one: table.ratio(measure, (one, HEALTHY), (first, HEALTHY)) for one in (others[0], others[-1])}
+    speeds = [f"{_change(ratio)} at {one.name}" for one, ratio in ends.items() if ratio and ratio.is_steady]
+    told = []
+    if speeds:
+        text = f"With all servers healthy, {_subject(measure)} is {' and '.join(speeds)}, compared with {first.name}"
+        latency = table.estimate(others[-1], HEALTHY, LATENCY)
+        low, high = (table.value(one, HEALTHY, LATENCY) for one in (first, others[-1]))
+        if low and high and latency and latency.is_steady:
+            text += f"; one update takes {milliseconds(low)} at {first.name}"
+            text += f" and {milliseconds(high)} at {others[-1].name}"
+        told.append(f"{text}.")
+    if doubts := [
+        f"{percent_range(ratio.low, ratio.high)} at {one.name}"
+        for one, ratio in ends.items()
+        if ratio and not ratio.is_steady
+    ]:
+        told.append(f"{_UNSTEADY} the speed of {_subject(measure)} against {first.name} ({', '.join(doubts)}).")
+    return " ".join(told)
 
 
 def _step(table: Table, measure: Measure, levels: list[Level]) -> str:
@@ -73,46 +87,52 @@ def _step(table: Table, measure: Measure, levels: list[Level]) -> str:
     with_liars = [level for level in levels if level.b]
     low, high = with_liars[:2] if len(with_liars) > 1 else levels[-2:]
     servers = "as many servers" if high.n == low.n else f"{high.servers} instead of {low.n}"
-    changes = []
+    ratios = {}
     if low != levels[0]:  # The first sentence has the healthy step from the first level.
-        changes.append(_change(table, measure, (high, HEALTHY), (low, HEALTHY)))
-    if all(table.value(level, LYING, measure) for level in (low, high)):
-        lying = _change(table, measure, (high, LYING), (low, LYING))
-        changes.append(f"{lying} with liars ({high.b} lying against {low.b})")
+        ratios[""] = table.ratio(measure, (high, HEALTHY), (low, HEALTHY))
+    if not table.turns:  # Beside short turns, runs with liars are compared only with those of their own level.
+        ratios[f" with liars ({high.b} lying against {low.b})"] = table.ratio(measure, (high, LYING), (low, LYING))
+    changes = [_change(ratio) + when for when, ratio in ratios.items() if ratio and ratio.is_steady]
     speed = f", and {_subject(measure)} is {' without a liar and '.join(changes)}" if changes else ""
-    return f"Going from {low.name} to {high.name} takes {servers}{speed}."
+    doubt = next((when for when, ratio in ratios.items() if ratio and not ratio.is_steady), None)
+    told = f"Going from {low.name} to {high.name} takes {servers}{speed}."
+    return told if doubt is None else f"{told} {_UNSTEADY} what that costs{doubt}."
 
 
 def _faults(table: Table, measure: Measure, levels: list[Level]) -> str:
-    costs, most = [], 0.0
+    costs, doubts, most = [], [], 0.0
     for fault, who in ((DEAD, "dead servers"), (LYING, "liars")):
-        kept = [
-            value / (table.value(level, HEALTHY, measure) or 1)
-            for level in levels
-            if (value := table.value(level, fault, measure)) is not None
-        ]
-        if kept:
-            most = max(most, *kept)
-            costs.append(f"{' to '.join(dict.fromkeys((f'{min(kept):.0%}', f'{max(kept):.0%}')))} with {who}")
-    if not costs:
+        kept = [ratio for level in levels if (ratio := table.ratio(measure, (level, fault), (level, HEALTHY)))]
+        if not kept:
+            continue
+        values, rounds = [one.value for one in kept], min(one.rounds for one in kept)
+        if rounds < ROUNDS_MIN:
+            doubts.append(f"There are too few runs to tell what faults cost (give --repeat {ROUNDS_MIN}).")
+        elif not all(one.is_steady for one in kept):
+            spread = percent_range(min(one.low for one in kept), max(one.high for one in kept))
+            doubts.append(f"{_UNSTEADY} what {who} cost ({spread} of the healthy speed).")
+        else:
+            most = max(most, *values)
+            costs.append(f"{percent_range(min(values), max(values))} with {who}")
+    if not costs and not doubts:
         return "No server died or lied in these runs: qunfs bench compare measures that on temporary clusters."
-    told = f"Against the same level when healthy, {_subject(measure)} runs at {' and at '.join(costs)}"
-    if round(most, 2) > 1:
-        told += " (more than 100% may be chance)"
+    told = list(dict.fromkeys(doubts))
+    if costs:
+        chance = " (more than 100% may be chance)" * (round(most, 2) > 1)
+        speeds = " and at ".join(costs)
+        told.insert(0, f"Against the same level when healthy, {_subject(measure)} runs at {speeds}{chance}.")
     stalls = [ms for level in levels for fault in (DEAD, LYING) if (ms := table.stall_ms(level, fault))]
     if stalls:
-        told += f"; it stalled for {milliseconds(max(stalls))} at most"
+        told.append(f"The longest stall under a fault was {milliseconds(max(stalls))}.")
     runs = {id(run): run for one in table.records.values() for run in one["runs"]}.values()
-    lies = sum(int(run.get("lies", 0) + run.get("block_lies", 0)) for run in runs)
-    return f"{told}, and all results were right despite {counted(lies, 'lie')}." if lies else f"{told}."
+    if lies := sum(int(run.get("lies", 0) + run.get("block_lies", 0)) for run in runs):
+        told.append(f"All results were right despite {counted(lies, 'lie')}.")
+    return " ".join(told)
 
 
-def _change(table: Table, measure: Measure, ours: Place, theirs: Place) -> str:
-    """How much slower or faster, and whether the runs bear that out."""
-    change = (table.value(*ours, measure) or 0) / (table.value(*theirs, measure) or 1) - 1
-    if not round(change, 2):
-        return "as fast"
-    told = f"{abs(change):.0%} {'faster' if change > 0 else 'slower'}"
-    one, other = table.runs(*ours, measure), table.runs(*theirs, measure)
-    overlap = one and other and min(one) <= max(other) and min(other) <= max(one)
-    return f"{told} (which may be chance)" if overlap else told
+def _change(speed: Ratio) -> str:
+    """Say how much slower or faster something is."""
+    change = speed.value - 1
+    if not round(change, 2) or speed.low <= 1 <= speed.high:
+        return "about as fast"
+    return f"{abs(change):.0%} {'faster' if change > 0 else 'slower'}"
