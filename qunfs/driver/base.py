@@ -418,13 +418,17 @@ class Driver(ABC, Generic[M]):
             left = (until if due is None or due > until else due) - time.monotonic()
             if left <= 0:
                 return
-            events = busy_polling.poll(ready, left, self._awake_s if self._has_processor else 0.0)
+            events = busy_polling.poll(ready, left, self._awake_s if self._may_stay_awake() else 0.0)
             self._reactor.poll(0)
             self._after_activity()
             for fd, _ in events:
                 if fd == self._yield_fd:
                     return
             ready = self._polls[None]
+
+    def _may_stay_awake(self) -> bool:
+        """Return whether it pays to poll for replies without sleeping."""
+        return self._has_processor
 
     def _poll_of(self, fd: int) -> select.poll:
         """What a task that is alone sleeps in until a descriptor is readable, or the process gets other work."""

@@ -31,6 +31,8 @@ from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of
 REASONS_SHOWN: Final = 5
 """Reasons for missing servers that fit into one line; ``qunfs status`` has the rest."""
 
+_NEAR_S: Final = 0.001
+"""If queries take longer, no reply comes while the driver busy-polls for it."""
 _FASTEST_KEPT_S: Final = 600.0
 """Longer than most bursts of load; but a client may move."""
 
@@ -149,6 +151,9 @@ class QuClient(Driver[Client]):
             if self.observers:
                 tell(self.observers, Observed(kind, calls, outcome, seconds, is_local))
         return outcome
+
+    def _may_stay_awake(self) -> bool:
+        return self._fastest_s < _NEAR_S and super()._may_stay_awake()
 
     def _answered_locally(self) -> int:
         counters = self._client.counters

@@ -187,6 +187,16 @@ async def test_nearby_a_walk_asks_for_nothing_more(site, autojump_clock):
     assert site.asked() == {"dir.readdir": 4, "attr.getattr": entries + opens}
 
 
+async def test_a_second_listing_asks_for_no_names_unless_they_have_changed(site, autojump_clock):
+    top = await top_of(site, 2)
+    await site.list(top)
+    assert await site.waits(site.list(top)) == 2, "the open asks for the directory, and the read for attributes"
+    assert not site.asked()["dir.readdir"]
+    await site.file(top, b"new")
+    assert await site.waits(site.list(top)) == 3, "the open has shown that the old names are not worth a try"
+    assert set(await site.list(top)) == {b"f0", b"f1", b"new"}
+
+
 async def test_a_listing_shows_what_was_done_before_its_open(site, autojump_clock):
     directory = await site.listed_ahead()
     await site.file(directory, b"new")

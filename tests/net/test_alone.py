@@ -35,6 +35,14 @@ def test_it_waits_until_something_is_due(monkeypatch: pytest.MonkeyPatch, due: f
         "_polls": {None: None},
         "_yield_fd": None,
         "_has_processor": True,
+        "_fastest_s": 0.0,
     }
     client._wait_alone(_Waiter())
     assert slept == [pytest.approx(waited)]
+
+
+@pytest.mark.parametrize(("fastest_s", "stays_awake"), [(0.0003, True), (0.002, False)])
+def test_it_sleeps_at_once_if_the_replicas_are_far(fastest_s: float, stays_awake: bool) -> None:
+    client = QuClient.__new__(QuClient)
+    client.__dict__ |= {"_has_processor": True, "_fastest_s": fastest_s}
+    assert client._may_stay_awake() == stays_awake
