@@ -10,8 +10,9 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from qunfs.base.recent import remember
+from qunfs.fuse_client.caller_memory import path_of_open
 from qunfs.fuse_client.kernel_names import together
-from qunfs.fuse_client.purposes import is_read_only, path_of_open
+from qunfs.fuse_client.purposes import is_read_only
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import LOOKUP3res, fattr3, nfsstat3
 from qunfs.objects.codes import NAME_MAX

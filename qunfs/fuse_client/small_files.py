@@ -1,65 +1,94 @@
-"""Prefetch the contents of small files for programs that list a directory and then read its files."""
+"""Prefetch the contents of small files for programs that read one file of a directory after another."""
 
 import math
 from collections import OrderedDict, deque
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Iterable
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 from qunfs.base.recent import remember
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.tree import split
-from qunfs.nfs.types import entryplus3
+from qunfs.blocks.vault import Vault
+from qunfs.fuse_client.prefetch import DIRECTORIES_MAX, KEPT_S, LATELY_S, PAGE_BYTES, Ahead, Pages
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import entryplus3, fattr3
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.files import Files
+from qunfs.vfs.inodes import Inodes
 
 BYTES_PER_READ: Final = 128 * 1024
 """The budget that each read in a row adds.  This bounds what is fetched in vain."""
 BUDGET_MAX: Final = 1024 * 1024
 _CHARGED_MIN: Final = 4096
-_IN_A_ROW_S: Final = 1.0
 _BATCH_BLOCKS: Final = 16
 """Batches are small, because a read that needs a block in transit waits for its whole batch."""
 _FILES_MAX: Final = 16_384
 
+_Queue: TypeAlias = deque[tuple[int, bytes, int]]
+"""The files of one page of a listing that are still to be prefetched, as id, block name and size."""
+
 
 class SmallFiles:
-    """The listed files that consist of one block, with the blocks that are still to be prefetched."""
+    """The prefetcher of files that consist of one block."""
 
-    def __init__(self, files: Files) -> None:
-        self._inodes = files.inodes
-        self._vault = None if files.replication is None else files.replication.vault
-        self._pages: OrderedDict[int, deque[tuple[int, bytes, int]]] = OrderedDict()
-        """By file, the queue that all files of its page share: each one's id, block name and size."""
+    def __init__(self, service: MetadataService, inodes: Inodes, vault: Vault, pages: Pages, ahead: Ahead) -> None:
+        self._service, self._inodes, self._vault, self._pages, self._ahead = service, inodes, vault, pages, ahead
+        self._queues: OrderedDict[int, _Queue] = OrderedDict()
+        """The queue of each file that was listed and has not been read since."""
+        self._misses: OrderedDict[int, tuple[int, float]] = OrderedDict()
+        """By directory, how many unlisted files in a row were not cached, and when the last one was read."""
         self._budget, self._last_read = 0, -math.inf
+        pages.on_page = self._listed
 
-    def listed(self, entries: Iterable[entryplus3], who: Credentials) -> None:
-        """Record a page of a listing.  Only files that the user may read have come with their roots."""
-        if self._vault is None:
-            return
-        page: deque[tuple[int, bytes, int]] = deque()
+    def _listed(self, entries: Iterable[entryplus3], who: Credentials) -> _Queue:
+        queue = _Queue()
         for entry in entries:
-            seen = entry.name_attributes
-            if seen is not None and seen.size <= BLOCK_BYTES and (root := self._inodes.root_of(seen, who)):
-                page.append((seen.fileid, split(root)[1], seen.size))
-                remember(self._pages, seen.fileid, page, _FILES_MAX)
+            if (seen := entry.name_attributes) and (name := self._block_to_fetch(seen, who)):
+                queue.append((seen.fileid, name, seen.size))
+                remember(self._queues, seen.fileid, queue, _FILES_MAX)
+        return queue
 
-    def reading(self, obj: int, start: Callable[[Callable[[], Awaitable[object]]], object]) -> None:
-        """Record a read from the start of a file, and ``start`` jobs that prefetch its neighbours.
+    def _block_to_fetch(self, seen: fattr3, who: Credentials) -> bytes:
+        """Return the name of a small file's block, or nothing if it is cached or the user has not got the root."""
+        root = self._inodes.root_of(seen, who) if seen.size <= BLOCK_BYTES else None
+        return name if root and (name := split(root)[1]) not in self._vault.cache else b""
+
+    def reading(self, seen: fattr3, who: Credentials) -> None:
+        """Record a read from the start of a file, and prefetch its neighbours in the background.
 
         A single read prefetches nothing.
         """
-        page = self._pages.pop(obj, None)
-        if page is None or self._vault is None:
+        queue = self._queues.pop(seen.fileid, None)
+        if queue is None and not self._block_to_fetch(seen, who):
             return
         now, last = self._inodes.now(), self._last_read
         self._last_read = now
-        self._budget = min(self._budget + BYTES_PER_READ, BUDGET_MAX) if now - last < _IN_A_ROW_S else 0
+        self._budget = min(self._budget + BYTES_PER_READ, BUDGET_MAX) if now - last < LATELY_S else 0
+        if queue is not None:
+            self._prefetch(queue)
+        elif (inode := self._inodes.get(seen.fileid)) and inode.names:
+            directory = inode.names[-1].directory
+            misses, last = self._misses.get(directory, (0, now))
+            misses = misses + 1 if now - last < KEPT_S else 1
+            remember(self._misses, directory, (misses, now), DIRECTORIES_MAX)
+            if misses == 2 and self._budget:
+                self._ahead.start(partial(self._list, directory, who))
+
+    async def _list(self, directory: int, who: Credentials) -> None:
+        """List a directory whose files are read by name, and prefetch them.  In a large one, few guesses would hit."""
+        asked = self._inodes.now()
+        names = await self._service.page(who, directory, 0, PAGE_BYTES)
+        if not names.eof:
+            return
+        page = await self._pages.complete(who, directory, names, asked)  # This caches the roots, but no names.
+        self._prefetch(self._listed(page.entries, who))
+
+    def _prefetch(self, queue: _Queue) -> None:
         names = []
-        while page and self._budget >= page[0][2]:
-            other, name, size = page.popleft()
-            if other in self._pages and name not in self._vault.cache:
+        while queue and self._budget >= queue[0][2]:
+            obj, name, size = queue.popleft()
+            if obj in self._queues:
                 names.append(name)
                 self._budget -= max(size, _CHARGED_MIN)
         for first in range(0, len(names), _BATCH_BLOCKS):
-            start(partial(self._vault.prefetch, names[first : first + _BATCH_BLOCKS]))
+            self._ahead.start(partial(self._vault.prefetch, names[first : first + _BATCH_BLOCKS]))

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import trio
 
-from qunfs.fuse_client import purposes
+from qunfs.fuse_client import caller_memory, purposes
 from tests.fuse.conftest import needs_calls
 from tests.support.programs import PATIENCE_S, eventually
 
@@ -24,12 +24,29 @@ def test_a_path_is_read_from_memory_also_across_pages(before_page_end):
     memory = mmap.mmap(-1, 2 * mmap.PAGESIZE)
     memory[start : start + len(path)] = path
     address = ctypes.addressof(ctypes.c_char.from_buffer(memory)) + start
-    assert trio.run(purposes.path_of_open, threading.get_native_id(), open_call(address)) == path
+    assert trio.run(caller_memory.path_of_open, threading.get_native_id(), open_call(address)) == path
 
 
 @pytest.mark.parametrize("address", [0, (1 << 64) - 8])
 def test_a_bad_address_gives_no_path(address):
-    assert trio.run(purposes.path_of_open, threading.get_native_id(), open_call(address)) == b""
+    assert trio.run(caller_memory.path_of_open, threading.get_native_id(), open_call(address)) == b""
+
+
+def test_a_read_that_blocks_leaves_the_mount_running(monkeypatch):
+    """The memory may be a page of a file that the mount itself has to supply."""
+    supplied = threading.Event()
+    monkeypatch.setattr(caller_memory, "_read_string", lambda *_: supplied.wait(PATIENCE_S) and b"path")
+    monkeypatch.setattr(caller_memory, "_TIMEOUT_S", PATIENCE_S)
+
+    async def supply():
+        supplied.set()
+
+    async def main():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(supply)
+            assert await caller_memory.path_of_open(1, open_call(4096)) == b"path"
+
+    trio.run(main)
 
 
 @needs_calls

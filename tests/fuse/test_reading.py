@@ -373,6 +373,27 @@ async def test_reading_a_listed_directory_takes_few_fetches(pair, blocks):
     assert blocks.fetched == 40
 
 
+async def test_so_does_reading_a_small_directory_by_name(pair, blocks):
+    reader, writer = pair
+    paths = {b"t/f%d" % number: bytes([number + 1]) * 100 for number in range(20)}
+    for path, data in paths.items():
+        await writer.write(path, data)
+    for path, data in paths.items():
+        assert await reader.read(path) == data
+    assert blocks.gets <= 6
+
+
+async def test_one_file_of_each_directory_prefetches_nothing(pair, blocks):
+    reader, writer = pair
+    for number in range(10):
+        await writer.write(b"d%d/f%d" % divmod(number, 2), b"%d" % number)
+    for number in range(5):
+        await reader.read(b"d%d/f0" % number)
+    await trio.sleep(1)
+    assert blocks.fetched == 5
+    assert "dir.readdir" not in [call.method for _, calls in reader.core.calls for call in calls]
+
+
 async def test_single_reads_prefetch_nothing(pair, blocks):
     reader, _ = pair
     for path in list(await listed(pair, 10))[:3]:
