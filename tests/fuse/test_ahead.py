@@ -303,6 +303,14 @@ async def test_further_directories_take_one_wait(site, autojump_clock):
     assert await site.waits(site.stat_all(top, 8, (4, 2))) == 4 + 12
 
 
+async def test_nearby_too_if_they_were_listed_before(site, autojump_clock):
+    site.core.round_trip_s = NEAR_S
+    top = await top_of(site, 8, (4,))
+    await site.walk(top)
+    await trio.sleep(2)
+    assert await site.waits(site.stat_all(top, 8, (4,))) <= 3 + 4
+
+
 async def test_a_large_directory_is_fetched_only_for_who_goes_through_it(site, autojump_clock):
     top = await top_of(site, 300)
     await trio.sleep(1)
