@@ -23,6 +23,8 @@ _CHARGED_MIN: Final = 4096
 _BATCH_BLOCKS: Final = 16
 """Batches are small, because a read that needs a block in transit waits for its whole batch."""
 _FILES_MAX: Final = 16_384
+_MISSES: Final = 2
+"""The reads of unlisted files after which a directory is listed.  One is enough while listings pay off."""
 
 _Queue: TypeAlias = deque[tuple[int, bytes, int]]
 """The files of one page of a listing that are still to be prefetched, as id, block name and size."""
@@ -38,15 +40,19 @@ class SmallFiles:
         self._misses: OrderedDict[int, tuple[int, float]] = OrderedDict()
         """By directory, how many unlisted files in a row were not cached, and when the last one was read."""
         self._budget, self._last_read = 0, -math.inf
+        self._has_hit = False
+        """True if a listed file was read since this class last listed a directory."""
         pages.on_page = self._listed
 
-    def _listed(self, entries: Iterable[entryplus3], who: Credentials) -> _Queue:
+    def _listed(self, entries: Iterable[entryplus3], who: Credentials) -> None:
+        """Queue the files of a page.  A program that is reading will probably go on with them."""
         queue = _Queue()
         for entry in entries:
             if (seen := entry.name_attributes) and (name := self._block_to_fetch(seen, who)):
                 queue.append((seen.fileid, name, seen.size))
                 remember(self._queues, seen.fileid, queue, _FILES_MAX)
-        return queue
+        if self._inodes.now() - self._last_read < LATELY_S:
+            self._prefetch(queue)
 
     def _block_to_fetch(self, seen: fattr3, who: Credentials) -> bytes:
         """Return the name of a small file's block, or nothing if it is cached or the user has not got the root."""
@@ -65,13 +71,15 @@ class SmallFiles:
         self._last_read = now
         self._budget = min(self._budget + BYTES_PER_READ, BUDGET_MAX) if now - last < LATELY_S else 0
         if queue is not None:
+            self._has_hit = True
             self._prefetch(queue)
         elif (inode := self._inodes.get(seen.fileid)) and inode.names:
             directory = inode.names[-1].directory
             misses, last = self._misses.get(directory, (0, now))
             misses = misses + 1 if now - last < KEPT_S else 1
             remember(self._misses, directory, (misses, now), DIRECTORIES_MAX)
-            if misses == 2 and self._budget:
+            if self._budget and misses <= _MISSES and (misses == _MISSES or self._has_hit):
+                self._misses[directory], self._has_hit = (_MISSES, now), False
                 self._ahead.start(partial(self._list, directory, who))
 
     async def _list(self, directory: int, who: Credentials) -> None:
@@ -81,7 +89,7 @@ class SmallFiles:
         if not names.eof:
             return
         page = await self._pages.complete(who, directory, names, asked)  # This caches the roots, but no names.
-        self._prefetch(self._listed(page.entries, who))
+        self._listed(page.entries, who)
 
     def _prefetch(self, queue: _Queue) -> None:
         names = []

@@ -383,6 +383,18 @@ async def test_so_does_reading_a_small_directory_by_name(pair, blocks):
     assert blocks.gets <= 6
 
 
+@pytest.mark.parametrize("lists", [True, False])
+async def test_a_reader_that_goes_on_to_another_directory_finds_its_files_prefetched(pair, blocks, lists):
+    reader, writer = pair
+    for number in range(4):
+        await writer.write(b"next/f%d" % number, b"next %d" % number)
+    for path in await listed(pair, 4):
+        await reader.read(path)
+    await (reader.list(b"next") if lists else reader.read(b"next/f0"))
+    await trio.sleep(0.1)
+    assert blocks.fetched == 8
+
+
 async def test_one_file_of_each_directory_prefetches_nothing(pair, blocks):
     reader, writer = pair
     for number in range(10):
