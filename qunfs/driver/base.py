@@ -122,6 +122,7 @@ class Driver(ABC, Generic[M]):
         self._unmet: set[int] = set()
         """Servers that have got other keys and have not been reached since."""
         self._waiters: dict[int, _Waiter] = {}
+        self._sibling_waiters: dict[int, _Waiter] = {}
         self._bytes_closed = 0
         self._reported = WAIT_REPORT_S
         self._all_heard_of = trio.Event()
@@ -191,6 +192,10 @@ class Driver(ABC, Generic[M]):
         self._yield_fd = fd
         self._polls = {c: self._poll_of(c.fileno()) for c in self._connections.values()}
         self._polls[None] = self._poll_of(self._reactor.fileno())
+
+    def run_beside(self, sibling: "Driver[Any]") -> None:
+        """Keep each of two drivers from blocking trio while a task waits for the other's replies."""
+        self._sibling_waiters, sibling._sibling_waiters = sibling._waiters, self._waiters
 
     def fileno(self) -> int:
         """Readable when a server has sent something."""
@@ -362,7 +367,7 @@ class Driver(ABC, Generic[M]):
         self._after_activity()
         try:
             is_alone = len(self._waiters) == 1 and not self._delays_sending and len(self._runnable) <= _ALONE_TASKS
-            if is_short and is_alone and waiter.completion is None:
+            if is_short and is_alone and waiter.completion is None and not self._sibling_waiters:
                 self._wait_alone(waiter)
             self._wake_pump()
             if waiter.completion is None:

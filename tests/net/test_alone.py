@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
+import trio
 
 from qunfs.driver import base as driver
 from qunfs.driver import busy_polling
@@ -46,3 +47,17 @@ def test_it_sleeps_at_once_if_the_replicas_are_far(fastest_s: float, stays_awake
     client = QuClient.__new__(QuClient)
     client.__dict__ |= {"_has_processor": True, "_fastest_s": fastest_s}
     assert client._may_stay_awake() == stays_awake
+
+
+@pytest.mark.parametrize("is_sibling_awaited", [False, True])
+async def test_it_does_not_hold_up_the_replies_for_its_sibling(is_sibling_awaited: bool) -> None:
+    """A prefetch of names would keep a reader from getting its block."""
+    one, other, blocked = QuClient.__new__(QuClient), QuClient.__new__(QuClient), []
+    other._waiters = {1: _Waiter()} if is_sibling_awaited else {}
+    one.__dict__ |= {"_waiters": {}, "_is_closed": False, "_delays_sending": False, "_runnable": ()}
+    one.__dict__ |= {"_after_activity": bool, "_wake_pump": bool, "_wait_alone": blocked.append}
+    one._client = SimpleNamespace(cancel=lambda *_: None)
+    one.run_beside(other)
+    with trio.move_on_after(0):
+        await one._finish(1)
+    assert bool(blocked) != is_sibling_awaited
