@@ -64,7 +64,8 @@ class Vault:
         self.cache: Final = BlockCache() if cache is None else cache
         self.unstored = unstored or (lambda _: None)
         """Finds a sealed block that is still on its way to the servers."""
-        self._fetching: dict[bytes, trio.Event] = {}
+        self._fetching: dict[bytes, tuple[trio.Event, float]] = {}
+        """For each block in transit, the end of its batch and how long another task may wait for that."""
         self._stacks: OrderedDict[bytes, pieces.Stack] = OrderedDict()
 
     async def get(self, name: bytes) -> bytes:
@@ -72,8 +73,9 @@ class Vault:
         if name == HOLE:
             return b""
         if name in self._fetching:
-            with trio.move_on_after(_PATIENCE_S):
-                await self._fetching[name].wait()
+            done, patience_s = self._fetching[name]
+            with trio.move_on_after(patience_s):
+                await done.wait()
         plain = self.cache.get(name)
         return (await self._fetch([name]))[0] if plain is None else plain
 
@@ -94,19 +96,22 @@ class Vault:
         remember(self._stacks, name, stack, _STACKS_MAX)
         return stack
 
-    async def prefetch(self, names: Iterable[bytes]) -> None:
-        """Bring blocks into the cache, all at once.  Errors are for whoever then needs them."""
+    async def prefetch(self, names: Iterable[bytes], patience_s: float = _PATIENCE_S) -> None:
+        """Fetch blocks into the cache, all at once, and ignore errors.
+
+        A task that needs one of them meanwhile waits ``patience_s`` for the batch, and then fetches its own block.
+        """
         wanted = self._lacking(names)
         if wanted and len(self._fetching) < _FETCHING_MAX:
             with contextlib.suppress(OSError, QunfsError):
-                await self._fetch(wanted)
+                await self._fetch(wanted, patience_s)
 
     def _lacking(self, names: Iterable[bytes]) -> list[bytes]:
         return [n for n in dict.fromkeys(names) if n != HOLE and n not in self._fetching and n not in self.cache]
 
-    async def _fetch(self, names: list[bytes]) -> list[bytes]:
+    async def _fetch(self, names: list[bytes], patience_s: float = _PATIENCE_S) -> list[bytes]:
         done = trio.Event()
-        self._fetching.update(dict.fromkeys(names, done))
+        self._fetching.update(dict.fromkeys(names, (done, patience_s)))
         try:
             here = [self.unstored(name) for name in names]
             fetched = iter(await self.servers.get([n for n, sealed in zip(names, here, strict=True) if not sealed]))

@@ -21,7 +21,8 @@ BYTES_PER_READ: Final = 128 * 1024
 BUDGET_MAX: Final = 1024 * 1024
 _CHARGED_MIN: Final = 4096
 _BATCH_BLOCKS: Final = 16
-"""Batches are small, because a read that needs a block in transit waits for its whole batch."""
+_PATIENCE_S: Final = 0.05
+"""How long a read waits for a batch that has its block.  A slow neighbour must not hold it up."""
 _FILES_MAX: Final = 16_384
 _MISSES: Final = 2
 """The reads of unlisted files after which a directory is listed.  One is enough while listings pay off."""
@@ -48,6 +49,8 @@ class SmallFiles:
         """Queue the files of a page.  A program that is reading will probably go on with them."""
         queue = _Queue()
         for entry in entries:
+            if (old := self._queues.get(entry.fileid)) is not None and old is not queue:
+                old.clear()  # Otherwise each removed file would keep a whole old page in memory.
             if (seen := entry.name_attributes) and (name := self._block_to_fetch(seen, who)):
                 queue.append((seen.fileid, name, seen.size))
                 remember(self._queues, seen.fileid, queue, _FILES_MAX)
@@ -99,4 +102,4 @@ class SmallFiles:
                 names.append(name)
                 self._budget -= max(size, _CHARGED_MIN)
         for first in range(0, len(names), _BATCH_BLOCKS):
-            self._ahead.start(partial(self._vault.prefetch, names[first : first + _BATCH_BLOCKS]))
+            self._ahead.start(partial(self._vault.prefetch, names[first : first + _BATCH_BLOCKS], _PATIENCE_S))

@@ -437,6 +437,18 @@ async def test_a_reader_does_not_wait_for_its_neighbours(pair, blocks):
         assert await reader.round_trips(reader.read(path)) == 1
     await trio.testing.wait_all_tasks_blocked()
     assert stalled
+    assert await reader.round_trips(reader.read(list(paths)[2])) == 1 + 5, "its block is in the stalled batch: 50 ms"
+
+
+async def test_listings_of_a_changing_directory_do_not_pile_up(pair):
+    reader, writer = pair
+    await listed(pair, 10)
+    for number in range(5):
+        await writer.write(b"new", b"version %d" % number)
+        await writer.rename(b"new", b"t/f0")
+        await reader.list(b"t")
+    queues = {id(queue): queue for queue in reader.mount._small_files._queues.values()}
+    assert sum(map(len, queues.values())) == 10
 
 
 async def test_a_neighbour_that_changes_after_the_prefetch_is_read_anew(pair):
