@@ -127,7 +127,6 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
             core.yield_to(_fuse_descriptor())
             if blocks is not None:
                 blocks.yield_to(_fuse_descriptor())
-                blocks.run_beside(core)
             nursery.start_soon(serve_tracers, request.mountpoint, core, blocks.statistics if blocks else dict)
             nursery.start_soon(_try_mountpoint, request, core, announce)
             nursery.start_soon(keep_folder_clean, core, request.contents)

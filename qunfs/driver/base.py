@@ -23,7 +23,7 @@ from qunfs.cluster.successor import renewed_servers
 from qunfs.cluster.watcher import LOOK_S, Watcher
 from qunfs.driver import busy_polling
 from qunfs.driver.lookout import Lookout
-from qunfs.driver.run_queue import run_queue
+from qunfs.driver.run_queue import run_queue, runs_concurrently
 from qunfs.driver.wall_clock import WALL
 from qunfs.net.connection import Connection, send_each
 from qunfs.net.reactor import Reactor
@@ -122,7 +122,6 @@ class Driver(ABC, Generic[M]):
         self._unmet: set[int] = set()
         """Servers that have got other keys and have not been reached since."""
         self._waiters: dict[int, _Waiter] = {}
-        self._sibling_waiters: dict[int, _Waiter] = {}
         self._bytes_closed = 0
         self._reported = WAIT_REPORT_S
         self._all_heard_of = trio.Event()
@@ -192,10 +191,6 @@ class Driver(ABC, Generic[M]):
         self._yield_fd = fd
         self._polls = {c: self._poll_of(c.fileno()) for c in self._connections.values()}
         self._polls[None] = self._poll_of(self._reactor.fileno())
-
-    def run_beside(self, sibling: "Driver[Any]") -> None:
-        """Keep each of two drivers from blocking trio while a task waits for the other's replies."""
-        self._sibling_waiters, sibling._sibling_waiters = sibling._waiters, self._waiters
 
     def fileno(self) -> int:
         """Readable when a server has sent something."""
@@ -367,7 +362,7 @@ class Driver(ABC, Generic[M]):
         self._after_activity()
         try:
             is_alone = len(self._waiters) == 1 and not self._delays_sending and len(self._runnable) <= _ALONE_TASKS
-            if is_short and is_alone and waiter.completion is None and not self._sibling_waiters:
+            if is_short and is_alone and waiter.completion is None and not runs_concurrently.get():
                 self._wait_alone(waiter)
             self._wake_pump()
             if waiter.completion is None:

@@ -1,8 +1,16 @@
 """How many of trio's tasks could run now: what somebody who keeps trio waiting must ask before each time."""
 
 from collections.abc import Sized
+from contextvars import ContextVar
+from typing import Final
 
 import trio
+
+runs_concurrently: Final = ContextVar("runs_concurrently", default=False)
+"""True in a task that must not block trio while it waits for servers, because other tasks work beside it.
+
+The run queue does not show tasks that trio has already taken for its current batch, or that wait for another driver.
+"""
 
 
 class _Counted:

@@ -4,11 +4,14 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+import trio.testing
 
 from qunfs.driver import base as driver
 from qunfs.driver import busy_polling
 from qunfs.driver.base import _ALONE_MAX_S, _Waiter
 from qunfs.driver.client import QuClient
+from qunfs.fuse_client.kernel_names import together
+from qunfs.fuse_client.prefetch import Ahead
 
 
 @pytest.mark.parametrize(
@@ -49,15 +52,24 @@ def test_it_sleeps_at_once_if_the_replicas_are_far(fastest_s: float, stays_awake
     assert client._may_stay_awake() == stays_awake
 
 
-@pytest.mark.parametrize("is_sibling_awaited", [False, True])
-async def test_it_does_not_hold_up_the_replies_for_its_sibling(is_sibling_awaited: bool) -> None:
-    """A prefetch of names would keep a reader from getting its block."""
-    one, other, blocked = QuClient.__new__(QuClient), QuClient.__new__(QuClient), []
-    other._waiters = {1: _Waiter()} if is_sibling_awaited else {}
-    one.__dict__ |= {"_waiters": {}, "_is_closed": False, "_delays_sending": False, "_runnable": ()}
-    one.__dict__ |= {"_after_activity": bool, "_wake_pump": bool, "_wait_alone": blocked.append}
-    one._client = SimpleNamespace(cancel=lambda *_: None)
-    one.run_beside(other)
-    with trio.move_on_after(0):
-        await one._finish(1)
-    assert bool(blocked) != is_sibling_awaited
+@pytest.mark.parametrize("how", ["alone", "together", "in the background"])
+async def test_only_a_task_that_works_alone_blocks_trio(how: str, nursery: trio.Nursery) -> None:
+    """Otherwise the first of several queries would be answered before the second is sent."""
+    client, blocked = QuClient.__new__(QuClient), []
+    client.__dict__ |= {"_waiters": {}, "_is_closed": False, "_delays_sending": False, "_runnable": ()}
+    client.__dict__ |= {"_after_activity": bool, "_wake_pump": bool, "_wait_alone": blocked.append}
+    client._client = SimpleNamespace(cancel=lambda *_: None)
+
+    async def ask() -> None:
+        with trio.move_on_after(0):
+            await client._finish(1)
+
+    if how == "in the background":
+        ahead = Ahead(None, SimpleNamespace(inodes=SimpleNamespace(now=None)), None)
+        nursery.start_soon(ahead.run)
+        await trio.testing.wait_all_tasks_blocked()
+        assert ahead.start(ask)
+        await trio.testing.wait_all_tasks_blocked()
+    else:
+        await together(ask, *[trio.lowlevel.checkpoint] * (how == "together"))
+    assert bool(blocked) == (how == "alone")
