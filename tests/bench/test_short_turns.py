@@ -139,6 +139,13 @@ def test_the_replay_leaves_postmarks_files_and_can_clear_them(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
+def test_the_replay_writes_neither_zeros_nor_the_same_bytes_twice(tmp_path):
+    Replay(tmp_path, 10).run(20)
+    beginnings = [path.read_bytes()[:64] for path in tmp_path.iterdir()]
+    assert all(map(any, beginnings))
+    assert len(set(beginnings)) == len(beginnings) > 1
+
+
 def test_the_replay_notices_lost_bytes(tmp_path):
     replay = Replay(tmp_path, 10)
     replay.run(1)

@@ -4,6 +4,7 @@ It lives through all turns, so its connections and caches stay warm.  Each turn 
 the level's servers have slept and other levels have filled the processors' caches.
 """
 
+import os
 import sys
 import time
 from collections.abc import Iterator, Sequence
@@ -41,9 +42,11 @@ class Replay:
     def run(self, count: int) -> float:
         """Perform the next transactions, and return how many that makes per second.  The first creates all files."""
         actions = [action for transaction in islice(self._transactions, count) for action in transaction]
+        # Random bytes, because replicated contents store no blocks of zeros.
+        contents = [os.urandom(action.size) for action in actions]
         began = time.perf_counter()
-        for action in actions:
-            self._perform(action)
+        for action, data in zip(actions, contents, strict=True):
+            self._perform(action, data)
         return count / (time.perf_counter() - began)
 
     def clear(self) -> None:
@@ -51,7 +54,7 @@ class Replay:
         while self._sizes:
             (self._directory / self._sizes.popitem()[0]).unlink()
 
-    def _perform(self, action: Action) -> None:
+    def _perform(self, action: Action, data: bytes) -> None:
         path = self._directory / action.name
         if action.kind is Kind.DELETE:
             path.unlink()
@@ -64,7 +67,7 @@ class Replay:
         else:
             with path.open("wb" if action.kind is Kind.CREATE else "ab", buffering=0) as file:
                 for offset in range(self._sizes.get(action.name, 0), action.size, _BUFFER_BYTES):
-                    file.write(bytes(min(_BUFFER_BYTES, action.size - offset)))
+                    file.write(data[offset : offset + _BUFFER_BYTES])
             self._sizes[action.name] = action.size
 
 
