@@ -132,14 +132,15 @@ def test_the_plot_is_drawn_from_the_kept_results_and_says_if_they_were_disturbed
 def test_reading_is_shown_against_both_peers_with_the_stale_opens_that_were_counted(tmp_path):
     def one(variant, b, stale, **more):
         size = {"delay_ms": 20, "entries": 10, "opens": 20, "durability": "sync", "contents": "replicated"}
-        found = {"mount_cpu_s": 4, "open_round_trips": 1.04, "open_round_trips_max": 5, "stale_opens": stale}
+        found = {"mount_cpu_s": 4, "open_round_trips": 1.04, "open_round_trips_max": 5, "stale_opens": stale[1]}
+        found["runs"] = [{"stale_opens": count} for count in stale]
         parts = [{"operation": "grep", "seconds": 3}]
         return record("reading", b, variant=variant, parts=parts, **size, **found, **more)
 
     made = [
-        one("fuse", 1, 0, share_of_glusterfs=0.5, share_of_moosefs=0.8),
-        one("glusterfs", None, 17, rival=True),
-        one("moosefs", None, 0, rival=True, share_of_glusterfs=0.6),
+        one("fuse", 1, (0, 0, 5), share_of_glusterfs=0.5, share_of_moosefs=0.8),
+        one("glusterfs", None, (16, 17, 19), rival=True),
+        one("moosefs", None, (0, 0, 0), rival=True, share_of_glusterfs=0.6),
     ]
     for part in ("reading", "far"):
         save(document("work", made), tmp_path / f"{part}.json")
@@ -147,9 +148,10 @@ def test_reading_is_shown_against_both_peers_with_the_stale_opens_that_were_coun
     assert script("build-figures", tmp_path, "--root", top).returncode == 0
     page = (top / "README.md").read_text()
     assert "| qunfs, replicated contents | 0.50 | 0.80 |\n" in page
-    assert "stale data in 17 of 20 opens" in page
+    assert "stale data in 52 of 60 opens" in page
+    assert "qunfs at its defaults in 5 of 60" in page
     assert "copies | 3.00 | 1.00 | 4.00 |\n| MooseFS, three copies | 3.00 | 0.60 | 4.00 |\n" in page
-    assert "| GlusterFS, three copies | 1.0 | 5.0 | 17 |\n" in page
+    assert "| GlusterFS, three copies | 1.0 | 5.0 | 52 of 60 |\n" in page
 
 
 @needs_fuse

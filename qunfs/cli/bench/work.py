@@ -195,6 +195,12 @@ def _rows(one: Figures) -> list[Figures]:
     return [*warm, {**mean, "round_trips_per_op": None}, *cold] if is_shown else [*warm, *cold]
 
 
+def _stale(row: Figures) -> str:
+    from qunfs.bench.workloads.work.reading import stale_of_all_rounds
+
+    return stale_of_all_rounds(dict(row)) if "opens" in row else "-"
+
+
 COLUMNS: Final = (
     ("where", field("where")),
     ("step", field("operation")),
@@ -207,5 +213,5 @@ _READING_COLUMNS: Final = (
     *COLUMNS[:4],
     ("mount's CPU, s", field("mount_cpu_s")),
     ("trips/open", field("open_round_trips", digits=1)),
-    ("stale opens", field("stale_opens", digits=0)),
+    ("stale opens", _stale),
 )

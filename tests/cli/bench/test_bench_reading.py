@@ -8,6 +8,7 @@ from statistics import geometric_mean
 import pytest
 
 from qunfs.bench.system import QUNFS
+from qunfs.cli.bench import work
 from tests.cli.bench.test_bench_commands import bench, result
 from tests.cli.bench.test_bench_commands import place as place
 from tests.cli.bench.test_bench_rivals import other as other
@@ -38,6 +39,12 @@ def test_the_delay_applies_to_us_and_a_rival_is_mounted_behind_it(place, other, 
     assert ours["share_of_disk"] == pytest.approx(ours["ops_per_s"] / disk["ops_per_s"], rel=0.01)
     assert (disk["delay_ms"], disk["stale_opens"]) == (10, 0)
     assert "qunfs-" in (tmp_path / "links").read_text()
+
+
+def test_the_table_has_the_stale_opens_of_all_rounds():
+    cell = dict(work._READING_COLUMNS)["stale opens"]
+    mean = {"opens": 20, "stale_opens": 0, "runs": [{"stale_opens": count} for count in (0, 0, 5)]}
+    assert (cell(mean), cell({"operation": "grep"})) == ("5 of 60", "-")
 
 
 @pytest.mark.parametrize(

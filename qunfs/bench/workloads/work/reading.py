@@ -213,3 +213,8 @@ def stale_opens(written: Path, read: Path) -> int:
         written.write_bytes(data)
         stale += read.read_bytes() != data
     return stale
+
+
+def stale_of_all_rounds(one: Figures) -> str:
+    """Format a record's total of stale opens.  A median would hide a round that had some."""
+    return f"{sum(run['stale_opens'] for run in one['runs']):g} of {one['opens'] * len(one['runs'])}"
