@@ -15,6 +15,7 @@ OF_THE_PAPER: Final = {YARDSTICK: 1.0, _HIGHEST: 1 - paper.LOST["Q/U"]}
 LEGEND: Final = (
     "It is calculated as n/q divided by one replica's time for an update, because each update needs q of n servers.",
     "It leaves out the network and fsync, and assumes healthy servers and enough clients.",
+    "The timed replicas share caches of parsed messages, which makes the rates too high and may shift the shares.",
 )
 
 
