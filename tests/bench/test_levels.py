@@ -48,6 +48,10 @@ def comparison(**more):
     ]
 
 
+def thrice(records):
+    return [one | {"runs": one["runs"] * 3} for one in records]
+
+
 def table_of(records, **more):
     (table,) = levels.tables([document("levels", records, **more)])
     return table
@@ -64,10 +68,17 @@ def test_each_level_has_its_shares_of_the_first_under_each_fault():
 
 
 def test_the_sentences_say_what_a_level_costs_with_and_without_liars():
-    tolerance, step, faults = answers.sentences(table_of(comparison()))
+    tolerance, step, faults = answers.sentences(table_of(thrice(comparison())))
     assert "50% slower at b=1 and 62% slower at b=2, compared with b=0" in tolerance
     assert "11 servers instead of 6, and PostMark is 25% slower without a liar and 50% slower with liars" in step
-    assert re.search("too few runs to tell what faults cost.*140 ms.* 60 lies", faults)
+    assert re.search("90% to 95% with dead servers and at 53% to 80% with liars.*140 ms.* 60 lies", faults)
+
+
+def test_single_runs_give_no_conclusion():
+    tolerance, step, faults = answers.sentences(table_of(comparison()))
+    assert tolerance.startswith("There are too few runs to tell the speed of PostMark against b=0")
+    assert "11 servers instead of 6. There are too few runs to tell what that costs (" in step
+    assert faults.startswith("There are too few runs to tell what dead servers and liars cost")
 
 
 @pytest.mark.parametrize(
@@ -78,7 +89,7 @@ def test_the_sentences_say_what_a_level_costs_with_and_without_liars():
     ],
 )
 def test_the_second_sentence_does_not_repeat_the_first(bs, change, step):
-    first, second, _ = answers.sentences(table_of([one for one in comparison() if one["b"] in bs]))
+    first, second, _ = answers.sentences(table_of(thrice(one for one in comparison() if one["b"] in bs)))
     assert change in first
     assert second.endswith(step)
 
@@ -130,7 +141,7 @@ def test_a_difference_within_the_spread_of_the_runs_is_called_so():
     def runs(b, *rates):
         return record("counter", b, rates[0], runs=[{"ops_per_s": rate, "latency_us": {}} for rate in rates])
 
-    said = answers.sentences(table_of([runs(0, 110, 110), runs(1, 100, 112), runs(2, 50, 52)]))[0]
+    said = answers.sentences(table_of([runs(0, 110, 110, 110), runs(1, 100, 112, 99), runs(2, 50, 52, 49)]))[0]
     assert "about as fast at b=1 and 55% slower at b=2" in said
 
 
@@ -286,8 +297,7 @@ def test_a_turn_that_its_fault_misses_costs_no_other_turn():
 
 def test_a_fault_that_seems_to_speed_things_up_is_called_chance():
     some = [measured("postmark", 1, "healthy", 100), measured("postmark", 1, "lying", 110)]
-    some = [one | {"runs": one["runs"] * 3} for one in some]
-    assert "110% with liars (more than 100% may be chance)" in answers.sentences(table_of(some))[2]
+    assert "110% with liars (more than 100% may be chance)" in answers.sentences(table_of(thrice(some)))[2]
 
 
 @pytest.mark.parametrize(

@@ -97,7 +97,7 @@ def test_unsteady_turns_give_no_conclusion():
 @pytest.mark.parametrize(
     ("rates", "said"),
     [
-        ((80,), "too few runs to tell what faults cost"),
+        ((80, 80), "too few runs to tell what liars cost (each level needs 3; raise --repeat)"),
         ((80, 40, 85), "differ too much to tell what liars cost (40% to 85% of the healthy speed)"),
         ((80, 75, 85), "PostMark runs at 80% with liars"),
     ],

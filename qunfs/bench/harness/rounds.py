@@ -38,6 +38,11 @@ class Ratio(NamedTuple):
         """Whether the parts agree.  A single round agrees with itself."""
         return self.strays <= SPREAD_MAX
 
+    @property
+    def is_conclusive(self) -> bool:
+        """Whether the parts agree, and there are enough rounds for that to mean something."""
+        return self.is_steady and self.rounds >= ROUNDS_MIN
+
 
 def ratio_of(ours: Sequence[float], theirs: Sequence[float]) -> Ratio:
     """Compare two series that have a value for each round."""

@@ -54,6 +54,15 @@ def _subject(measure: Measure) -> str:
     return "PostMark" if measure is POSTMARK else "updating"
 
 
+def _too_few(question: str) -> str:
+    return f"There are too few runs to tell {question} (each level needs {ROUNDS_MIN}; raise --repeat)."
+
+
+def _doubt(ratio: Ratio, question: str) -> str:
+    """Say why an inconclusive ratio does not answer a question."""
+    return _too_few(question) if ratio.is_steady else f"{_UNSTEADY} {question}."
+
+
 def _tolerance(table: Table, measure: Measure, levels: list[Level]) -> str:
     first, *others = levels
     if not others:
@@ -61,22 +70,25 @@ def _tolerance(table: Table, measure: Measure, levels: list[Level]) -> str:
         done = f"PostMark makes {rate} transactions" if measure is POSTMARK else f"clients make {rate} updates"
         return f"At {first.name}, with all servers healthy, {done} a second."
     ends = {one: table.ratio(measure, (one, HEALTHY), (first, HEALTHY)) for one in (others[0], others[-1])}
-    speeds = [f"{_change(ratio)} at {one.name}" for one, ratio in ends.items() if ratio and ratio.is_steady]
+    speeds = [f"{_change(ratio)} at {one.name}" for one, ratio in ends.items() if ratio and ratio.is_conclusive]
     told = []
     if speeds:
         text = f"With all servers healthy, {_subject(measure)} is {' and '.join(speeds)}, compared with {first.name}"
         latency = table.estimate(others[-1], HEALTHY, LATENCY)
         low, high = (table.value(one, HEALTHY, LATENCY) for one in (first, others[-1]))
-        if low and high and latency and latency.is_steady:
+        if low and high and latency and latency.is_conclusive:
             text += f"; one update takes {milliseconds(low)} at {first.name}"
             text += f" and {milliseconds(high)} at {others[-1].name}"
         told.append(f"{text}.")
-    if doubts := [
+    question = f"the speed of {_subject(measure)} against {first.name}"
+    if any(ratio and ratio.rounds < ROUNDS_MIN for ratio in ends.values()):
+        told.append(_too_few(question))
+    elif doubts := [
         f"{percent_range(ratio.low, ratio.high)} at {one.name}"
         for one, ratio in ends.items()
         if ratio and not ratio.is_steady
     ]:
-        told.append(f"{_UNSTEADY} the speed of {_subject(measure)} against {first.name} ({', '.join(doubts)}).")
+        told.append(f"{_UNSTEADY} {question} ({', '.join(doubts)}).")
     return " ".join(told)
 
 
@@ -92,31 +104,30 @@ def _step(table: Table, measure: Measure, levels: list[Level]) -> str:
         ratios[""] = table.ratio(measure, (high, HEALTHY), (low, HEALTHY))
     if not table.turns:  # Beside short turns, runs with liars are compared only with those of their own level.
         ratios[f" with liars ({high.b} lying against {low.b})"] = table.ratio(measure, (high, LYING), (low, LYING))
-    changes = [_change(ratio) + when for when, ratio in ratios.items() if ratio and ratio.is_steady]
+    changes = [_change(ratio) + when for when, ratio in ratios.items() if ratio and ratio.is_conclusive]
     speed = f", and {_subject(measure)} is {' without a liar and '.join(changes)}" if changes else ""
-    doubt = next((when for when, ratio in ratios.items() if ratio and not ratio.is_steady), None)
-    told = f"Going from {low.name} to {high.name} takes {servers}{speed}."
-    return told if doubt is None else f"{told} {_UNSTEADY} what that costs{doubt}."
+    doubts = [_doubt(one, f"what that costs{when}") for when, one in ratios.items() if one and not one.is_conclusive]
+    return " ".join([f"Going from {low.name} to {high.name} takes {servers}{speed}.", *doubts[:1]])
 
 
 def _faults(table: Table, measure: Measure, levels: list[Level]) -> str:
-    costs, doubts, most = [], [], 0.0
+    costs, doubts, scarce, most = [], [], [], 0.0
     for fault, who in ((DEAD, "dead servers"), (LYING, "liars")):
         kept = [ratio for level in levels if (ratio := table.ratio(measure, (level, fault), (level, HEALTHY)))]
         if not kept:
             continue
         values, rounds = [one.value for one in kept], min(one.rounds for one in kept)
         if rounds < ROUNDS_MIN:
-            doubts.append(f"There are too few runs to tell what faults cost (give --repeat {ROUNDS_MIN}).")
+            scarce.append(who)
         elif not all(one.is_steady for one in kept):
             spread = percent_range(min(one.low for one in kept), max(one.high for one in kept))
             doubts.append(f"{_UNSTEADY} what {who} cost ({spread} of the healthy speed).")
         else:
             most = max(most, *values)
             costs.append(f"{percent_range(min(values), max(values))} with {who}")
-    if not costs and not doubts:
+    told = [*doubts, _too_few(f"what {' and '.join(scarce)} cost")] if scarce else doubts
+    if not costs and not told:
         return "No server died or lied in these runs: qunfs bench compare measures that on temporary clusters."
-    told = list(dict.fromkeys(doubts))
     if costs:
         chance = " (more than 100% may be chance)" * (round(most, 2) > 1)
         speeds = " and at ".join(costs)
