@@ -121,6 +121,14 @@ def test_the_projection_is_labelled_and_stands_beside_the_paper(capsys, monkeypa
     assert (ours.projected, ours.x, ours.y, theirs.y) == (True, [0, 1, 4], [1, 0.9, 0.75], [1, 0.64])
 
 
+@pytest.mark.parametrize("disturbed", [True, False])
+def test_the_projection_is_marked_if_the_turns_were_disturbed(disturbed):
+    table = table_of(comparison(), turns=turns() | {"disturbed": disturbed})
+    texts = (projection.sentence(table), projection.legend(table)[-1], level_plot.projected(table)[0].title)
+    assert ["disturbed" in text.lower() for text in texts] == [disturbed] * 3
+    assert {"*" in row[2] for row in projection.rows(table)[1:]} == {disturbed}
+
+
 def test_an_unsteady_projection_gives_no_conclusion():
     table = table_of(comparison(), turns=turns())
     table.projected[max(table.projected)] = [750] * len(DRIFT)

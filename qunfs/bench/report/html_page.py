@@ -113,7 +113,7 @@ def _projection(table: levels.Table) -> str:
     return (
         f"<h2>{projection.TITLE}</h2><p>{html.escape(projection.sentence(table))}</p><div class='projection'>"
         f"<div><div class='wide'><table>{''.join(lines)}</table></div>"
-        f"<p class='small'>{' '.join(projection.LEGEND)}</p></div>{_panels(level_plot.projected(table))}</div>"
+        f"<p class='small'>{' '.join(projection.legend(table))}</p></div>{_panels(level_plot.projected(table))}</div>"
     )
 
 

@@ -73,7 +73,7 @@ def projected(table: Table) -> list[Panel]:
         line.add(levels.index(level), share.value, (share.low, share.high))
     theirs = paper_line(_PAPER, {levels.index(level): share for level, share in projection.OF_THE_PAPER.items()})
     lines = [*(Line("") for _ in SHOWN_FAULTS), line, theirs]  # The empty lines hold the faults' colours.
-    title = "Projection: throughput with\na machine for each server"
+    title = "Projection: throughput with\na machine for each server" + " (disturbed)" * table.are_turns_disturbed
     return [Panel(title, lines, _names(levels), f"where {projection.YARDSTICK.name} is 1")]
 
 

@@ -13,6 +13,7 @@ from qunfs.bench.harness.rounds import PARTS, ROUNDS_MIN, SPREAD_MAX, Ratio, rat
 Figures = Mapping[str, Any]
 
 SHOWN_FAULTS: Final = (HEALTHY, DEAD, LYING)
+DISTURBED: Final = "* Disturbed: other programs or virtual machines used more than 5% of the processors."
 
 
 class Level(NamedTuple):
@@ -231,7 +232,7 @@ class Table:
         if any(self._is_uncertain(share) for key in self.records if (share := self.estimate(*key))):
             lines.append(f"? Uncertain: its runs are too few, or stray more than {SPREAD_MAX:.0%} from this share.")
         if any(self.is_disturbed(*key) for key in self.records):
-            lines.append("* Disturbed: other programs or virtual machines used more than 5% of the processors.")
+            lines.append(DISTURBED)
         if gaps := self._gaps():
             lines.append(f"Dashes stand for runs that were left out or not made: {'; '.join(gaps)}.")
         if self.missed:

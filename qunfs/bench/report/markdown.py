@@ -11,7 +11,7 @@ def markdown(documents: Sequence[levels.Figures]) -> str:
     for table in levels.tables(documents):
         blocks += [_table(levels.rows(table)), "\n".join(table.legend()).replace("*", r"\*")]
         if table.projected:
-            notes = "\n".join((projection.sentence(table), *projection.LEGEND))
+            notes = "\n".join((projection.sentence(table), *projection.legend(table))).replace("*", r"\*")
             blocks += [f"### {projection.TITLE}", _table(projection.rows(table)), notes]
     return "\n\n".join(blocks)
 

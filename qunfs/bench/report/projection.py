@@ -5,7 +5,7 @@ from typing import Final
 
 from qunfs.bench.harness.rounds import Ratio, ratio_of
 from qunfs.bench.report import paper
-from qunfs.bench.report.levels import Level, Table, percent_range, rounded
+from qunfs.bench.report.levels import DISTURBED, Level, Table, percent_range, rounded
 
 MEASURED_TITLE: Final = "With all servers on one machine (measured)"
 TITLE: Final = "With a machine for each server (a projection)"
@@ -28,11 +28,17 @@ def rows(table: Table) -> list[list[str]]:
     """Return the projection as a table of plain text, the head first."""
     found = [["level", "servers", "projected throughput", "spread", "the paper"]]
     for level, share in shares(table).items():
-        figure = f"{share.value:.0%}{'?' * (not share.is_steady)} ({rounded(median(table.projected[level]))}/s)"
+        rate = f"{rounded(median(table.projected[level]))}/s{'*' * table.are_turns_disturbed}"
+        figure = f"{share.value:.0%}{'?' * (not share.is_steady)} ({rate})"
         theirs = f"{OF_THE_PAPER[level]:.0%}" if level in OF_THE_PAPER else "-"
         spread = "-" if level == YARDSTICK else percent_range(share.low, share.high)
         found.append([level.name, str(level.n), figure, spread, theirs])
     return found
+
+
+def legend(table: Table) -> list[str]:
+    """Return the lines that explain the projection and its limits."""
+    return [*LEGEND, DISTURBED] if table.are_turns_disturbed else [*LEGEND]
 
 
 def sentence(table: Table) -> str:
@@ -40,7 +46,8 @@ def sentence(table: Table) -> str:
     share = shares(table)[_HIGHEST]
     if not share.is_steady:
         return f"The runs differ too much for a projection ({percent_range(share.low, share.high)} at {_HIGHEST.name})."
+    source = "this projection" + ", from a disturbed run" * table.are_turns_disturbed
     return (
-        f"By this projection, {_HIGHEST.name} has {share.value:.0%} of the throughput of {YARDSTICK.name}. "
+        f"By {source}, {_HIGHEST.name} has {share.value:.0%} of the throughput of {YARDSTICK.name}. "
         f"The Q/U paper measured {OF_THE_PAPER[_HIGHEST]:.0%}, on separate machines."
     )

@@ -105,7 +105,7 @@ def print_levels(documents: Sequence[Figures]) -> None:
         if table.projected:
             head, *rows = projection.rows(table)
             parts = ["", projection.MEASURED_TITLE, *parts, "", projection.TITLE, "", drawn(head, rows, 2), ""]
-            parts += [*projection.LEGEND, "", projection.sentence(table)]
+            parts += [*projection.legend(table), "", projection.sentence(table)]
         for part in parts:
             out.print(part, markup=False)
     for line in answers.for_want_of_time(documents):
