@@ -92,6 +92,14 @@ class Clusters:
         ]
 
 
+def check_options(variants: Mapping[str, str]) -> None:
+    """Raise LocalError for a wrong mount option, so that it costs no run."""
+    from qunfs.daemons.mount_options import parse_options, typed_options
+
+    for options in variants.values():
+        typed_options(parse_options([options]))
+
+
 @contextlib.contextmanager
 def mounts(
     clusters: Clusters, b: int, variants: Mapping[str, str], view: View, *, with_waits: bool = False
@@ -101,10 +109,7 @@ def mounts(
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.levels.faults import Faults
     from qunfs.bench.levels.places import under
-    from qunfs.daemons.mount_options import parse_options, typed_options
 
-    for options in variants.values():  # so that a misspelt one costs no run
-        typed_options(parse_options([options]))
     with contextlib.ExitStack() as stack:
         places = []
         for system in map(stack.enter_context, clusters.systems(b, view)):

@@ -178,6 +178,7 @@ def _through_fuse(
         variants = variants_of(also if floor else (), f"{options},nocto", NOCTO)
     else:
         variants = variants_of(also or ["nocto"] if floor else (), options)
+    places.check_options(variants)
     with temporary_directory(clusters.place) as own, places.mounts(clusters, b, variants, view) as ours:
         (scratch := own / "scratch").mkdir()
         beside = yardsticks(scratch, timeout) if floor else []

@@ -107,6 +107,7 @@ def work(
     from qunfs.bench.harness.mounting import variants_of
     from qunfs.bench.harness.places import name_of, yardsticks
     from qunfs.bench.system import interruptible, temporary_directory
+    from qunfs.bench.workloads.work.line import require_root
     from qunfs.bench.workloads.work.reading import Reader, ReadingJob, read_in_turns
     from qunfs.bench.workloads.work.steps import NAMES, ON_REQUEST, Job, steps_for
     from qunfs.bench.workloads.work.turns import in_turns
@@ -124,6 +125,9 @@ def work(
     struck = faults_of(faults, faulty, under)
     clusters = places.Clusters(durability, contents, delay, cluster, client, place, faulty, struck)
     variants = variants_of(also or (), f"attr_timeout={timeout},entry_timeout={timeout}")
+    places.check_options(variants)
+    if reading and delay:
+        require_root()
     require_fuse()
     with interruptible(), sink(json_to, plot_to) as out, View() as view:
         records: list[dict[str, Any]] = []
@@ -172,10 +176,7 @@ def _readers(
     """Start the clusters and the delay lines, and yield every contestant at every delay.  Raises LocalError."""
     from qunfs.bench.workloads.work.line import delay_line
     from qunfs.bench.workloads.work.reading import readers_of
-    from qunfs.daemons.mount_options import parse_options, typed_options
 
-    for options in variants.values():  # so that a misspelt one costs no run
-        typed_options(parse_options([options]))
     with contextlib.ExitStack() as stack:
         lines = {ms: stack.enter_context(delay_line(ms)) for ms in dict.fromkeys(clusters.delays_ms or ())}
         ours = []

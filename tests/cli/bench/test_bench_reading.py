@@ -3,11 +3,13 @@
 import json
 import os
 import subprocess
+import sys
 from statistics import geometric_mean
 
 import pytest
 
 from qunfs.bench.system import QUNFS
+from qunfs.cli import main as program
 from qunfs.cli.bench import work
 from tests.cli.bench.test_bench_commands import bench, result
 from tests.cli.bench.test_bench_commands import place as place
@@ -39,6 +41,16 @@ def test_the_delay_applies_to_us_and_a_rival_is_mounted_behind_it(place, other, 
     assert ours["share_of_disk"] == pytest.approx(ours["ops_per_s"] / disk["ops_per_s"], rel=0.01)
     assert (disk["delay_ms"], disk["stale_opens"]) == (10, 0)
     assert "qunfs-" in (tmp_path / "links").read_text()
+
+
+@pytest.mark.parametrize(("words", "why"), [("--delay 0", "run it as root"), ("--also noctoo", "noctoo")])
+def test_lack_of_root_and_a_wrong_mount_option_are_found_before_the_tree_is_made(words, why, monkeypatch, capsys):
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    monkeypatch.setattr(sys, "argv", ["qunfs", "bench", *SMALL, *words.split()])
+    with pytest.raises(SystemExit) as ended:
+        program.main()
+    said = capsys.readouterr().err
+    assert (ended.value.code, why in said, "generating" in said) == (1, True, False)
 
 
 def test_the_table_has_the_stale_opens_of_all_rounds():

@@ -31,11 +31,16 @@ _MTU: Final = 60_000
 """Large packets keep the line's own processor time low."""
 
 
+def require_root() -> None:
+    """Raise LocalError if this user may not set up a line."""
+    if os.geteuid() != 0:
+        raise LocalError("--reading with --delay makes a network namespace: run it as root, or leave out --delay")
+
+
 @contextlib.contextmanager
 def delay_line(round_trip_ms: float) -> Iterator[int]:
     """Run a line for the block, and yield its process id.  Raises LocalError."""
-    if os.geteuid() != 0:
-        raise LocalError("--reading with --delay makes a network namespace: run it as root, or leave out --delay")
+    require_root()
     with subprocess.Popen(
         [sys.executable, "-m", __name__, str(round_trip_ms)],
         stdin=subprocess.PIPE,
