@@ -23,7 +23,7 @@ SMALL = ("work", "--reading", "--faults", "0", "--entries", "10", "--attempts", 
 def test_six_steps_count_for_the_mean_and_no_open_is_stale(place):
     (one,) = result(*SMALL, "--in", place)["results"]
     assert (one["workload"], one["contents"], one["stale_opens"]) == ("reading", "replicated", 0)
-    assert one["open_round_trips"] is None
+    assert (one["open_round_trips"], one["delay_line"]) == (None, False)
     assert len(one["parts"]) == 6
     assert one["ops_per_s"] == pytest.approx(geometric_mean(part["ops_per_s"] for part in one["parts"]), rel=0.01)
     assert one["mount_cpu_s"] > 0
@@ -39,7 +39,7 @@ def test_the_delay_applies_to_us_and_a_rival_is_mounted_behind_it(place, other, 
     ours, disk = json.loads(made.stdout)["results"]
     assert ours["open_round_trips"] >= 1
     assert ours["share_of_disk"] == pytest.approx(ours["ops_per_s"] / disk["ops_per_s"], rel=0.01)
-    assert (disk["delay_ms"], disk["stale_opens"]) == (10, 0)
+    assert (disk["delay_ms"], disk["delay_line"], disk["stale_opens"], disk["mount_cpu_s"]) == (10, True, 0, None)
     assert "qunfs-" in (tmp_path / "links").read_text()
 
 

@@ -103,8 +103,8 @@ class Reader:
 
     def at(self, delay_ms: float, line: int | None) -> "Reader":
         """Return the same contestant behind a line."""
-        place = replace(self.place, configuration=self.place.configuration | {"delay_ms": delay_ms})
-        return Reader(place, self.command, line)
+        configuration = self.place.configuration | {"delay_ms": delay_ms, "delay_line": line is not None}
+        return Reader(replace(self.place, configuration=configuration), self.command, line)
 
     @contextlib.contextmanager
     def mounted(self, scratch: Path) -> Iterator[tuple[Path, list[int]]]:
@@ -180,11 +180,13 @@ def _turn(job: ReadingJob, reader: Reader, others: Sequence[int], tell: Tell) ->
                 if step.name in _AFTER_EXPIRY:
                     time.sleep(_EXPIRY_S)
                 part = measure(job, step, top, place, serving, others)
-                parts.append(part | {"mount_cpu_s": significant(part["client_cpu_us_per_op"] * job.entries / 1e6)})
+                mount_s = significant(part["client_cpu_us_per_op"] * job.entries / 1e6)
+                parts.append(part | {"mount_cpu_s": mount_s if serving else None})  # a kernel client has no process
             if steps is _MOUNTS[-1]:
                 probes = _warm_opens(top / _DEEP, place.configuration["delay_ms"])
                 probes["stale_opens"] = stale_opens(place.root / _NOTE, top / _NOTE)
-    total_s = significant(sum(part["mount_cpu_s"] for part in parts))
+    each_s = [part["mount_cpu_s"] for part in parts]
+    total_s = None if None in each_s else significant(sum(each_s))
     return {**whole(parts, place.servers), "mount_cpu_s": total_s, **probes}
 
 
