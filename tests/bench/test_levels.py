@@ -76,7 +76,7 @@ def test_the_sentences_say_what_a_level_costs_with_and_without_liars():
 
 def test_single_runs_give_no_conclusion():
     tolerance, step, faults = answers.sentences(table_of(comparison()))
-    assert tolerance.startswith("There are too few runs to tell the speed of PostMark against b=0")
+    assert tolerance.startswith("There are too few runs to tell the speed of PostMark at b=1 and b=2")
     assert "11 servers instead of 6. There are too few runs to tell what that costs (" in step
     assert faults.startswith("There are too few runs to tell what dead servers and liars cost")
 

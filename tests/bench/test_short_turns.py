@@ -88,7 +88,7 @@ def test_unsteady_turns_give_no_conclusion():
     table = table_of(comparison(), turns=turns(highest=(0.25,) * 8 + (0.4,) * 2))
     said = answers.sentences(table)[0]
     assert "PostMark is 50% slower at b=1, compared with b=0. The runs differ too much" in said
-    assert "(25% to 40% at b=2)" in said
+    assert "the speed of PostMark at b=2 (25% to 40% of that at b=0)" in said
     assert answers.sentences(table)[1].endswith("instead of 6. The runs differ too much to tell what that costs.")
     assert "75%" not in said
     assert levels.rows(table)[-3][4].startswith("25%?")

@@ -80,15 +80,13 @@ def _tolerance(table: Table, measure: Measure, levels: list[Level]) -> str:
             text += f"; one update takes {milliseconds(low)} at {first.name}"
             text += f" and {milliseconds(high)} at {others[-1].name}"
         told.append(f"{text}.")
-    question = f"the speed of {_subject(measure)} against {first.name}"
-    if any(ratio and ratio.rounds < ROUNDS_MIN for ratio in ends.values()):
-        told.append(_too_few(question))
-    elif doubts := [
-        f"{percent_range(ratio.low, ratio.high)} at {one.name}"
-        for one, ratio in ends.items()
-        if ratio and not ratio.is_steady
-    ]:
-        told.append(f"{_UNSTEADY} {question} ({', '.join(doubts)}).")
+    if doubts := {one.name: ratio for one, ratio in ends.items() if ratio and not ratio.is_conclusive}:
+        question = f"the speed of {_subject(measure)} at {' and '.join(doubts)}"
+        if any(ratio.rounds < ROUNDS_MIN for ratio in doubts.values()):
+            told.append(_too_few(question))
+        else:
+            spreads = " and ".join(percent_range(ratio.low, ratio.high) for ratio in doubts.values())
+            told.append(f"{_UNSTEADY} {question} ({spreads} of that at {first.name}).")
     return " ".join(told)
 
 
