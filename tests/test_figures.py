@@ -139,6 +139,7 @@ def test_reading_is_shown_against_both_peers_with_the_stale_opens_that_were_coun
 
     made = [
         one("fuse", 1, (0, 0, 5), share_of_glusterfs=0.5, share_of_moosefs=0.8),
+        one("fuse, nocto", 1, (19, 19, 19), share_of_glusterfs=1.5, share_of_moosefs=2),
         one("glusterfs", None, (16, 17, 19), rival=True),
         one("moosefs", None, (0, 0, 0), rival=True, share_of_glusterfs=0.6),
     ]
@@ -149,7 +150,7 @@ def test_reading_is_shown_against_both_peers_with_the_stale_opens_that_were_coun
     page = (top / "README.md").read_text()
     assert "| qunfs, replicated contents | 0.50 | 0.80 |\n" in page
     assert "stale data in 52 of 60 opens" in page
-    assert "qunfs at its defaults in 5 of 60" in page
+    assert "qunfs at its defaults did so in 5 of 60, and with `-o nocto` in 57 of 60." in page
     assert "copies | 3.00 | 1.00 | 4.00 |\n| MooseFS, three copies | 3.00 | 0.60 | 4.00 |\n" in page
     assert "| GlusterFS, three copies | 1.0 | 5.0 | 52 of 60 |\n" in page
 
