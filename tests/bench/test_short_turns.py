@@ -88,7 +88,7 @@ def test_unsteady_turns_give_no_conclusion():
     table = table_of(comparison(), turns=turns(highest=(0.25,) * 8 + (0.4,) * 2))
     said = answers.sentences(table)[0]
     assert "PostMark is 50% slower at b=1, compared with b=0. The runs differ too much" in said
-    assert "(25% to 40% at b=2)" in said
+    assert "the speed of PostMark at b=2 (25% to 40% of that at b=0)" in said
     assert answers.sentences(table)[1].endswith("instead of 6. The runs differ too much to tell what that costs.")
     assert "75%" not in said
     assert levels.rows(table)[-3][4].startswith("25%?")
@@ -97,7 +97,7 @@ def test_unsteady_turns_give_no_conclusion():
 @pytest.mark.parametrize(
     ("rates", "said"),
     [
-        ((80,), "too few runs to tell what faults cost"),
+        ((80, 80), "too few runs to tell what liars cost (each level needs 3; raise --repeat)"),
         ((80, 40, 85), "differ too much to tell what liars cost (40% to 85% of the healthy speed)"),
         ((80, 75, 85), "PostMark runs at 80% with liars"),
     ],
@@ -121,6 +121,14 @@ def test_the_projection_is_labelled_and_stands_beside_the_paper(capsys, monkeypa
     assert (ours.projected, ours.x, ours.y, theirs.y) == (True, [0, 1, 4], [1, 0.9, 0.75], [1, 0.64])
 
 
+@pytest.mark.parametrize("disturbed", [True, False])
+def test_the_projection_is_marked_if_the_turns_were_disturbed(disturbed):
+    table = table_of(comparison(), turns=turns() | {"disturbed": disturbed})
+    texts = (projection.sentence(table), projection.legend(table)[-1], level_plot.projected(table)[0].title)
+    assert ["disturbed" in text.lower() for text in texts] == [disturbed] * 3
+    assert {"*" in row[2] for row in projection.rows(table)[1:]} == {disturbed}
+
+
 def test_an_unsteady_projection_gives_no_conclusion():
     table = table_of(comparison(), turns=turns())
     table.projected[max(table.projected)] = [750] * len(DRIFT)
@@ -137,6 +145,13 @@ def test_the_replay_leaves_postmarks_files_and_can_clear_them(tmp_path):
     }
     replay.clear()
     assert list(tmp_path.iterdir()) == []
+
+
+def test_the_replay_writes_neither_zeros_nor_the_same_bytes_twice(tmp_path):
+    Replay(tmp_path, 10).run(20)
+    beginnings = [path.read_bytes()[:64] for path in tmp_path.iterdir()]
+    assert all(map(any, beginnings))
+    assert len(set(beginnings)) == len(beginnings) > 1
 
 
 def test_the_replay_notices_lost_bytes(tmp_path):
