@@ -37,7 +37,10 @@ def test_a_resize_is_measured(place, contents):
 def test_a_run_that_ends_in_the_pause_leaves_neither_set_of_servers(place, end, code, said):
     words = [sys.executable, "-m", "qunfs.cli.main", "bench", "resize", *TINY, "--in", str(place)]
     with subprocess.Popen(words, stderr=subprocess.PIPE, text=True) as child:
-        assert any("sealing" in line for line in child.stderr)
+        before = []
+        while "sealing" not in (line := child.stderr.readline()):
+            assert line, "".join(before)
+            before.append(line)
         if end == "Ctrl-C":
             child.send_signal(signal.SIGINT)
         else:
