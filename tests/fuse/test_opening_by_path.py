@@ -4,6 +4,7 @@ import ctypes
 import mmap
 import os
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -66,6 +67,20 @@ def test_the_components_of_an_open_are_asked_for_together(mounter, namespace):
         finally:
             namespace.go_on()
         assert reading.result(PATIENCE_S) == "text"
+
+
+@needs_calls
+def test_an_open_after_a_pause_fetches_no_attributes_one_by_one(mounter, namespace):
+    """Only the top's are fetched alone, because the kernel asks for them before it sends a name."""
+    writer, reader = mounter(namespace, "w"), mounter(namespace, "r")
+    (writer.path / "a/b/c/d").mkdir(parents=True)
+    (writer.path / "a/b/c/d/f").touch()
+    os.close(os.open(reader.path / "a/b/c/d/f", os.O_RDONLY))
+    time.sleep(1.1)
+    before = namespace.calls().get("attr.getattr", 0)
+    with pytest.raises(FileNotFoundError):
+        os.open(reader.path / "a/b/c/d/missing", os.O_RDONLY)
+    assert namespace.calls().get("attr.getattr", 0) - before == 1
 
 
 def test_lookups_in_one_directory_run_in_parallel(frozen, namespace):

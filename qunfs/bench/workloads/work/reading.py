@@ -38,9 +38,8 @@ OPENS: Final = 20
 
 _EXPIRY_S: Final = 1.1
 """Longer than the second for which mounts cache names and attributes by default."""
-_WARM_OPENS: Final = 9
-_BETWEEN_OPENS_S: Final = 0.13
-"""Longer than a mount trusts a directory.  All warm opens together span an expiry of the kernel's caches."""
+_PAUSES_S: Final = (*[0.13] * 8, _EXPIRY_S)
+"""The pause before each warm open.  All outlast a mount's trust in a directory, and the last outlasts its caches."""
 _MOUNT_SECONDS_MAX: Final = 120.0
 
 _DEEP: Final = "a/b/c/file"
@@ -194,8 +193,8 @@ def _warm_opens(file: Path, delay_ms: float) -> Figures:
     """Time opens of a file that the mount has read before."""
     file.read_bytes()
     each_ms = []
-    for _ in range(_WARM_OPENS):
-        time.sleep(_BETWEEN_OPENS_S)
+    for pause_s in _PAUSES_S:
+        time.sleep(pause_s)
         began = time.monotonic()
         descriptor = os.open(file, os.O_RDONLY)
         each_ms.append((time.monotonic() - began) * 1000)
