@@ -3,12 +3,10 @@
 import dataclasses
 import json
 import os
-import re
 import time
 import traceback
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
 
 from qunfs import cluster
 from qunfs.admin import findings
@@ -47,9 +45,6 @@ from qunfs.health.view import ClusterView, Stage
 from qunfs.host import mounts
 from qunfs.host.mounts import MountRecord
 from qunfs.protocol.model.quorum import mask_of
-
-_UNWRAPPED: Final = "^MOUNT_KILLED|^RESIZE_|start what does not run"
-"""Scripts look for these lines, so they stay whole in a pipe."""
 
 
 def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: bool) -> int:
@@ -126,7 +121,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
 
 def _tell_of_problems(view: ClusterView, found: Sequence[Problem]) -> None:
     for line in problem_lines(found):
-        (tell_whole if re.search(_UNWRAPPED, line) else tell)(line)
+        tell_whole(line)
     if (left := faults_left(view)) < view.cluster.t and view.status.replicas:
         tell(f"the cluster tolerates {counted(left, 'more fault')}" if left else "do not stop another server")
 
