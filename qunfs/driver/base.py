@@ -408,11 +408,12 @@ class Driver(ABC, Generic[M]):
     def _wait_alone(self, waiter: _Waiter) -> None:
         """Take in replies until the operation is complete, the process has other work, or trio or the client is due.
 
-        It takes a quorum of replies, so sleep until the server that was asked last has replied: by then most have.
+        Servers on this machine compete for its processors, so sleep until the one that was asked last has replied.
+        Replies from other machines are parsed as they arrive, while the rest are on their way.
         """
         until = time.monotonic() + _ALONE_MAX_S
         last = self._connections.get(self._asked_last)
-        ready = self._polls[None] if last is None else self._polls[last]
+        ready = self._polls[last if last is not None and last.local else None]
         while waiter.completion is None:
             due = self._client.next_tick()
             left = (until if due is None or due > until else due) - time.monotonic()

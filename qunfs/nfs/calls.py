@@ -15,7 +15,7 @@ from qunfs.objects.state import ATTRIBUTES, HOLES_AT, blocks_in
 from qunfs.protocol.model.errors import NoRoom
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Answer, Call, Credentials, QueryUpdate
-from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.packing import new_tuple, pack
 
 ATTEMPTS: Final = 256
 """How often a procedure starts over because what it had read was no longer so; JUKEBOX after that.
@@ -77,7 +77,7 @@ class Reply:
         """Weak cache consistency data of an object."""
         for number, before, row in self._nodes:
             if number == obj:
-                return wcc_data(None if before is None else wcc_attr(*before), fattr3_of(obj, row))
+                return new_tuple(wcc_data, (before and new_tuple(wcc_attr, before), fattr3_of(obj, row)))
         return _NOTHING_SEEN
 
 
@@ -96,7 +96,8 @@ def fattr3_of(obj: int, row: bytes) -> fattr3:
     used = -(-size // _BLOCK_BYTES) * _BLOCK_BYTES if kind is _FILE or kind is _DIRECTORY else 0
     if len(row) > HOLES_AT:
         used = (blocks_in(size) - int.from_bytes(row[HOLES_AT:], "big")) * HOLE_BYTES
-    return fattr3(kind, mode, nlink, uid, gid, size, used, rdev, ROOT, obj, atime, mtime, ctime, store, generation)
+    fields = kind, mode, nlink, uid, gid, size, used, rdev, ROOT, obj, atime, mtime, ctime, store, generation
+    return new_tuple(fattr3, fields)
 
 
 def changes_of(attributes: sattr3) -> tuple[object, ...]:
