@@ -118,7 +118,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         for line in await ask_for_clocks(core):
             log.warning("%s", line)
             announce(NOTE, line)
-        request_loop.enable(core.fileno(), core.take_replies, blocks.fileno() if blocks else None)
+        request_loop.enable(core.fileno(), core.take_replies, blocks.fileno() if blocks else None, core.note_checkpoint)
         garbage_collection.collect_rarely()
 
         def on_ready() -> None:

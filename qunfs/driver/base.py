@@ -403,6 +403,10 @@ class Driver(ABC, Generic[M]):
             await trio.lowlevel.checkpoint_if_cancelled()
             return
         await trio.lowlevel.checkpoint()
+        self.note_checkpoint()
+
+    def note_checkpoint(self) -> None:
+        """Record that other tasks have had a chance to run, so that operations need not yield to them for a while."""
         self._turn_ends = time.monotonic() + _ALONE_MAX_S
 
     def _wait_alone(self, waiter: _Waiter) -> None:

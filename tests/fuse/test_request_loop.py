@@ -243,3 +243,16 @@ def test_nothing_ticks_where_nobody_reads(ticks: Ticks) -> None:
     while signal.getitimer(signal.ITIMER_REAL)[0]:
         assert time.monotonic() < end
         time.sleep(TICK_S)
+
+
+async def test_only_waits_in_trio_are_reported_as_checkpoints(pipe, monkeypatch) -> None:
+    """The driver skips its own checkpoint after each report, so a false one would starve its timers."""
+    monkeypatch.setattr(request_loop, "_nothing_else_to_do", lambda: True)
+    monkeypatch.setattr(request_loop, "TURN_S", 60.0)
+    reports = []
+    kernel = RequestWait(None, on_checkpoint=lambda: reports.append(None))
+    os.write(pipe[1], b"x")
+    with trio.fail_after(30):
+        for _ in range(5):
+            await kernel.readable(pipe[0])
+    assert len(reports) == 1

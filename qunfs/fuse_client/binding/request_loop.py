@@ -95,12 +95,14 @@ class RequestWait:
         ticks: Ticks | None = None,
         serve_other: Callable[[], bool] = bool,
         blocks: int | None = None,
+        on_checkpoint: Callable[[], object] = bool,
     ) -> None:
         """``serve_other`` deals with that descriptor at once, and says False if that takes trio.
 
         ``blocks`` is the descriptor of the connections to the block servers, which always takes trio.
+        ``on_checkpoint`` is called after each wait in trio.
         """
-        self._serve_other = serve_other
+        self._serve_other, self._on_checkpoint = serve_other, on_checkpoint
         self._other = other
         self._blocks = blocks
         self._ticks = ticks
@@ -143,6 +145,7 @@ class RequestWait:
         self._last = None
         await trio.lowlevel.wait_readable(fd)
         self._turn_ends = time.monotonic() + TURN_S
+        self._on_checkpoint()
 
 
 def stop_ticks() -> None:
@@ -154,9 +157,14 @@ def _nothing_else_to_do() -> bool:
     return len(run_queue()) <= _NEXT_READER
 
 
-def enable(other: int | None, serve_other: Callable[[], bool] = bool, blocks: int | None = None) -> None:
+def enable(
+    other: int | None,
+    serve_other: Callable[[], bool] = bool,
+    blocks: int | None = None,
+    on_checkpoint: Callable[[], object] = bool,
+) -> None:
     """Have pyfuse3 wait in this way from now on.  Only the main thread may call this."""
-    wait = RequestWait(other, Ticks(), serve_other, blocks)
+    wait = RequestWait(other, Ticks(), serve_other, blocks, on_checkpoint)
     lowlevel = SimpleNamespace(
         current_trio_token=trio.lowlevel.current_trio_token,
         current_task=trio.lowlevel.current_task,
