@@ -1,9 +1,15 @@
-"""The Query/Update protocol (Abd-El-Malek et al., SOSP 2005), multi-object from the ground up.
+"""The Query/Update replication protocol (Abd-El-Malek et al., SOSP 2005), for operations on one or several objects.
 
-Pure: no I/O, no clock, no randomness, no threads.  Time and chance come in as arguments, messages go out as
-values.  The driver persists first and sends afterwards.
+A client sends each operation to a quorum of replicas.  Replicas reject an update that is based on an outdated version,
+and the client then repairs the object or retries.  Comments that cite a section, figure or line refer to that paper.
 
-``model`` is what both sides share.  ``client`` and ``store`` import only that, and ``replica`` imports ``store`` too.
+* ``model``: the types and messages that clients and replicas share.  Read ``model/history.py`` first.
+* ``client``: the client's state machine.  It imports only ``model``.
+* ``store``: a replica's histories and object versions.  It imports only ``model``.
+* ``replica``: the replica's state machine.  It imports ``model`` and ``store``.
+
+The code uses no I/O, clock, randomness or threads.  Time and randomness come in as arguments, and messages go out as
+return values.  The caller must persist the state before it sends them.  See docs/internals/protocol.md.
 """
 
 from qunfs.compat.old_names import attributes_of

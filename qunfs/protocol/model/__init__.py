@@ -1,1 +1,11 @@
-"""What clients and replicas share: quorums, histories, operations, classification, messages and their parsing."""
+"""The data types, messages and pure functions that Query/Update clients and replicas share.
+
+* :mod:`.history`: timestamps, records (``Candidate``) and each replica's ``ReplicaHistory``.  Read this first.
+* :mod:`.quorum`, :mod:`.recursive_quorum`: ``QuorumSystem``, which decides whether a set of servers is large enough.
+* :mod:`.operation`: ``Operation``, ``Call``, and the ``Registry`` of methods that replicas run.
+* :mod:`.classify`: decides from a quorum's histories whether an object can be updated or needs repair.
+* :mod:`.messages`, :mod:`.parsing`, :mod:`.authenticator`: the wire format, its validation, and MACs over histories.
+* :mod:`.errors`, :mod:`.limits`: the exceptions, and the limits on sizes, rates and times.
+
+The smaller modules each define the shared part of one feature, such as leases or the change feed (:mod:`.news`).
+"""

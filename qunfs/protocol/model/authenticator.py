@@ -1,13 +1,15 @@
 """Authenticators: vectors of MACs over replica histories (Figure 3, line 106; paper section 3.5).
 
-Every pair of servers shares a key.  One BLAKE2b over (key, object, history digest) gives both directions of the pair:
-the first half is the MAC that the server with the lower index issues, the second half the other's.  So the text binds
-issuer, verifier and object, a history cannot be reflected or moved to another object, and a replica that holds the same
-history as the issuer verifies by comparison with what it has computed for itself.  Keys are derived from those that the
-pairs share and from every server's current life (:mod:`lives`), so MACs hold only between servers that agree on these.
+Every pair of servers shares a key.  One BLAKE2b hash over (key, object, history digest) yields the MACs for both
+directions: the server with the lower index issues the first half, and the other server the second half.  A MAC thus
+binds issuer, verifier and object, so a history cannot be reflected to its issuer or moved to another object.  A replica
+that has the same history as the issuer verifies the MAC by comparing it with the hash that it has already computed.
 
-The key is a prefix of fixed length, not BLAKE2's key parameter, which would pad it to a block of its own: key and text
-are one block and one compression (docs/internals/decisions.md).
+MAC keys are derived from the pair keys and from every server's incarnation number, called its *life* in the code
+(:mod:`lives`).  MACs are therefore valid only between servers that agree on these numbers.
+
+The key is hashed as a fixed-length prefix.  BLAKE2's key parameter would pad it to a block of its own, whereas now key
+and message fit into one block and need one compression (docs/internals/decisions.md).
 """
 
 import struct
@@ -26,34 +28,40 @@ KEY_BYTES: Final = 32
 _ID_BYTES: Final = 8
 _PERSON: Final = b"qunfs-history-2"
 _TAGS_KEPT: Final = 2_048
-"""Vectors remembered per replica: a miss costs a few hashes, and memory in use stays in the CPU's caches."""
+"""Number of MAC vectors that a replica caches.
+
+A miss costs only a few hashes, and a small cache stays in the CPU's caches.
+"""
 _copy: Final = blake2b.copy
 _update: Final = blake2b.update
 _digest: Final = blake2b.digest
 
 _MASKS_KEPT: Final = 1_024
-"""Correct clients send the views of n preferred quorums and a few more; any bitmap can be asked about."""
+"""Maximum number of server bitmaps whose byte ranges are cached.
+
+Correct clients use the bitmaps of the n preferred quorums and a few more, but a request can contain any bitmap.
+"""
 
 
 class Tags:
-    """What one replica knows about one history of one object."""
+    """The MACs that one replica issues and expects for one history of one object."""
 
     __slots__ = ("awaited", "vector")
 
     def __init__(self, vector: bytes, awaited: bytes) -> None:
         self.vector: Final = vector
-        """n MACs, the s-th for server s: what this replica issues."""
+        """The n MACs that this replica issues, concatenated.  MAC number s is for server s to verify."""
         self.awaited: Final = awaited
-        """n MACs, the s-th of server s: what is issued to this replica."""
+        """The n MACs that this replica expects, concatenated.  MAC number s is issued by server s."""
 
 
 def column(vector: bytes, server: int) -> bytes:
-    """The MAC of a vector that is meant for one server."""
+    """Return the MAC for one server from a vector of MACs."""
     return vector[server * MAC_BYTES : (server + 1) * MAC_BYTES]
 
 
 class Authenticator:
-    """Issues and checks MACs for one server.
+    """One server's issuer and verifier of MACs over histories.
 
     ``pair_keys[s]`` is the 32-byte key shared with server s, for every s including the server itself.
     """
@@ -62,34 +70,39 @@ class Authenticator:
         self._server = server
         self._pair_keys = pair_keys
         self._lives = b""
-        """The current life of every server, packed; empty while all are in their first."""
+        """Every server's incarnation number, packed.  Empty while all servers are in their first incarnation."""
         self._keyed: list[blake2b] = []
         self._tags: Recent[tuple[int, bytes], Tags] = Recent(_TAGS_KEPT)
         self.use(pair_keys)
         above = self._n - server - 1
         first, second = f"{MAC_BYTES}s{MAC_BYTES}x", f"{MAC_BYTES}x{MAC_BYTES}s"
         self._issued = struct.Struct(second * (server + 1) + first * above).unpack
-        """What this server issues, in the hashes of all pairs: the second half where it has the higher index."""
+        """Extractor of the MACs that this server issues from the concatenated hashes of all pairs.
+
+        It takes the second half of a hash where this server has the higher index.
+        """
         self._awaited = struct.Struct(first * server + second * (above + 1)).unpack
         self._runs: dict[int, list[tuple[int, int]]] = {}
 
     def use(self, pair_keys: Mapping[int, bytes]) -> None:
-        """Switch to these keys, for instance after a server's key has changed.  Their number must stay the same."""
+        """Switch to new pair keys, for example after a server's key has changed.  Their number must stay the same."""
         if sorted(pair_keys) != list(range(len(pair_keys))) or self._server not in pair_keys:
             raise LocalError("pair keys must cover every server of the cluster")
         if any(len(key) != KEY_BYTES for key in pair_keys.values()):
-            raise LocalError(f"pair keys must have {KEY_BYTES} bytes")  # a prefix of another length could be text
+            # With a variable length, key and message could be confused.
+            raise LocalError(f"pair keys must have {KEY_BYTES} bytes")
         self._n, self._pair_keys = len(pair_keys), pair_keys
         self._derive()
 
     def begin_lives(self, numbers: Sequence[int]) -> None:
-        """Set the current life of every server.  MACs issued under other lives become invalid."""
+        """Set every server's incarnation number.  MACs issued under other numbers become invalid."""
         lives = struct.pack(f">{len(numbers)}Q", *numbers) if any(numbers) else b""
         if lives != self._lives:
             self._lives = lives
             self._derive()
 
     def _derive(self) -> None:
+        """Derive the MAC keys from the pair keys and the incarnation numbers, and clear the MAC cache."""
         keys = [self._pair_keys[server] for server in range(self._n)]
         if self._lives:
             keys = [blake2b(self._lives, digest_size=KEY_BYTES, key=key).digest() for key in keys]
@@ -97,7 +110,7 @@ class Authenticator:
         self._tags.clear()
 
     def tags(self, obj: int, history: ReplicaHistory) -> Tags:
-        """The whole vector for a history of an object, remembered for the checks that follow."""
+        """Return the MACs for an object's history, and cache them for later verification."""
         digest = history.digest
         which = (obj, digest)
         known = self._tags.get(which)
@@ -115,9 +128,9 @@ class Authenticator:
         return made
 
     def invalid(self, obj: int, history: ReplicaHistory, mask: int, macs: bytes) -> list[int]:
-        """The servers of a bitmap that did not issue this history to this server (Figure 3, line 1001).
+        """Return the servers in ``mask`` whose MAC for this history does not verify (Figure 3, line 1001).
 
-        ``macs`` are theirs, in order.
+        ``macs`` holds the MACs of those servers, in ascending order of server.
         """
         known = self._tags.get((obj, history.digest))
         if known is not None and not mask >> self._n and compare_digest(self._expected(known, mask), macs):
@@ -126,7 +139,7 @@ class Authenticator:
         return [s for i, s in enumerate(issuers) if not self.valid(s, obj, history, column(macs, i))]
 
     def valid(self, issuer: int, obj: int, history: ReplicaHistory, mac: bytes) -> bool:
-        """Whether server ``issuer`` issued this history of the object to this server."""
+        """Return whether ``mac`` is the MAC that ``issuer`` issues to this server for the object's history."""
         if issuer >= self._n:
             return False
         known = self._tags.get((obj, history.digest))
@@ -138,7 +151,7 @@ class Authenticator:
         return compare_digest(pair[:MAC_BYTES] if issuer < self._server else pair[MAC_BYTES:], mac)
 
     def _expected(self, tags: Tags, mask: int) -> bytes:
-        """What the servers of a bitmap, all of this cluster, issue to this replica."""
+        """Return the MACs expected from the servers in ``mask``, which must all belong to this cluster."""
         runs = self._runs.get(mask)
         if runs is None:
             if len(self._runs) >= _MASKS_KEPT:
@@ -151,7 +164,7 @@ class Authenticator:
 
 
 def _runs(mask: int) -> list[tuple[int, int]]:
-    """Where the MACs of a bitmap's servers lie in a vector, neighbours together."""
+    """Return the byte ranges of a MAC vector that belong to the servers in ``mask``, merging adjacent ranges."""
     runs: list[tuple[int, int]] = []
     while mask:
         first = (mask & -mask).bit_length() - 1

@@ -1,8 +1,13 @@
-"""Proof, classification and set-up of candidates: pure functions that client and server share.
+"""Decide from an object's histories whether it can be updated or needs repair, and compute a request's record.
 
-Figure 3: ``classify`` (700-712), ``order`` (800), ``latest_candidate`` (1200-1206) and ``s_setup`` (1100-1118). The
-paper's classification by deduction (section 3.7) is replaced by *proof*: a record is proven when a quorum of histories
-holds it.  Its version is also proven when it is the base of more histories than can lie.  See protocol.md.
+Clients and replicas share these pure functions.  A *view* is the histories of one object from exactly a quorum of
+servers.  It calls for a METHOD (run an update), a BARRIER (stop older updates) or a COPY (carry a version past a
+barrier).
+
+In Figure 3 these are ``classify`` (700-712), ``order`` (800), ``latest_candidate`` (1200-1206) and ``s_setup``
+(1100-1118).  The paper's classification by deduction (section 3.7) is replaced by *proof*: a record is proven when a
+quorum of histories contains it.  Its version is also proven when it is the base at more servers than can be Byzantine.
+See docs/internals/protocol.md.
 """
 
 import struct
@@ -30,19 +35,22 @@ from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.quorum import QuorumSystem
 
 OUTLINE: Final = struct.Struct(f">B{SESSION_BYTES}sIHH")
-"""Kind, session, length of the operation, and the numbers of SHOWN entries for the views and for the evidence."""
+"""Header of a request: kind, session, operation length, and the counts of SHOWN entries for views and evidence."""
 SHOWN: Final = struct.Struct(">QQI")
-"""An object, the bitmap of the servers that share a history, and its length.  An empty view has no servers."""
+"""Descriptor of one history in a request: object id, bitmap of the servers that have the history, and its length.
+
+An empty view has one entry, with no servers.
+"""
 _CLIENT_BYTES: Final = 4
 _pack_shown: Final = SHOWN.pack
 
 
 class RequestRefused(PeerError):
-    """A request that its own views do not justify; correct clients do not send it."""
+    """A request is not justified by the histories that it carries.  Correct clients never send such a request."""
 
 
 class Request:
-    """A METHOD, BARRIER or COPY and what it is conditioned on (the operation and multi-OHS of section 3.7)."""
+    """A METHOD, BARRIER or COPY with the histories that it is conditioned on (operation and multi-OHS, section 3.7)."""
 
     __slots__ = ("_outline", "client", "evidence", "kind", "operation", "session", "views")
 
@@ -56,20 +64,20 @@ class Request:
         evidence: tuple[ObjectHistorySet, ...] = (),
         received: bytes = b"",
     ) -> None:
-        """``received`` is its outline, when it came over the network."""
+        """Create a request.  ``received`` is its :attr:`outline`, if the request was parsed from the network."""
         self.kind: Final = kind
         self.client: Final = client
         self.session: Final = session
         self.operation: Final = operation
         self.views: Final = views
-        """One for each object, ascending: exactly a quorum, or nothing for an object that is still at ⟨0⟩."""
+        """One view per object, by ascending id.  Each has exactly a quorum, or is empty for an object still at ⟨0⟩."""
         self.evidence: Final = evidence
-        """Further object history sets, used only as proofs."""
+        """Additional sets of histories, used only to prove that records are established."""
         self._outline = received
 
     @property
     def outline(self) -> bytes:
-        """The request's bytes without its histories.  They are sent first, and hashed into its timestamp."""
+        """The serialized request without its histories.  It is sent first, and is hashed into the timestamp."""
         if not self._outline:
             self._outline = _outline(self)
         return self._outline
@@ -83,6 +91,7 @@ def _outline(request: Request) -> bytes:
 
 
 def _shown(sets: tuple[ObjectHistorySet, ...]) -> list[bytes]:
+    """Return the packed SHOWN entries that describe the histories in ``sets``."""
     shown: list[bytes] = []
     for histories in sets:
         if not histories.groups:
@@ -93,7 +102,7 @@ def _shown(sets: tuple[ObjectHistorySet, ...]) -> list[bytes]:
 
 
 class Classification(NamedTuple):
-    """What an object history set calls for (Figure 3, lines 700-712)."""
+    """The next step that an object's histories allow, and the records it builds on (Figure 3, lines 700-712)."""
 
     kind: Kind
     obj_cand: Candidate
@@ -107,10 +116,10 @@ _UNTOUCHED: Final = Classification(Kind.METHOD, ZERO, None, ZERO_TIMESTAMP)
 
 
 class Setup:
-    """The candidate that a request makes.
+    """The record (candidate) that a request creates, with the records that it builds on.
 
-    For each object, ``conditioned`` has the record that the candidate is conditioned on, and ``follows`` the record at
-    its ``cur``.  They are the same for a METHOD; a COPY follows its barrier.
+    For each object, ``conditioned`` has the record that the candidate is conditioned on, and ``follows`` has the record
+    whose timestamp is the candidate's ``cur``.  For a METHOD these are the same; a COPY follows its barrier.
     """
 
     __slots__ = ("candidate", "conditioned", "follows")
@@ -124,16 +133,16 @@ class Setup:
 
 
 class Proof:
-    """What some histories prove.
+    """The records and versions that a set of histories proves to be established.
 
-    A proven version is established.  A proven record says more: up to its timestamp, nothing is established except its
-    version and that version's ancestors.
+    A proven version is established.  A proven record implies more: up to its timestamp, nothing is established except
+    its version and that version's ancestors.
     """
 
     __slots__ = ("records", "versions")
 
     def __init__(self, records: set[Candidate]) -> None:
-        """``records`` prove the versions that they stand for."""
+        """Start from proven ``records``, each of which also proves its version."""
         self.records: Final = records
         self.versions: Final = {record.segment for record in records}
 
@@ -141,12 +150,12 @@ class Proof:
         return record in self.records
 
     def of_version(self, record: Candidate) -> bool:
-        """Whether the version that a record stands for is proven, by this record or another one."""
+        """Return whether the record's version is proven, by this record or by another one."""
         return record.segment in self.versions
 
 
 def proven(quorums: QuorumSystem, sets: Iterable[ObjectHistorySet]) -> Proof:
-    """What any of the sets proves to be established.  A proof on one object holds for the whole operation."""
+    """Return everything that the history sets prove.  A proof on one object holds for all objects of the operation."""
     established = {ZERO}
     versions: set[Segment] = set()
     for histories in sets:
@@ -162,15 +171,15 @@ def proven(quorums: QuorumSystem, sets: Iterable[ObjectHistorySet]) -> Proof:
 
 
 def _proven_by_quorum(quorums: QuorumSystem, histories: ObjectHistorySet) -> list[Candidate]:
-    """The records that a quorum holds, except barriers."""
+    """Return the records, other than barriers, that are in the histories of a quorum."""
     orders = histories.orders()
     return [record for record, mask in orders.items() if record.kind is not _BARRIER and quorums.contains_quorum(mask)]
 
 
 def _proven_by_bases(quorums: QuorumSystem, histories: ObjectHistorySet) -> list[Segment]:
-    """The versions that are the base at more servers than can lie.
+    """Return the versions that are the base of the history at more servers than can be Byzantine.
 
-    This proves no particular record: a replica's base may be a renewal that no other replica has accepted.
+    This proves no particular record, because a replica's base may be a renewal that no other replica has accepted.
     """
     bases: dict[Segment, int] = {}
     for history, mask in histories.groups:
@@ -180,9 +189,9 @@ def _proven_by_bases(quorums: QuorumSystem, histories: ObjectHistorySet) -> list
 
 
 def unanimous(quorums: QuorumSystem, view: ObjectHistorySet) -> Classification | None:
-    """The classification of a view in which a whole quorum shows one history that ends in an object version.
+    """Classify a view quickly if it is empty, or if a quorum has the same history and that does not end in a barrier.
 
-    Nearly all views are like that, or empty, and need no counting; None for the others.
+    Nearly all views are like that and need no counting.  Return None for any other view.
     """
     if not view.groups:
         return _UNTOUCHED
@@ -194,7 +203,7 @@ def unanimous(quorums: QuorumSystem, view: ObjectHistorySet) -> Classification |
 
 
 def classify(quorums: QuorumSystem, view: ObjectHistorySet, proof: Proof) -> Classification:
-    """What may be done next on an object, given a view of it and what is proven (Figure 3, lines 700-712)."""
+    """Return the next step that an object's view allows, given the proven records (Figure 3, lines 700-712)."""
     if not view.groups:
         return _UNTOUCHED
     orders = view.orders()
@@ -208,7 +217,7 @@ def classify(quorums: QuorumSystem, view: ObjectHistorySet, proof: Proof) -> Cla
 
 
 def _barrier_candidate(quorums: QuorumSystem, orders: dict[Candidate, int]) -> Candidate | None:
-    """The latest barrier that a repairable set holds."""
+    """Return the latest barrier that a repairable set of servers has accepted, or None."""
     found: Candidate | None = None
     for record, mask in orders.items():
         if record.kind is _BARRIER and (found is None or record.lt > found.lt) and quorums.contains_repairable(mask):
@@ -217,17 +226,17 @@ def _barrier_candidate(quorums: QuorumSystem, orders: dict[Candidate, int]) -> C
 
 
 def _allows_method(record: Candidate, latest: LogicalTimestamp, proof: Proof) -> bool:
-    """A METHOD builds only on a proven record, and only if the view shows nothing later."""
+    """Return whether a METHOD may build on ``record``: it must be proven, and the latest record in the view."""
     return record.lt == latest and record in proof
 
 
 def _allows_copy(quorums: QuorumSystem, bar_cand: Candidate, holders: int, latest: LogicalTimestamp) -> bool:
-    """A COPY follows only a barrier that a quorum holds, and only if the view shows nothing later."""
+    """Return whether a COPY may follow a barrier: a quorum must have it, and it must be the latest in the view."""
     return bar_cand.lt == latest and quorums.contains_quorum(holders)
 
 
 def _source(quorums: QuorumSystem, view: ObjectHistorySet, proof: Proof) -> Candidate:
-    """What a repair copies: the latest record of the newest version that is, or may be, established."""
+    """Return the record that a repair copies: the latest record of the newest version that is or may be established."""
     sources = [ZERO]
     records, builders = view.orders(), view.builders()
     for segment, holders in view.holders().items():
@@ -237,15 +246,16 @@ def _source(quorums: QuorumSystem, view: ObjectHistorySet, proof: Proof) -> Cand
 
 
 def _may_be_established(quorums: QuorumSystem, holders: int, builders: int) -> bool:
-    """Whether more servers than can lie hold a version, and a repairable set vouches for it.
+    """Return whether more servers than can be Byzantine hold a version, and a repairable set vouches for it.
 
-    The ``builders``, which hold a version built on this one, vouch for it too.
+    Both arguments are bitmaps of servers.  The ``builders`` hold a version that builds on this one, so they vouch for
+    it too.
     """
     return quorums.exceeds_malevolent(holders) and quorums.contains_repairable(holders | builders)
 
 
 def _by_version(record: Candidate) -> LogicalTimestamp:
-    """Renewing a version does not make it newer."""
+    """Return the sort key that orders records by version, so that renewing a version does not make it newer."""
     return record.src
 
 
@@ -254,13 +264,16 @@ def _by_time(record: Candidate) -> LogicalTimestamp:
 
 
 def setup(quorums: QuorumSystem, request: Request) -> Setup:
-    """The candidate of a request (Figure 3, ``s_setup``).  Raises RequestRefused when its views do not allow it."""
+    """Compute a request's record (Figure 3, ``s_setup``).  Raises RequestRefused if the views do not allow it."""
     made = setup_unanimous(quorums, request) if request.kind is _METHOD else None
     return made or setup_classified(quorums, request)
 
 
 def setup_unanimous(quorums: QuorumSystem, request: Request) -> Setup | None:
-    """The fast path of :func:`setup_classified`, for a METHOD whose views are all :func:`unanimous`; else None."""
+    """Compute the record of a METHOD whose views are all :func:`unanimous`, or return None if they are not.
+
+    This is the fast path of :func:`setup_classified`.
+    """
     conditioned: list[Candidate] = []
     objects: list[int] = []
     lt_co: list[LogicalTimestamp] = []
@@ -291,7 +304,7 @@ def setup_unanimous(quorums: QuorumSystem, request: Request) -> Setup | None:
 
 
 def setup_classified(quorums: QuorumSystem, request: Request) -> Setup:
-    """The candidate of any request.  Each view is classified with the proofs from all views and the evidence."""
+    """Compute the record of any request, classifying each view with the proofs from all views and the evidence."""
     for view in request.views:
         _check_view(quorums, view, request.kind)
     proof = proven(quorums, (*request.views, *request.evidence))
@@ -313,20 +326,26 @@ def setup_classified(quorums: QuorumSystem, request: Request) -> Setup:
 
 
 def _check_view(quorums: QuorumSystem, view: ObjectHistorySet, kind: Kind) -> None:
-    """A view shows exactly a quorum.  Only a METHOD may show nothing, for an object that is still at ⟨0⟩."""
+    """Raise RequestRefused unless the view has exactly a quorum of histories.
+
+    Only a METHOD may have an empty view, for an object that is still at ⟨0⟩.
+    """
     if not (quorums.is_view(view.mask) or (view.mask == 0 and kind is _METHOD)):
         raise RequestRefused("a view must show exactly a quorum of histories")
 
 
 def _timestamp(request: Request, classes: list[Classification]) -> LogicalTimestamp:
-    """One timestamp for all objects of a request, later than everything that its views show."""
+    """Return the single timestamp for all objects of a request, which is later than every record in its views."""
     time = 1 + max(c.latest.time for c in classes)
     digest = _digest(request, [c.obj_cand.packed_lt for c in classes])
     return LogicalTimestamp(time, int(request.kind is _BARRIER), request.client, digest)
 
 
 def _is_called_for(requested: Kind, classified: set[Kind]) -> bool:
-    """Every object must call for a METHOD or COPY.  A BARRIER is allowed unless an object is ready for a METHOD."""
+    """Return whether the classifications of the objects allow the requested kind of step.
+
+    A METHOD or COPY needs every object to call for it.  A BARRIER is allowed unless some object calls for a METHOD.
+    """
     if requested is _BARRIER:
         return _METHOD not in classified
     return classified == {requested}
@@ -340,6 +359,11 @@ def _setup_copy(
     sources: tuple[Candidate, ...],
     proof: Proof,
 ) -> Candidate:
+    """Return the record of a COPY.
+
+    Raises RequestRefused unless all objects copy the same version, and the COPY covers all objects of that version.  A
+    proven version may also be copied on a single object.
+    """
     source = sources[0]
     if any(other.segment != source.segment for other in sources):
         raise RequestRefused("a joint COPY must copy one record")
@@ -350,10 +374,10 @@ def _setup_copy(
 
 
 def _digest(request: Request, lt_co: list[bytes]) -> bytes:
-    """What makes a timestamp unique to operation and condition ("compact timestamps", section 3.5).
+    """Return the digest that makes a timestamp unique to a request and its views ("compact timestamps", section 3.5).
 
-    ``lt_co`` are the packed timestamps that each object is conditioned on.  The outline says how many histories and
-    objects there are.
+    ``lt_co`` has the packed timestamp that each object is conditioned on.  The request's outline is hashed too, and
+    fixes the number of histories and objects.
     """
     parts = [request.client.to_bytes(_CLIENT_BYTES, "big"), request.outline]
     for histories in request.views:

@@ -1,7 +1,8 @@
-"""Free space on the replicas' disks, and when clients stop adding data.
+"""Free space on the replicas' disks, and the rule by which clients stop adding data.
 
-A client starts no update that needs space while more replicas than can lie are short of it and the others form no
-quorum.  Updates that are under way or that free space continue; replicas keep a reserve for them.
+A client starts no update that needs space while more replicas than can be Byzantine are low on space and the other
+connected replicas do not form a quorum.  Updates that are in progress or that free space continue; replicas keep a
+reserve for them.
 """
 
 from collections.abc import Collection
@@ -12,19 +13,19 @@ from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
 
 class Room(IntEnum):
-    """What a replica's disk has room for."""
+    """The level of free space on a replica's disk, which decides the updates that it accepts."""
 
     ENOUGH = 0
     SHORT = 1
-    """All updates for now, but clients are told to start none that need space."""
+    """The replica still accepts all updates, but tells clients not to start any that need space."""
     LOW = 2
-    """Only updates that need no more space."""
+    """The replica accepts only updates that need no additional space."""
     NONE = 3
-    """No update."""
+    """The replica accepts no updates."""
 
 
 class Shortage:
-    """Which replicas have told a client that they are short of space."""
+    """A client's record of which replicas have reported low disk space."""
 
     __slots__ = ("_quorums", "_short")
 
@@ -33,11 +34,11 @@ class Shortage:
         self._short = 0
 
     def told(self, server: int, is_short: bool) -> None:
-        """Note a server's latest report."""
+        """Record whether a server is low on disk space, according to its latest report."""
         self._short = self._short & ~(1 << server) | int(is_short) << server
 
     def prevents_growth(self, connected: Collection[int]) -> bool:
-        """Whether to refuse updates that need space, given the servers that are connected."""
+        """Return whether the client should refuse updates that need space, given the connected servers."""
         if self._short == 0 or not self._quorums.exceeds_malevolent(self._short):
             return False
         here, quorums = mask_of([*connected]), self._quorums

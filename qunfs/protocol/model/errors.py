@@ -1,42 +1,42 @@
-"""Errors split by blame: ours, a peer's, the storage's."""
+"""The exceptions of qunfs, grouped by what is at fault: this process, a peer, or the storage."""
 
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 
 
 class QunfsError(Exception):
-    """Base of every error that qunfs raises on purpose."""
+    """Base class of every exception that qunfs raises deliberately."""
 
 
 class LocalError(QunfsError):
-    """This process misused the protocol or was configured wrongly."""
+    """An error in this process: it misused the protocol, or its configuration is wrong."""
 
 
 class JournalUnwritable(LocalError):
-    """Gathered updates cannot be sent, because the mount's journal can neither note that nor be emptied."""
+    """Queued updates cannot be sent, because the mount can neither record the send in its journal nor empty it."""
 
 
 class BytesLost(LocalError):
-    """A file whose gathered commit was refused gets no new name."""
+    """A file cannot be renamed or linked, because replicas refused the queued commit of its data."""
 
 
 class PeerError(QunfsError):
-    """A replica or a client did what a correct one does not do."""
+    """A replica or a client violated the protocol."""
 
 
 class MalformedMessage(PeerError):
-    """Bytes from the network that no correct sender produces; the only error of ``*_untrusted`` functions."""
+    """A peer sent bytes that no correct sender produces.  ``*_untrusted`` functions raise no other error."""
 
 
 class StorageError(QunfsError):
-    """The store could not keep what it was given; the replica must stop."""
+    """The store failed to read or persist data, so the replica must stop."""
 
 
 class DataLost(StorageError):
-    """What is stored cannot be trusted: the server has to learn anew what it had accepted, from the others."""
+    """The stored data cannot be trusted, so the server must be rebuilt from the other servers."""
 
 
 class ObjectDamaged(StorageError):
-    """What the store has of one object is damaged; the replica goes on without that object."""
+    """The stored data of one object is damaged.  The replica continues to serve all other objects."""
 
     def __init__(self, obj: int) -> None:
         super().__init__(f"the stored data of object {obj:016x} is damaged: rebuild this server from the others")
@@ -44,18 +44,24 @@ class ObjectDamaged(StorageError):
 
 
 class ObjectBuried(ObjectDamaged):
-    """Only a tombstone is left of an object.  That is no fault, but the replica does without the object just so."""
+    """A removed object has been replaced by a tombstone.
+
+    This is not a fault, but the replica stops serving the object just as it does a damaged one.
+    """
 
     def __str__(self) -> str:
         return f"object {self.obj:016x} was removed long ago"
 
 
 class VersionMissing(QunfsError):
-    """An object version that is not (or no longer) held in this store."""
+    """The store does not hold the requested version of an object, or no longer does."""
 
 
 class NotThoughtOf(QunfsError):
-    """An unexpected error in a parked request.  It names that request's sender, so that no other peer is blamed."""
+    """An unexpected exception occurred while a replica resumed a waiting ("parked") request.
+
+    It identifies the sender of that request, so that no other peer is blamed.
+    """
 
     def __init__(self, is_server: bool, principal: int) -> None:
         super().__init__("a request was not thought of")
@@ -63,40 +69,40 @@ class NotThoughtOf(QunfsError):
 
 
 class Moved(LocalError):
-    """A resize has ended, so a client's servers are others now."""
+    """A resize has finished, so the client must now use a different set of servers."""
 
     def __init__(self, was_sent: bool = False) -> None:
         super().__init__("the cluster has moved to other servers; run this again, with the newest cluster.toml")
         self.was_sent = was_sent
-        """This says whether an update was on its way to the old servers."""
+        """True if an update had already been sent to the old servers."""
 
 
 class OperationRefused(QunfsError):
-    """Replicas refused an operation: not allowed, or not one they know."""
+    """Replicas refused an operation, because it is not allowed or they do not know it."""
 
 
 class NoRoom(OperationRefused):
-    """Replicas' disks are full; the operation has not taken effect and will not."""
+    """The replicas' disks are full.  The operation has not taken effect and never will."""
 
 
 class WrongType(OperationRefused):
-    """An object is of another type than the operation says."""
+    """An object's type differs from the type that the operation expects."""
 
 
 class Removed(OperationRefused):
-    """An update would change an object that is removed."""
+    """An update would change an object that has been removed."""
 
     def __str__(self) -> str:
         return "replicas refused the operation: one of its objects is removed"
 
 
 _MINUTE_S = 60.0
-"""No replica refuses a clock that is as near as this."""
+"""A clock difference, in seconds, that is too small for any replica to refuse."""
 _ADMITTED_S = DEFAULT_LIMITS.client_time_window_ns / 1e9
 
 
 class WrongClock(OperationRefused):
-    """The client's clock is too far from those of the replicas, or a commit has come too long after its blocks."""
+    """The client's clock is too far from the replicas' clocks, or a commit came too long after its blocks."""
 
     def __init__(self, ahead_s: float) -> None:
         wrong = f"this machine's clock is {ahead_or_behind(ahead_s)} those of the replicas: set it"
@@ -106,21 +112,21 @@ class WrongClock(OperationRefused):
 
 
 def ahead_or_behind(seconds: float) -> str:
-    """A phrase such as "3 s ahead of" or "3 s behind"."""
+    """Describe a clock offset with a phrase such as "3 s ahead of" or "3 s behind"."""
     return f"{abs(seconds):.0f} s {'ahead of' if seconds > 0 else 'behind'}"
 
 
 class OperationGivenUp(QunfsError):
-    """The caller has stopped waiting for an operation, which may or may not take effect."""
+    """The caller stopped waiting for an operation, which may or may not take effect."""
 
 
 class OutcomeUnknown(OperationGivenUp):
-    """The replicas cannot be brought to tell whether an update takes effect.  It does so once at most."""
+    """The client cannot determine whether an update has taken effect.  It takes effect at most once."""
 
     refusal: OperationRefused | None = None
-    """The replicas gave this refusal to the last attempt.  Compiled code keeps no ``__cause__``."""
+    """The replicas' refusal of the last attempt, if any.  Compiled code does not keep ``__cause__``."""
 
 
 def cause_of(error: QunfsError | None) -> QunfsError | None:
-    """The refusal that has left an outcome unknown; any other error itself."""
+    """Return the refusal behind an OutcomeUnknown if there is one, and otherwise the error itself."""
     return (error.refusal or error) if isinstance(error, OutcomeUnknown) else error

@@ -1,9 +1,10 @@
-"""Evidence against servers: what was seen, how often, when, and whether it proves a lie.
+"""Evidence of servers' misbehaviour: what was observed, how often, when, and whether it proves a Byzantine fault.
 
-Most of what looks wrong can be honest.  Pruning, or a crash without sync durability, shortens a history.  A loaded
-machine is late.  A server that got a version by object sync has no answer for it.  Evidence is *proof* when, with at
-most b liars, no correct server can have caused it; all else is *suspicion*.  It affects only the order in which servers
-are asked.
+Most suspicious behaviour has an honest explanation.  Pruning, or a crash without sync durability, shortens a history.
+A loaded machine replies late.  A server that fetched a version by object sync does not have the method's answer.
+
+Evidence is *proof* if no correct server can have caused it, given at most b Byzantine servers.  All other evidence is
+*suspicion*.  Evidence affects only the order in which servers are queried.
 """
 
 from collections.abc import Iterable, Sequence
@@ -13,46 +14,50 @@ from typing import Final, NamedTuple
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
 _DETAIL_MAX: Final = 120
-"""Characters kept of a parse error, whose text a liar can influence."""
+"""Maximum number of characters reported from a parse error, whose text a Byzantine server can influence."""
 
 
 class Ground(Enum):
-    """Why a server is suspected."""
+    """The reason why a server is suspected."""
 
     WRONG_ANSWER = "wrong-answer"
-    """Its answer differed from that of more servers than can lie, for the same candidate or version.  Methods are
-    deterministic, and a server that has not run the method says so."""
+    """The server's answer differed from that of more than b servers, for the same candidate or version.
+
+    Methods are deterministic, and a server that has not run the method says so.
+    """
     BAD_MACS = "bad-macs"
-    """Other servers refused its histories for their MACs."""
+    """Other servers rejected the MACs on this server's histories."""
     COMPLAINTS = "complaints"
-    """It refused histories of other servers: the other side of BAD_MACS."""
+    """The server rejected the MACs on other servers' histories.  This is the other side of BAD_MACS."""
     FUTURE = "future-times"
-    """It showed a timestamp from the future, judging by the observer's clock."""
+    """The server sent a timestamp that is in the future by the observer's clock."""
     MALFORMED = "malformed"
-    """It sent what no correct server sends, over a connection that only its key can open."""
+    """The server sent a malformed message, over a connection authenticated by its key."""
     WRONG_DATA = "wrong-data"
-    """It gave a replica other contents of a version, or another answer, than more servers than can lie."""
+    """The server sent a replica a version's state or an answer that differed from that of more than b servers."""
     DENIED = "denied"
-    """It claimed to have accepted a record that is missing from the histories in the same reply.  A correct server can
-    do this: it remembers the answer to a contender that a repair has since skipped."""
+    """The server claimed to have accepted a record that is missing from the histories in the same reply.
+
+    A correct server can do this too: it remembers its answer to a competing update that a repair has since skipped.
+    """
     SILENT = "silent"
-    """It was connected, was asked again after a while without a word, and was late again."""
+    """The server was connected, but had been silent for a while and missed its deadline again."""
     WRONG_BLOCK = "wrong-block"
-    """It sent a block that does not match its name.  A correct server checks what it reads from its disk."""
+    """The server sent a block that does not match its hash.  A correct server verifies what it reads from disk."""
     MISSING_BLOCKS = "missing-blocks"
-    """It lacked many blocks in a row that belong on it and that others had.  It may have been away or full."""
+    """The server lacked many blocks in a row that it should store and others had.  It may have been down or full."""
 
 
 _PROOF: Final = (Ground.WRONG_ANSWER, Ground.MALFORMED, Ground.WRONG_DATA, Ground.WRONG_BLOCK)
-"""What a correct server never does, whatever others say of it."""
+"""The kinds of evidence that prove a server faulty without any confirmation from other servers."""
 
 
 _DISAGREEMENTS: Final = (Ground.BAD_MACS, Ground.COMPLAINTS)
-"""What two servers hold against each other's MACs."""
+"""The kinds of evidence that come from a dispute between two servers about a MAC."""
 
 
 class Finding(NamedTuple):
-    """Everything of one kind that speaks against one server; times in nanoseconds since the epoch."""
+    """A summary of all evidence of one kind against one server.  Times are in nanoseconds since the epoch."""
 
     server: int
     ground: Ground
@@ -62,11 +67,11 @@ class Finding(NamedTuple):
     last_ns: int
     text: str
     others: tuple[int, ...] = ()
-    """The servers that it disagrees with, if that is what speaks against it."""
+    """The servers that this server has MAC disputes with.  Empty for other kinds of evidence."""
 
 
 class _Entry:
-    """How often, when, and what it was."""
+    """The count, first and last time, and latest detail of one kind of observation."""
 
     __slots__ = ("count", "detail", "first_ns", "last_ns")
 
@@ -78,44 +83,44 @@ class _Entry:
 
 
 class Evidence:
-    """What one client, or one replica, has seen of the servers."""
+    """The evidence that one client or replica has collected against servers."""
 
     def __init__(self, quorums: QuorumSystem) -> None:
         self._quorums = quorums
         self._entries: dict[tuple[int, Ground, int], _Entry] = {}
-        """By server, ground and, when two servers disagree, the other one."""
+        """Map from (server, reason, other party) to observations.  Outside MAC disputes, both are the same."""
         self._opponents: dict[int, int] = {}
-        """For each server, the bitmap of those it has a dispute about MACs with.  One of each pair lies."""
+        """Map from server to the bitmap of servers that it has MAC disputes with.  One of each pair is faulty."""
         self._proven = 0
 
     def note(self, server: int, ground: Ground, wall_ns: int, detail: str = "") -> None:
-        """One more thing that speaks against a server."""
+        """Record one observation against a server."""
         self._count(server, ground, server, wall_ns, detail)
         if ground in _PROOF:
             self._proven |= 1 << server
 
     def disagree(self, issuer: int, reporter: int, wall_ns: int) -> None:
-        """A server refused a history of another's."""
+        """Record that ``reporter`` rejected the MAC on a history from ``issuer``."""
         self._count(issuer, Ground.BAD_MACS, reporter, wall_ns)
         self._count(reporter, Ground.COMPLAINTS, issuer, wall_ns)
         for one, other in ((issuer, reporter), (reporter, issuer)):
             self._opponents[one] = self._opponents.get(one, 0) | 1 << other
 
     def forget(self, server: int) -> None:
-        """Drop all evidence by and against a server, which has been replaced or given new keys."""
+        """Drop all evidence from and against a server, because it has been replaced or given new keys."""
         self.reconcile(server)
         self._entries = {key: entry for key, entry in self._entries.items() if key[0] != server}
         self._proven &= ~(1 << server)
 
     def retract(self, server: int) -> None:
-        """A server has lost its data: its disputes now count only against it, not against the others."""
+        """Make a server's MAC disputes count only against itself, because it has lost its data."""
         for one, ground, other in list(self._entries):
             if ground in _DISAGREEMENTS and other == server:
                 del self._entries[one, ground, other]
                 self._opponents[one] &= ~(1 << server)
 
     def reconcile(self, server: int) -> None:
-        """Drop a server's disputes about MACs, which came from keys that did not match."""
+        """Drop a server's MAC disputes on both sides, because mismatched keys caused them."""
         for one, ground, other in list(self._entries):
             if ground in _DISAGREEMENTS and server in (one, other):
                 del self._entries[one, ground, other]
@@ -124,11 +129,15 @@ class Evidence:
             self._opponents[other] &= ~(1 << server)
 
     def is_proven(self, server: int) -> bool:
-        """Whether a server has done what a correct one cannot."""
+        """Return whether the evidence proves that a server is Byzantine."""
         return self._proven >> server & 1 == 1 or self._is_outvoted(server)
 
     def findings(self) -> list[Finding]:
-        """All findings, by server.  A dispute with a proven liar is left out, unless this server is outvoted too."""
+        """Return all findings, ordered by server.
+
+        A server's MAC dispute with a proven liar is omitted, unless the server itself has disputes with more than b
+        others.
+        """
         found: list[Finding] = []
         for server in range(self._quorums.n):
             for ground in Ground:
@@ -148,9 +157,9 @@ class Evidence:
         entry.detail = detail or entry.detail
 
     def _is_outvoted(self, server: int) -> bool:
-        """Whether a server disagrees with more than can lie.
+        """Return whether a server has MAC disputes with more servers than can be Byzantine.
 
-        Not all of them lie, so it does: correct servers hold nothing against each other's MACs.
+        At least one of those is correct, and correct servers accept each other's MACs, so this server is Byzantine.
         """
         return self._quorums.exceeds_malevolent(self._opponents.get(server, 0))
 
@@ -166,12 +175,15 @@ class Evidence:
 
 
 def is_vouched_for(quorums: QuorumSystem, server: int, tellers: Iterable[int]) -> bool:
-    """Whether more servers accuse this one than can lie.  Fewer could have agreed on a false accusation."""
+    """Return whether more servers than can be Byzantine accuse ``server``.  Fewer could be colluding."""
     return quorums.exceeds_malevolent(mask_of([teller for teller in set(tellers) if teller != server]))
 
 
 def text_of(ground: Ground, count: int, others: Sequence[int], detail: str, outvoted: bool = False) -> str:
-    """The text that follows a server's number.  ``outvoted``: it disagrees with more servers than can lie."""
+    """Describe a finding in words, to be printed after the server's number.
+
+    ``outvoted`` means that the server has MAC disputes with more servers than can be Byzantine.
+    """
     who = "one of the two lies, nobody can tell which"
     if outvoted:
         who = "more than can lie, so it lies"

@@ -1,13 +1,18 @@
 """Logical timestamps, candidates and replica histories (Figure 3, lines 103-107).
 
-All three are immutable values with one canonical byte form, which is what gets digested, authenticated and sent.
-A candidate is the *record* of one operation: the same one stands in the history of every object it touches, and
-records are compared whole.  What follows from the kind is not part of the bytes.
+All three are immutable values with one canonical serialization, which is hashed, authenticated and sent.  Fields that
+can be derived from a candidate's kind are not serialized.
 
-A METHOD begins a *segment* and makes an object version, which bears its timestamp.  So does a COPY of the initial
-candidate; all others *renew* what they copy: they are of the same segment, stand for the same version, and only say
-that it was accepted later.  A history is bounded by construction: what is known to be established, what was accepted on
-it last, and the newest barrier.
+A candidate is the *record* of one operation.  The same record is in the history of every object that the operation
+touches, and records are compared as a whole.  A record is *established* once a quorum has accepted it.
+
+A METHOD (an update) creates an object version, which is identified by the METHOD's timestamp.  So does a COPY of the
+initial record ⟨0⟩.  Every other COPY is a *renewal*: it stands for the same version as the record that it copies, and
+only shows that this version was accepted again later.  The records of one version form a *segment*.  A BARRIER creates
+no version; it stops older updates from completing.
+
+A history has at most three records: one whose version is known to be established, the last METHOD or COPY accepted on
+top of it, and the newest barrier.
 """
 
 import struct
@@ -25,30 +30,30 @@ DIGEST_BYTES: Final = 32
 _LT: Final = struct.Struct(f">QBI{DIGEST_BYTES}s")
 _HEAD: Final = struct.Struct(">BB")
 _START: Final = struct.Struct(f">BBQBI{DIGEST_BYTES}s")
-"""Code on the wire, number of objects, timestamp."""
+"""Start of a serialized record: its kind's wire code, its number of objects, and its timestamp."""
 _CONDITION: Final = struct.Struct(f">QQBI{DIGEST_BYTES}s")
-"""An object and the timestamp that it is conditioned on."""
+"""Layout of an object id and the timestamp that the record is conditioned on for that object."""
 _COUNT_BYTES: Final = 2
 _ID_BYTES: Final = 8
 _RECORDS_CACHED: Final = 4_096
 _pack_lt: Final = _LT.pack
 _lt_at: Final = _LT.unpack_from
 _UNFED: Final = blake2b(digest_size=DIGEST_BYTES)
-"""To copy it costs less than to have the constructor read its arguments."""
+"""An empty hash state.  Copying it is faster than calling the constructor, which has to parse its arguments."""
 _copy: Final = blake2b.copy
 _update: Final = blake2b.update
 _digest: Final = blake2b.digest
 
 
 def digest_of(data: bytes) -> bytes:
-    """The digest in timestamps and of histories."""
+    """Return the 32-byte BLAKE2b digest that is used in timestamps and for histories."""
     state = _copy(_UNFED)
     _update(state, data)
     return _digest(state)
 
 
 class LogicalTimestamp(NamedTuple):
-    """A point in logical time, ordered as the tuple it is (Figure 3, line 103; "compact timestamps", section 3.5)."""
+    """A point in logical time, compared as a tuple (Figure 3, line 103; "compact timestamps", section 3.5)."""
 
     time: int
     barrier: int
@@ -56,7 +61,7 @@ class LogicalTimestamp(NamedTuple):
     digest: bytes
 
     def pack(self) -> bytes:
-        """45 bytes that sort as the timestamp does."""
+        """Serialize the timestamp into 45 bytes that sort in the same order as timestamps."""
         return pack_timestamp(self)
 
     def __str__(self) -> str:
@@ -70,18 +75,18 @@ ZERO_TIMESTAMP: Final = LogicalTimestamp(0, 0, 0, bytes(DIGEST_BYTES))
 
 
 def pack_timestamp(lt: LogicalTimestamp) -> bytes:
-    """The bytes of a timestamp; the function spares the hot path the look-up of the method."""
+    """Serialize a timestamp.  Hot paths call this function to avoid the cost of looking up a method."""
     time, is_barrier, client, digest = lt
     return _pack_lt(time, is_barrier, client, digest)
 
 
 def unpack_timestamp(data: bytes, offset: int = 0) -> LogicalTimestamp:
-    """The timestamp at an offset of bytes that are known to be long enough."""
+    """Parse the timestamp at ``offset``.  The caller must have checked that ``data`` is long enough."""
     return new_tuple(LogicalTimestamp, _lt_at(data, offset))
 
 
 class Kind(IntEnum):
-    """What kind of operation made a candidate (Figure 3, line 101)."""
+    """The kind of operation that created a record (Figure 3, line 101)."""
 
     ZERO = 0
     METHOD = 1
@@ -92,17 +97,17 @@ class Kind(IntEnum):
 _BARRIER: Final = Kind.BARRIER
 _METHOD: Final = Kind.METHOD
 _COPY_CONTINUES: Final = 4
-"""On the wire only: a renewal, a COPY that inherits ``src`` and ``bot`` (one that starts a segment needs neither)."""
+"""Wire code of a COPY that renews a version.  It carries ``src`` and ``bot``, which other copies do not need."""
 _METHOD_ON_RENEWED: Final = 5
-"""On the wire only: a METHOD on a renewed version, so that ``cur`` is later than ``lt_co``."""
+"""Wire code of a METHOD that builds on a renewed version, so that ``cur`` is later than ``lt_co``."""
 _COPY_ALONE: Final = 6
-"""On the wire only: a renewal that touches just one of its version's objects."""
+"""Wire code of a COPY that renews a multi-object version on just one of its objects."""
 
 
 _METHOD_HEADS: Final = [_HEAD.pack(Kind.METHOD, count) for count in range(256)]
-"""How the bytes of a METHOD on so many objects begin."""
+"""The first two bytes of a serialized METHOD, indexed by its number of objects."""
 _TIME_END: Final = 1 << 63
-"""Far beyond any clock in microseconds, with room for the steps that are added to it."""
+"""Upper bound on logical time.  It is far above any clock in microseconds, and leaves headroom for increments."""
 
 _RECORD: Final = _START.size
 _SIZES: Final = (
@@ -114,22 +119,24 @@ _SIZES: Final = (
     (_RECORD, _CONDITION.size + LT_BYTES),
     (_RECORD + _CONDITION.size + 2 * LT_BYTES, _CONDITION.size),
 )
-"""By code on the wire: a candidate's fixed size, and its size per object."""
+"""Size of a serialized record as (fixed bytes, bytes per object), indexed by wire code."""
 
 
 Segment = tuple["LogicalTimestamp", tuple[int, ...], tuple["LogicalTimestamp", ...]]
-"""What all records of a segment have in common: ``src``, ``whole`` and ``bot``."""
+"""The fields that identify a version, and that all its records share: ``src``, ``whole`` and ``bot``."""
 
 
 class Candidate:
-    """The record of one operation (Figure 3, line 104, extended for several objects).
+    """The record of one operation in a history (Figure 3, line 104, extended to several objects).
 
-    ``lt_co[i]`` is the version of ``objects[i]`` that it is conditioned on, and ``cur[i]`` is LT_current there. ``src``
-    is the version that the record stands for: the timestamp that began its segment.  ``whole`` lists all objects of
-    that version; it equals ``objects`` unless the record renews just one of them.  ``bot[i]`` is the established
-    version of ``whole[i]`` that ``src`` builds on.
+    * ``lt`` is the record's own timestamp.
+    * ``lt_co[i]`` is the version of ``objects[i]`` that the operation is conditioned on.
+    * ``cur[i]`` is the paper's LT_current for ``objects[i]``; see :meth:`current`.
+    * ``src`` is the version that the record stands for: the timestamp of the record that created that version.
+    * ``whole`` lists all objects of that version.  It equals ``objects`` unless the record renews just one of them.
+    * ``bot[i]`` is the established version of ``whole[i]`` that ``src`` builds on.
 
-    Build records with :func:`method`, :func:`barrier` and :func:`copy`.
+    Create records with :func:`method`, :func:`barrier` and :func:`copy`.
     """
 
     __slots__ = ("bot", "cur", "kind", "lt", "lt_co", "objects", "src", "whole", "wire")
@@ -170,6 +177,7 @@ class Candidate:
         return b"".join(parts)
 
     def _pack_alone(self) -> bytes:
+        """Serialize a COPY that renews a multi-object version on just one of its objects."""
         parts = [_START.pack(_COPY_ALONE, len(self.whole), *self.lt), _pack_lt(*self.src)]
         parts += [_CONDITION.pack(self.objects[0], *self.lt_co[0]), _pack_lt(*self.cur[0])]
         for place, obj in enumerate(self.whole):
@@ -177,30 +185,30 @@ class Candidate:
         return b"".join(parts)
 
     def conditioned_on(self, obj: int) -> LogicalTimestamp:
-        """LT_CO on one of its objects; zero for the initial candidate."""
+        """Return the version of ``obj`` that this record is conditioned on (LT_CO), or zero for the initial record."""
         return self.lt_co[self.objects.index(obj)] if self.objects else ZERO_TIMESTAMP
 
     def bottom(self, obj: int) -> LogicalTimestamp:
-        """The version of an object that this record's version builds on."""
+        """Return the established version of ``obj`` that this record's version builds on."""
         return self.bot[self.whole.index(obj)] if self.whole else ZERO_TIMESTAMP
 
     def current(self, obj: int) -> LogicalTimestamp:
-        """LT_current on one of its objects: the newest time a replica may hold and still accept it."""
+        """Return the latest timestamp that a replica may have on ``obj`` and still accept this record (LT_current)."""
         return self.cur[self.objects.index(obj)] if self.objects else ZERO_TIMESTAMP
 
     @property
     def packed_lt(self) -> bytes:
-        """The timestamp as it lies in its bytes."""
+        """The record's timestamp, serialized."""
         return self.wire[_LT_START:_LT_END]
 
     @property
     def packed_src(self) -> bytes:
-        """The version that it stands for, packed."""
+        """The timestamp of the version that the record stands for, serialized."""
         return self.wire[_LT_START:_LT_END] if self.src is self.lt else pack_timestamp(self.src)
 
     @property
     def starts_segment(self) -> bool:
-        """Whether this made a version, and does not renew one."""
+        """True if this record created its version, and False if it renews an earlier one."""
         return self.src is self.lt or self.src == self.lt
 
     @property
@@ -220,7 +228,7 @@ class Candidate:
 
 
 ZERO: Final = Candidate(Kind.ZERO, ZERO_TIMESTAMP, (), (), (), ZERO_TIMESTAMP, ())
-"""The initial candidate ⟨0⟩ of every object."""
+"""The initial record ⟨0⟩, with which every object's history starts."""
 
 Timestamps = tuple[LogicalTimestamp, ...]
 
@@ -232,15 +240,16 @@ def method(
     wire: bytes | None = None,
     cur: Timestamps | None = None,
 ) -> Candidate:
-    """The record of a METHOD: src = lt, bot = lt_co, and so is cur unless what it builds on was renewed.
+    """Create the record of a METHOD.
 
-    ``wire`` are its bytes where they are known.
+    ``src`` is ``lt``, and ``bot`` is ``lt_co``.  ``cur`` is ``lt_co`` too, unless the METHOD builds on a renewed
+    version.  ``wire`` is the serialized record, if the caller already has it.
     """
     return Candidate(_METHOD, lt, objects, lt_co, lt_co, lt, lt_co if cur is None else cur, wire)
 
 
 def method_wire(lt: bytes, objects: tuple[int, ...], lt_co: list[bytes]) -> bytes:
-    """The bytes of a METHOD from timestamps that are packed already."""
+    """Serialize a METHOD record from timestamps that are already packed."""
     parts = [_METHOD_HEADS[len(objects)], lt]
     for place, obj in enumerate(objects):
         parts.append(obj.to_bytes(_ID_BYTES, "big"))
@@ -249,7 +258,7 @@ def method_wire(lt: bytes, objects: tuple[int, ...], lt_co: list[bytes]) -> byte
 
 
 def barrier(lt: LogicalTimestamp, objects: tuple[int, ...], lt_co: Timestamps) -> Candidate:
-    """The record of a BARRIER: cur = its own timestamp."""
+    """Create the record of a BARRIER.  Its ``cur`` is its own timestamp."""
     return Candidate(Kind.BARRIER, lt, objects, lt_co, lt_co, lt, (lt,) * len(objects))
 
 
@@ -260,7 +269,7 @@ def copy(
     cur: Timestamps,
     continues: Candidate | None = None,
 ) -> Candidate:
-    """The record of a COPY; what it ``continues`` is renewed, and without that it begins a version."""
+    """Create the record of a COPY that renews the version of ``continues``, or starts a new version if that is None."""
     if continues is None:
         return Candidate(Kind.COPY, lt, objects, lt_co, lt_co, lt, cur)
     return Candidate(Kind.COPY, lt, objects, lt_co, continues.bot, continues.src, cur, whole=continues.whole)
@@ -274,10 +283,11 @@ def _newest_version(records: Sequence[Candidate]) -> Candidate:
 
 
 class ReplicaHistory:
-    """What one replica has accepted on one object, oldest first (Figure 3, line 105).
+    """The records that one replica has accepted on one object, oldest first (Figure 3, line 105).
 
-    The first record, ``base``, is always established; ``head`` is the newest that is no barrier; the last, ``latest``,
-    may be one.  There is nothing else but one barrier at most.  Never empty, strictly ordered by timestamp.
+    ``base`` is the first record, and its version is always established.  ``head`` is the newest record that is not a
+    barrier, and may be the base.  ``latest`` is the last record, and may be a barrier.  Besides base and head there is
+    at most one barrier.  A history is never empty, and is strictly ordered by timestamp.
     """
 
     __slots__ = ("_digest", "base", "head", "latest", "records", "wire")
@@ -297,32 +307,32 @@ class ReplicaHistory:
 
     @property
     def digest(self) -> bytes:
-        """32 bytes that stand for the history in timestamps and authenticators."""
+        """The 32-byte hash that represents the history in timestamps and authenticators."""
         if self._digest is None:
             self._digest = digest_of(self.wire)
         return self._digest
 
     @property
     def barrier(self) -> Candidate | None:
-        """The newest barrier, if there is one that matters."""
+        """The barrier in this history, or None."""
         for record in reversed(self.records):
             if record.kind is _BARRIER:
                 return record
         return None
 
     def find(self, lt: LogicalTimestamp) -> Candidate | None:
-        """The record at a timestamp."""
+        """Return the record with this timestamp, or None."""
         for record in self.records:
             if record.lt == lt:
                 return record
         return None
 
     def holds(self, version: LogicalTimestamp) -> bool:
-        """Whether it has a record that stands for an object version."""
+        """Return whether the base or the head stands for this object version."""
         return self.head.src == version or self.base.src == version
 
     def floor(self, obj: int) -> LogicalTimestamp:
-        """The newest version that this history claims is established, even if it holds no record of it."""
+        """Return the newest version that this history claims is established, even if it has no record of it."""
         return max(self.base.src, self.head.bottom(obj))
 
     def __contains__(self, record: Candidate) -> bool:
@@ -339,11 +349,11 @@ class ReplicaHistory:
 
 
 ZERO_HISTORY: Final = ReplicaHistory((ZERO,))
-"""The history of an object that nobody has updated (Figure 3, line 900)."""
+"""The history of an object that has never been updated (Figure 3, line 900)."""
 
 
 def parse_candidate_untrusted(data: bytes, offset: int = 0) -> tuple[Candidate, int]:
-    """The candidate at an offset and the offset behind it.  Raises MalformedMessage."""
+    """Parse the record at ``offset``, and return it with the offset of its end.  Raises MalformedMessage."""
     if len(data) < offset + _HEAD.size:
         raise MalformedMessage("truncated candidate")
     code, count = data[offset], data[offset + 1]
@@ -356,7 +366,7 @@ def parse_candidate_untrusted(data: bytes, offset: int = 0) -> tuple[Candidate, 
 
 @lru_cache(maxsize=_RECORDS_CACHED)
 def _parse_one_untrusted(data: bytes) -> Candidate:
-    """One candidate from just its bytes; most have been seen in an earlier history."""
+    """Parse exactly one record.  Results are cached, because most records have appeared in an earlier history."""
     try:
         code, count = _HEAD.unpack_from(data)
         candidate = ZERO if code == Kind.ZERO else _parse_body_untrusted(code, count, data, _HEAD.size)
@@ -408,6 +418,7 @@ def _parse_body_untrusted(code: int, count: int, data: bytes, at: int) -> Candid
 
 
 def _parse_alone_untrusted(lt: LogicalTimestamp, count: int, data: bytes, at: int) -> Candidate:
+    """Parse the rest of a COPY that renews a multi-object version on just one of its objects."""
     src = unpack_timestamp(data, at)
     _check_renewed(src, lt)
     at += LT_BYTES
@@ -433,9 +444,10 @@ def _check_renewed(src: LogicalTimestamp, lt: LogicalTimestamp) -> None:
 
 
 def parse_history_untrusted(data: bytes, obj: int, likely: Sequence[Candidate] = ()) -> ReplicaHistory:
-    """The history of an object from its canonical bytes.  Raises MalformedMessage.
+    """Parse and validate the serialized history of an object.  Raises MalformedMessage.
 
-    ``likely`` are sound records that may well be in it: bytes are compared with theirs before they are parsed.
+    ``likely`` lists valid records that the history probably contains.  Bytes that match one of them are not parsed
+    again.
     """
     if len(data) < _COUNT_BYTES:
         raise MalformedMessage("truncated history")
@@ -466,16 +478,16 @@ def parse_history_untrusted(data: bytes, obj: int, likely: Sequence[Candidate] =
 
 
 class ObjectHistorySet:
-    """Replica histories of one object indexed by server (Figure 3, line 107).
+    """The histories that several replicas have of one object (Figure 3, line 107).
 
-    Held as distinct histories with the bitmap of the servers that share each, in the order of their lowest server:
-    identical histories are compared, sent and digested once.
+    ``groups`` pairs each distinct history with the bitmap of the servers that have it, ordered by lowest server.
+    Identical histories are therefore compared, sent and hashed only once.
     """
 
     __slots__ = ("groups", "mask", "obj")
 
     def __init__(self, obj: int, groups: Iterable[tuple[ReplicaHistory, int]], mask: int | None = None) -> None:
-        """``mask`` is the union of the groups' bitmaps, if the caller already has it."""
+        """Create a set.  ``mask`` is the union of the groups' bitmaps, if the caller already has it."""
         self.obj: Final = obj
         self.groups: Final = tuple(groups)
         if mask is None:
@@ -486,7 +498,7 @@ class ObjectHistorySet:
 
     @classmethod
     def of(cls, obj: int, histories: Mapping[int, ReplicaHistory], mask: int) -> "ObjectHistorySet":
-        """The set of the histories of the servers in a bitmap."""
+        """Build the set from a map of server to history, using only the servers in ``mask``."""
         shared: dict[ReplicaHistory, int] = {}
         for server in range(mask.bit_length()):
             if mask >> server & 1:
@@ -495,14 +507,14 @@ class ObjectHistorySet:
         return cls(obj, shared.items())
 
     def of_server(self, server: int) -> ReplicaHistory:
-        """The history of a server in the set."""
+        """Return one server's history.  Raises KeyError if the server is not in the set."""
         for history, mask in self.groups:
             if mask >> server & 1:
                 return history
         raise KeyError(server)
 
     def orders(self) -> dict[Candidate, int]:
-        """For every candidate, the bitmap of the servers whose history holds it (Figure 3, line 800)."""
+        """Return a map from each record to the bitmap of the servers whose history has it (Figure 3, line 800)."""
         orders: dict[Candidate, int] = {}
         for history, mask in self.groups:
             for record in history.records:
@@ -510,7 +522,7 @@ class ObjectHistorySet:
         return orders
 
     def holders(self) -> dict[Segment, int]:
-        """For every segment, the bitmap of the servers whose history has a record of it."""
+        """Return a map from each version to the bitmap of the servers whose history has a record of that version."""
         holders: dict[Segment, int] = {}
         for history, mask in self.groups:
             for record in history.records:
@@ -520,7 +532,7 @@ class ObjectHistorySet:
         return holders
 
     def builders(self) -> dict[LogicalTimestamp, int]:
-        """For every version, the bitmap of the servers whose history has a record of one that builds on it."""
+        """Return a map from each version to the bitmap of the servers that have a record building directly on it."""
         builders: dict[LogicalTimestamp, int] = {}
         for history, mask in self.groups:
             for record in history.records:

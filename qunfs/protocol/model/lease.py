@@ -1,10 +1,14 @@
-"""Leases, and the marks that delegate objects to them (docs/internals/delegations.md).
+"""The data formats of leases and delegations (docs/internals/delegations.md).
 
-A mount has one *lease object*, which says whether its present lease is open.  A lease is 16 bytes: the id of that
-object and a serial number.  An object is delegated by keeping a lease in its state, its *mark*.  To change a marked
-object, an update must show a *pass*: a lease up to which its client has nothing to wait for.
+Each mount has a *lease object* at the replicas, which records whether the mount's current lease is open.  A lease is 16
+bytes: the id of that object and a serial number.  An object is delegated to the mount by storing the lease in the
+object's state, as its *mark*.
 
-A lease with an even serial number writes back.  Readers can ask its holder to flush, and to write through for a while.
+To change a marked object, another client's update must include a *pass*.  A pass names a lease, and states that the
+client no longer has to wait for that lease or for earlier ones of the same mount.
+
+A lease with an even serial number is a write-back lease.  Readers can ask its holder to flush, and then to write
+through for a while.
 """
 
 import struct
@@ -16,22 +20,28 @@ import msgpack
 from qunfs.protocol.model.packing import pack
 
 LEASE_S: Final = 2.0
-"""How long a holder relies on a lease, counted from when it last sent a query that found it open."""
+"""Seconds for which a holder relies on its lease, counted from sending the last query that found it open."""
 
 THROUGH_S: Final = 0.1
-"""A reader relies on a holder to write through for so long, counted from when it sent a query that found it so."""
+"""Seconds for which a reader relies on a holder writing through, counted from sending the query that showed this."""
 
 LEASE_BYTES: Final = 16
 PASSES_MAX: Final = 16
-"""In one update: one for each of its objects, and as many that were useful lately."""
+"""Maximum number of passes in one update: one for each of its objects, and as many again that were recently useful."""
 
 MARK_KEY: Final = b"\x00l"
 DISTURBED: Final = b"!"
-"""Follows the lease in the mark of an object that somebody other than the holder has changed."""
+"""Suffix of the lease in an object's mark once a client other than the holder has changed the object."""
 REPORT: Final = b"\xc1r"
-"""Begins an answer that also tells the holder which rows changed.  It is invalid msgpack, so no method says it."""
+"""Prefix of an answer that also reports the changed rows to the lease holder.
+
+It is invalid msgpack, so no method's own answer starts with it.
+"""
 CONFLICT: Final = b"\xc1c"
-"""Begins the refusal of an update whose stake somebody else has changed.  What it would have answered follows."""
+"""Prefix of the refusal of a queued update whose target object (its *stake*) another client has changed.
+
+The answer that the update would have given follows.
+"""
 
 LEASE_TYPE: Final = "lease"
 OPEN: Final = "lease.open"
@@ -44,20 +54,23 @@ OVERTAKE: Final = "lease.overtake"
 TAKE: Final = "lease.take"
 
 _LEASE: Final = struct.Struct(">BI3sQ")
-"""The id's first byte, the client and a tag that tells its mounts apart; then the serial number."""
+"""Layout of a lease: the lease object's id (fixed byte, client, a tag for each mount), then the serial number."""
 _FIRST_BYTE: Final = 0x80
-"""No object of the namespace has such an id."""
+"""First byte of every lease object's id.  No file or directory has such an id."""
 BELL_TAG: Final = b"\xff\xff\xff"
-"""The lease object with this tag is also its client's bell (:mod:`qunfs.objects.locks`)."""
+"""Tag of the lease object that is also its client's mailbox for lock recalls (:mod:`qunfs.objects.locks`)."""
 _CHAINS_BIT: Final = 1 << 55
-"""The highest bit of the client's number, which no client has."""
+"""Id bit that marks the session objects of write-back chains.
+
+It is the highest bit of the client number, which is set for no real client.
+"""
 _HOLDER_END: Final = 5
 _ID_END: Final = 8
 _ANY: Final = b"\xff" * (LEASE_BYTES - _HOLDER_END)
 
 
 class LeaseState(IntEnum):
-    """What a lease object says of its latest lease."""
+    """The state of the latest lease in a lease object."""
 
     RETURNED = 0
     OPEN = 1
@@ -65,28 +78,28 @@ class LeaseState(IntEnum):
 
 
 class Stage(IntEnum):
-    """An open lease that writes back goes round these stages, one with each STEP."""
+    """The stages that an open write-back lease cycles through.  Each STEP update advances it by one."""
 
     QUEUING = 0
-    """The holder may acknowledge updates before it sends them.  Any reader may take the next step."""
+    """The holder may acknowledge updates before it sends them.  Any reader may advance the stage."""
     ASKED = 1
-    """The holder takes the next step when it has stopped that and has sent its queue."""
+    """A flush has been requested.  The holder advances the stage once it has stopped queuing and sent its queue."""
     THROUGH = 2
-    """The holder queues nothing until readers can no longer rely on this stage."""
+    """The holder writes through.  It queues no updates until readers can no longer rely on this stage."""
 
 
 _STAGES: Final = tuple(Stage)
 
 
 class LeaseRow(NamedTuple):
-    """This is all the state of a lease object, and what each of its methods answers."""
+    """The complete state of a lease object, which each of its methods returns."""
 
     serial: int
     state: int
     steps: int
     heartbeats: int = 0
     is_overtaken: bool = False
-    """True once a client has gone ahead without the holder's queue.  It only informs the holder."""
+    """True once another client has proceeded without waiting for the holder's queue.  It only informs the holder."""
 
     @property
     def stage(self) -> Stage:
@@ -94,11 +107,11 @@ class LeaseRow(NamedTuple):
 
     @property
     def flushed_at(self) -> int:
-        """Return the count of steps from which on the replicas have all that is queued now."""
+        """The value of ``steps`` from which the replicas have every update that the holder has queued by now."""
         return self.steps + int(Stage.THROUGH) - int(self.stage)
 
     def is_over(self, lease: bytes) -> bool:
-        """Return whether a lease of this object was given back, has a successor, or was never opened."""
+        """Return whether ``lease``, which belongs to this object, was returned, superseded, or never opened."""
         return self.serial != serial_of(lease) or self.state == LeaseState.RETURNED
 
     def pack(self) -> bytes:
@@ -116,79 +129,91 @@ def unpack_lease_row(row: bytes) -> LeaseRow:
 
 
 def next_serial(serial: int, is_to_write_back: bool) -> int:
-    """The serial numbers come in pairs, of which one is used.  So two mounts cannot both open the next lease."""
+    """Return the serial number of the next lease: even for write-back, and odd otherwise.
+
+    Serial numbers come in pairs, of which only one is used, so two mounts cannot both open the next lease.
+    """
     return serial + serial % 2 + 1 + int(is_to_write_back)
 
 
 def writes_back(lease: bytes) -> bool:
-    """Return whether the holder of a lease, or of a mark, may be ahead of the replicas."""
+    """Return whether a lease or mark is for write-back, so that its holder may have updates that the replicas lack."""
     return lease[LEASE_BYTES - 1] % 2 == 0
 
 
 def leases_in(named: bytes) -> list[bytes]:
-    """Return the leases that stand one after the other."""
+    """Split concatenated leases into a list."""
     return [named[at : at + LEASE_BYTES] for at in range(0, len(named), LEASE_BYTES)]
 
 
 def with_leases(leases: bytes, code: int, answer: bytes) -> bytes:
-    """Return the answer of a query that is DELEGATED.  It holds the code and the answer of the method."""
+    """Build a DELEGATED answer to a query from the leases and the method's own result code and answer."""
     return bytes((code, len(leases) // LEASE_BYTES)) + leases + answer
 
 
 def split_leases(delegated: bytes) -> tuple[bytes, int, bytes]:
-    """Undo :func:`with_leases`.  Raises IndexError for what is too short."""
+    """Split a DELEGATED answer into leases, code and answer.  Raises IndexError if it is too short."""
     end = 2 + delegated[1] * LEASE_BYTES
     return delegated[2:end], delegated[0], delegated[end:]
 
 
 def new_lease(client: int, tag: bytes, serial: int) -> bytes:
-    """A lease of a client; only the first three bytes of the tag count."""
+    """Build a lease for a client.  Only the first three bytes of ``tag`` are used."""
     return _LEASE.pack(_FIRST_BYTE, client, tag, serial)
 
 
 def object_of(lease: bytes) -> int:
-    """The id of its lease object."""
+    """Return the id of a lease's lease object."""
     return int.from_bytes(lease[:_ID_END], "big")
 
 
 def home_of_chains(lease: bytes, beside: int, n: int) -> int:
-    """The object that remembers a mount's chains for the preferred quorum of an object.  Nothing removes it."""
+    """Return the id of the session object for a mount's write-back chains to the preferred quorum of ``beside``.
+
+    That object holds the duplicate-request cache for these chains, and is never removed.
+    """
     first = object_of(lease) | _CHAINS_BIT
     return first + (beside - first) % n
 
 
 def is_lease_object(obj: int) -> bool:
-    """Whether an id is among those of lease objects, which bells, ledgers and the homes of chains are too."""
+    """Return whether an id is in the range of lease objects.
+
+    The range also has the recall mailboxes, the revocation lists, and the session objects of write-back chains.
+    """
     return obj >> 8 * (_ID_END - 1) == _FIRST_BYTE
 
 
 def is_bell(obj: int) -> bool:
-    """Return whether an id is that of a client's bell, the object through which its locks are recalled."""
+    """Return whether an id belongs to a client's recall mailbox, the object through which its locks are recalled."""
     return is_lease_object(obj) and obj.to_bytes(_ID_END, "big").endswith(BELL_TAG)
 
 
 def serial_of(lease: bytes) -> int:
-    """Its number among the leases of that object."""
+    """Return a lease's serial number."""
     return int.from_bytes(lease[_ID_END:LEASE_BYTES], "big")
 
 
 def holder_of(lease: bytes) -> int:
-    """The client whose lease it is."""
+    """Return the number of the client that holds a lease."""
     return int.from_bytes(lease[1:_HOLDER_END], "big")
 
 
 def belongs_to(lease: bytes, client: int) -> bool:
-    """Whether a client may use a lease."""
+    """Return whether a lease is the client's own, so that the client may use it."""
     return lease[0] == _FIRST_BYTE and holder_of(lease) == client
 
 
 def pass_for_all(lease: bytes) -> bytes:
-    """A pass for every lease of the same client."""
+    """Return a pass that covers every lease of the client that holds ``lease``."""
     return lease[:_HOLDER_END] + _ANY
 
 
 def covers(passes: bytes, lease: bytes) -> bool:
-    """Whether one of some passes is good for a lease: it names that lease, a later one of the same mount, or all."""
+    """Return whether any of the concatenated ``passes`` covers a lease.
+
+    A pass does if it names that lease, a later lease of the same mount, or all leases of the same client.
+    """
     for at in range(0, len(passes), LEASE_BYTES):
         shown = passes[at : at + LEASE_BYTES]
         if shown == lease or (shown[:_ID_END] == lease[:_ID_END] and shown > lease) or shown == pass_for_all(lease):

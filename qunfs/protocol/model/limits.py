@@ -1,4 +1,4 @@
-"""Every bound of the protocol in one place, each with its reason."""
+"""The protocol's limits on sizes, rates and times, each with its reason."""
 
 from dataclasses import dataclass
 
@@ -7,107 +7,146 @@ from qunfs.protocol.model.protocols import PROTOCOL
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Bounds that all replicas and clients of a cluster share (sizes in bytes unless the name says otherwise)."""
+    """The limits that all replicas and clients of a cluster share.  Sizes are in bytes."""
 
     servers_max: int = 64
-    """A server bitmap is one 64-bit word; b=5 needs 26."""
+    """Maximum number of servers.  A bitmap of servers is one 64-bit word; b=5 needs 26 servers."""
 
     objects_per_operation_max: int = 9
-    """RENAME needs five.  A group's members have eight together, and a chain has its home besides."""
+    """Maximum number of objects in one operation.
+
+    RENAME needs five.  The members of a group may have eight in total, and a chain adds its session object.
+    """
 
     records_per_history_max: int = 3
-    """What is known to be established, what was accepted on it last, and the newest barrier: there is never more."""
+    """Maximum number of records in a history: the established base, the last one accepted on it, and a barrier."""
 
     records_before_refusal_max: int = 3
-    """Has no effect.  Kept for programs that set it when histories could still grow."""
+    """Unused.  Kept for programs that set it when histories could still grow."""
 
     argument_bytes_max: int = 64 * 1024
-    """The largest arguments are symlink targets (4 KiB) and extended attributes (64 KiB less the framing)."""
+    """Maximum size of an argument.  The largest are symlink targets (4 KiB) and xattrs (64 KiB minus framing)."""
 
     answer_bytes_max: int = 1024 * 1024
-    """A READDIRPLUS page; replicas cut pages long before."""
+    """Maximum size of a method's answer, such as a READDIRPLUS page.  Replicas end pages well below it."""
 
     groups_max: int = 1024
-    """Supplementary groups in credentials; Linux allows 65,536, which nobody uses and would fill a frame."""
+    """Maximum number of supplementary groups in credentials.
+
+    Linux allows 65,536, which nobody uses and which would fill a frame.
+    """
 
     frame_bytes_max: int = 4 * 1024 * 1024
-    """A request with views of 26 histories under contention stays below 1 MiB; a sync chunk below 512 KiB."""
+    """Maximum size of a network frame.
+
+    A request with views of 26 histories under contention stays below 1 MiB, and a sync chunk below 512 KiB.
+    """
 
     reply_bytes_max: int = 2 * 1024 * 1024
-    """A query's answers and histories together; half a frame, since the last one may go over it.  What does not fit is
-    to be asked for again."""
+    """Size at which a query reply is full, counting answers and histories.  The client asks again for the rest.
+
+    It is half a frame, because the last result may exceed it.
+    """
 
     evidence_sets_max: int = 16
-    """One object history set per object of the operation and its siblings."""
+    """Maximum number of history sets sent as evidence: one per object of the operation, and for their siblings."""
 
     queries_per_message_max: int = 256
-    """A READDIRPLUS page asks for this many attributes at once."""
+    """Maximum number of queries in one message.  A READDIRPLUS page requests this many attributes at once."""
 
     roll_entries_max: int = 512
-    """Objects listed at once: some 30 KiB, and a few milliseconds in which a replica serves nobody else."""
+    """Maximum number of objects in one page of the object list.
+
+    Such a page has about 30 KiB, and occupies the replica for a few milliseconds.
+    """
 
     rolls_per_second: float = 20.0
-    """Pages of the object list that a replica serves one client, so that listing takes little of its time."""
+    """Maximum rate at which a replica serves pages of the object list to one client, so that listing stays cheap."""
 
     sync_chunk_bytes: int = 256 * 1024
-    """State travels in chunks this large, so that a sync holds up no other request for long."""
+    """Size of the chunks in which replicas transfer state, so that a sync delays no other request for long."""
 
     versions_kept_per_object: int = 32
-    """Pruned versions stay this long: late repeats find their answer, lagging replicas sync by difference."""
+    """Number of versions that a replica keeps per object besides those in the history.
+
+    They let late retries find their answer, and let lagging replicas fetch only a difference.
+    """
 
     time_ahead_max: int = 1 << 32
-    """Logical time grows by one per operation: an honest one stays far below the clock in microseconds plus this."""
+    """Maximum amount by which a logical time may exceed the clock in microseconds.
+
+    Logical time grows by one per operation, so an honest time stays far below this bound.
+    """
 
     client_time_window_ns: int = 600 * 1_000_000_000
-    """How far correct clocks may be apart; wide, since those of clients only feed mtime and ctime."""
+    """Maximum difference between correct clocks.  It is generous, since clients' clocks only supply mtime and ctime."""
 
     commit_within_s: float = 43200.0
-    """Half the time for which garbage is kept: a commit whose blocks are older is refused."""
+    """Maximum age of the blocks that a commit refers to.  It is half the grace period of garbage collection."""
 
     sessions_per_client: int = 16
-    """Recent duplicate-cache entries that a home object keeps per client however long they are; of short ones, more."""
+    """Number of a client's recent entries that an object's duplicate-request cache keeps regardless of their size.
+
+    More entries are kept if they are short.
+    """
 
     waiting_requests_max: int = 4096
-    """Requests parked at a replica while object syncs run; more are refused as BUSY.  One client may hold no more
-    places than remain free."""
+    """Maximum number of requests that wait at a replica for object syncs.  Further requests get BUSY.
+
+    One client may occupy no more slots than remain free.
+    """
 
     sync_jobs_max: int = 256
-    """Object syncs under way at one replica.  One client may hold no more places than remain free."""
+    """Maximum number of concurrent object syncs at one replica.  A client may occupy no more slots than remain free."""
 
     staged_bytes_max: int = 16 * 1024 * 1024
-    """Memory for object syncs.  A sync that needs more than it would leave free spills into the store."""
+    """Memory budget for object syncs.  A sync that needs more than it would leave free spills into the store."""
 
     views_tried_max: int = 128
-    """Views enumerated by a client per round: all of C(6,5)=6 and C(11,9)=55, a bounded part of larger ones."""
+    """Maximum number of views that a client tries per round.
+
+    This covers all of C(6,5)=6 and C(11,9)=55, and a bounded part in larger clusters.
+    """
 
     versions_kept_for_others: int = 1024
-    """Versions kept while others fetch a large object: they get one in parts, and begin anew when it is gone."""
+    """Number of versions kept per object while a peer is fetching a large object.
+
+    The peer fetches one version in chunks, and has to start over if that version is dropped.
+    """
 
     waiting_bytes_max: int = 64 * 1024 * 1024
-    """The bytes of all parked requests: one may be as long as a frame."""
+    """Maximum total size of the requests that wait for object syncs.  A single request can be as large as a frame."""
 
     adoptions_per_second: float = 200.0
-    """Adoptions that one client may request of a replica.  Each makes the replica ask others to vouch."""
+    """Maximum rate at which one client may ask a replica to adopt records.  Each request makes it query its peers."""
 
     unused_ids_per_second: float = 1000.0
-    """Questions about objects without a history for which one client gets MACs from a replica: some 2 % of its time.  A
-    correct one asks for hundreds when it reads a large tree while another replica is down."""
+    """Maximum rate at which a replica computes MACs for one client's queries of objects that have no history.
+
+    This takes about 2 % of the replica's time.  A correct client needs hundreds when it reads a large tree while
+    another replica is down.
+    """
 
     vain_per_second: float = 300.0
-    """Fruitless requests that a client may send before it is ignored for a while.  A correct client sends that many
-    only to a replica that has lost its disk, and can then use the others."""
+    """Maximum rate of futile requests from one client.  A client that exceeds it is ignored for a while.
+
+    A correct client sends that many only to a replica that has lost its disk, and can then use the other replicas.
+    """
 
     rest_after_s: float = 600.0
-    """An object that is unchanged for so long loses its old versions: they serve slow requests, for seconds."""
+    """Idle time after which an object's old versions are pruned.  Only slow requests need them, and for seconds."""
 
     bury_after_s: float = 3600.0
-    """A removed object shrinks to a tombstone after so long.  Until then it can answer an update that is repeated."""
+    """Time after which a removed object is replaced by a tombstone.  Until then it can answer a retried update."""
 
     chores_per_second: float = 2.0
-    """How often a replica can be asked to begin each chore.  ``qunfs compact`` asks three times at most."""
+    """Maximum rate at which a replica can be asked to start each maintenance task.
+
+    ``qunfs compact`` asks at most three times.
+    """
 
     protocol: int = PROTOCOL
-    """A replica admits no update of a later protocol than this, and a client sends its operations in it."""
+    """The cluster's protocol number.  Clients send operations in it, and replicas admit no update of a later one."""
 
 
 DEFAULT_LIMITS = Limits()

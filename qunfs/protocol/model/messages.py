@@ -1,10 +1,15 @@
-"""Every message and how it is packed; :mod:`qunfs.protocol.model.parsing` reads them, nothing else knows the wire.
+"""The protocol's messages and their serialization.
 
-A payload is one type byte, a 32-bit request number that the reply repeats, and a msgpack body.  An UPDATE is a body
-packed once for all servers (fixed fields, which are read faster, and histories), followed by the column of MACs that
-only the addressed server can check.  A reply is a body
-followed by the vectors of MACs of the histories in it: the bodies of replicas that agree are the same bytes, and the
-client reads them once.
+Only this module and :mod:`qunfs.protocol.model.parsing`, which parses the messages, know the wire format.  A payload is
+one type byte, a 32-bit request number that the reply echoes, and a msgpack body.
+
+An UPDATE has a body that is packed once for all servers: fixed fields, which are faster to parse, and histories.  The
+body is followed by the *column*, the MACs that only the addressed server can verify.
+
+A reply is a body followed by the MAC vectors of the histories in it.  Replicas that agree thus send identical bodies,
+which the client parses only once.
+
+In identifiers, a server's *life* is its incarnation number, which changes when the server loses its data.
 """
 
 import struct
@@ -25,17 +30,23 @@ from qunfs.protocol.model.packing import bytes_head, pack
 HEADER: Final = struct.Struct(">BI")
 LENGTH: Final = struct.Struct(">I")
 BODY_HEADER: Final = struct.Struct(">BII")
-"""HEADER and, where something follows the body, the body's LENGTH."""
+"""Header of messages that have MACs after the body: HEADER, then the length of the body."""
 HELD_BYTES: Final = 16
-"""Enough of a history's digest to say "unchanged": only the asker could profit from a collision."""
+"""Length of the digest prefix by which a client identifies its cached history, so that a reply can omit it.
+
+A short prefix is enough, because only the requesting client could profit from a collision.
+"""
 
 
 Body = tuple[object, ...]
-"""What goes into a message's body."""
+"""The fields of a message body, ready for msgpack."""
 
 
 class Chore(IntEnum):
-    """What a replica does in time anyway, and now if a client asks that may write as root."""
+    """A maintenance task that a replica runs periodically, or at once if a client with root write access asks.
+
+    REST prunes old versions, BURY replaces removed objects by tombstones, and REWRITE rewrites the database.
+    """
 
     NONE = 0
     REST = 1
@@ -44,7 +55,7 @@ class Chore(IntEnum):
 
 
 class Type(IntEnum):
-    """The first byte of a payload."""
+    """The message type, which is the first byte of a payload."""
 
     QUERY = 1
     UPDATE = 2
@@ -73,51 +84,50 @@ class Type(IntEnum):
 
 
 class Status(IntEnum):
-    """What a replica did with an update, a repair or an adoption."""
+    """The outcome of an update, repair or adoption request at one replica."""
 
     ACCEPTED = 0
-    """The candidate is in the history of all its objects."""
+    """The record is now in the history of all its objects."""
     ANSWERED = 1
-    """No version results; answered as a query at the conditioned-on versions."""
+    """The update created no version.  It was answered like a query on the versions that it is conditioned on."""
     FAIL = 2
-    """The views are not current (Figure 3, line 1008); the reply has the current histories."""
+    """The request's views are outdated (Figure 3, line 1008).  The reply has the current histories."""
     CULLED = 3
-    """Some histories shown are not valid here; the reply lists them."""
+    """The replica could not validate some histories in the request.  The reply lists them."""
     TIME = 4
     """The client's clock is too far from the replica's."""
     REFUSED = 5
-    """Not allowed, or not justified by the views; the answer is a text."""
+    """The request is not allowed, or its views do not justify it.  The answer is an error text."""
     BUSY = 6
-    """Over a bound; try again later.  With ``Code.GONE``: one of the objects is buried here."""
+    """A limit was exceeded, so retry later.  With ``Code.GONE``: one of the objects is a tombstone at this replica."""
 
 
 class QueryItem(NamedTuple):
-    """One query, or with no operation a plain read of histories; all objects of an item are read together."""
+    """One query, or just a read of histories if ``operation`` is empty.  All objects of an item are read together."""
 
     objects: tuple[int, ...]
-    """The method sees further objects of the operation as removed."""
+    """The objects to read.  The method sees any other object of the operation as removed."""
     held: tuple[bytes, ...]
-    """Per object the head of the digest of the history the client holds from this server, or empty."""
+    """For each object, the digest prefix of the history that the client has cached from this server, or empty."""
     operation: bytes = b""
     at: bytes = b""
-    """The version of each object to run on, packed; empty for the newest."""
+    """The packed timestamp of the version to query for each object, or empty for the newest versions."""
     want_auth: bool = False
     whole: bool = True
-    """False: answer with a digest of the answer."""
+    """True to get the full answer, and False to get only its digest."""
 
 
 class Query(NamedTuple):
-    """Several queries for the price of one message."""
+    """A batch of queries in one message."""
 
     items: tuple[QueryItem, ...]
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return pack_query(number, self.items)
 
 
 class Update:
-    """A METHOD, BARRIER or COPY with this server's column of MACs."""
+    """A METHOD, BARRIER or COPY request, with the MACs that the receiving server can verify (``column``)."""
 
     __slots__ = ("column", "request")
 
@@ -127,40 +137,43 @@ class Update:
 
 
 class Adopt(NamedTuple):
-    """Please take over a record that the hosts vouch for (inline repair)."""
+    """A request that a replica adopt a record for which the servers in ``hosts`` can vouch (inline repair)."""
 
     record: Candidate
     hosts: int
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return _pack(Type.ADOPT, number, (self.record.wire, self.hosts))
 
 
 @dataclass(frozen=True, slots=True)
 class StatusQuery:
-    """Asks for a replica's counters and settings, and perhaps for a chore, which the reply then tells of."""
+    """A request for a replica's counters and settings.
+
+    It can also start a maintenance task, whose progress the reply then includes.
+    """
 
     chore: Chore = Chore.NONE
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return _pack(Type.STATUS, number, () if self.chore is Chore.NONE else (int(self.chore),))
 
 
 class Vouch(NamedTuple):
-    """Between servers: do you hold the record at this time on this object?"""
+    """A replica's request that a peer confirm that it holds the record with timestamp ``lt`` on an object."""
 
     obj: int
     lt: LogicalTimestamp
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return _pack(Type.VOUCH, number, (self.obj, self.lt.pack()))
 
 
 class Sync(NamedTuple):
-    """A request for the difference between two versions of an object.  Servers get it in parts, clients whole."""
+    """A request for the difference between two versions of an object.
+
+    Servers receive the difference in chunks, and clients in a single reply.
+    """
 
     obj: int
     base: LogicalTimestamp
@@ -169,89 +182,94 @@ class Sync(NamedTuple):
     whole: bool
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return _pack(Type.SYNC, number, (self.obj, self.base.pack(), self.target.pack(), self.after, self.whole))
 
 
 class Roll(NamedTuple):
-    """Asks for the objects that a replica holds with ids above ``after``, up to ``most`` of them."""
+    """A request for a page of a replica's object list: up to ``most`` objects with ids above ``after``."""
 
     after: int
     most: int
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return _pack(Type.ROLL, number, (self.after, self.most))
 
 
 class AskNews(NamedTuple):
-    """A request for the objects that have changed since a cursor."""
+    """A request for the next page of a replica's change feed: the objects that have changed since ``cursor``."""
 
     cursor: bytes
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return _pack(Type.NEWS, number, (self.cursor,))
 
 
 class Hold(NamedTuple):
-    """A request to begin or end a hold.  The reply is a StatusReply with ``holding``."""
+    """A request to start or end a hold, during which the replica defers new updates.
+
+    The reply is a StatusReply that has the key ``holding``.
+    """
 
     begin: bool
 
     def pack(self, number: int) -> bytes:
-        """Return the payload."""
         return _pack(Type.HOLD, number, (self.begin,))
 
 
 class AskTurns(NamedTuple):
-    """Asks that clients take turns on contended objects; with ``begin``, the sender starts its turn.
+    """A request that a replica make clients take turns on contended objects.
 
-    There is no reply.
+    With ``begin``, the sender starts its own turn.  There is no reply.
     """
 
     objects: tuple[int, ...]
     begin: bool
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return _pack(Type.TURNS, number, self)
 
 
 class ClockQuestion(NamedTuple):
-    """Between servers: asks for the time of the common clock."""
+    """A replica's request for a peer's reading of the common clock, which schedules clients' turns."""
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return _pack(Type.CLOCK, number, ())
 
 
 class Begin(NamedTuple):
-    """Between servers: a starting server asks what is known of it.  If ``settled``, its life is to be recorded."""
+    """A starting server's request for its peers' records of its incarnation (``life``) and its latest start.
+
+    If ``settled`` is true, the peers should also record the incarnation and start that this message gives.
+    """
 
     life: int
     start: int
     settled: bool
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return _pack(Type.BEGIN, number, self)
 
 
 class Recall(NamedTuple):
-    """Asks for the histories of ``objects``.  A server may name none, and gets those of the ids above ``after``."""
+    """A request for the histories of ``objects``.  It is unrelated to recalls of leases.
+
+    A server may leave ``objects`` empty, and then gets the histories of up to ``most`` objects with ids above
+    ``after``.
+    """
 
     after: int
     most: int
     objects: tuple[int, ...] = ()
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return _pack(Type.RECALL, number, self)
 
 
 class Shown(NamedTuple):
-    """A history in a reply: None when it is the one the client holds; MACs for all n servers when asked for."""
+    """A history in a reply, with its MACs for all n servers if the client requested them.
+
+    ``history`` is None if it equals the history that the client has cached.
+    """
 
     history: ReplicaHistory | None
     vector: bytes
@@ -268,7 +286,7 @@ class Followed(NamedTuple):
 
 
 class QueryResult(NamedTuple):
-    """One item's answer, or its digest, and the histories of its objects."""
+    """The result of one QueryItem: the answer or its digest, and the histories of the item's objects."""
 
     code: Code
     lts: tuple[LogicalTimestamp, ...]
@@ -277,17 +295,16 @@ class QueryResult(NamedTuple):
     followed: Followed | None = None
 
     def shown(self) -> tuple[Shown, ...]:
-        """Every history in it, in the order of their vectors."""
+        """Return every history in this result, in the order in which their MAC vectors are sent."""
         return self.histories if self.followed is None else (*self.histories, self.followed.history)
 
 
 class QueryReply(NamedTuple):
-    """The results of a Query's items, in order."""
+    """The results of a Query's items, in the same order."""
 
     results: tuple[QueryResult, ...]
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         parts = ResultParts()
         for code, lts, answer, histories, followed in self.results:
             shown = [parts.show(*history) for history in histories]
@@ -300,7 +317,7 @@ class QueryReply(NamedTuple):
 
 
 class ResultParts:
-    """A :class:`QueryReply` as replicas make it: what goes into the body, and the vectors of MACs behind it."""
+    """A builder with which replicas serialize a :class:`QueryReply`: its body, and the MAC vectors that follow."""
 
     __slots__ = ("_results", "_vectors", "size")
 
@@ -308,10 +325,13 @@ class ResultParts:
         self._results: list[Body] = []
         self._vectors: list[bytes] = []
         self.size = 0
-        """Answers and histories together."""
+        """Total size in bytes of the answers and histories added so far."""
 
     def show(self, history: ReplicaHistory | None, vector: bytes) -> Body:
-        """A history for one of the results, in the order of the results; None as in :class:`Shown`."""
+        """Queue a history's MAC vector, and return the history's entry for the body.
+
+        Call this in the order of the results.  ``history`` is None if the client has it cached, as in :class:`Shown`.
+        """
         if vector:
             self._vectors.append(vector)
         if history is None:
@@ -320,29 +340,29 @@ class ResultParts:
         return history.wire, vector != b""
 
     def add(self, code: Code, lts: list[bytes], answer: bytes, shown: list[Body], onward: Body | None = None) -> None:
-        """One more result; timestamps are packed, ``onward`` holds the fields of :class:`Followed`."""
+        """Append one result.  ``lts`` are packed timestamps, and ``onward`` has the fields of :class:`Followed`."""
         self.size += len(answer)
         self._results.append((code, lts, answer, shown, onward))
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
+        """Return the serialized reply."""
         return join_reply(Type.QUERY_REPLY, number, pack(self._results), self._vectors)
 
 
 class Culled(NamedTuple):
-    """A server's history of an object that was not valid at the replica that says so."""
+    """A history in a request that the replying replica rejected, identified by its object and its issuing server."""
 
     obj: int
     server: int
     late: bool
-    """Its MAC holds, and its latest time is too far above the replica's clock; otherwise its MAC does not hold."""
+    """True if the MAC is valid but the history's time is too far ahead of the replica's clock.  False for a bad MAC."""
 
 
 _UPDATE_REPLY: Final = Type.UPDATE_REPLY
 _ARRAYS: Final = [bytes((0x90 + length,)) for length in range(16)]
-"""msgpack's header of a short array, by length."""
+"""The msgpack headers of short arrays, indexed by length."""
 _UPDATE_REPLIES: Final = [[_ARRAYS[5] + bytes((status, code)) for code in Code] for status in Status]
-"""How msgpack begins an array of five fields, the first two of them a status and a code."""
+"""The msgpack prefixes of an UpdateReply (array header, status, code), indexed by status and code."""
 _PAIR: Final = _ARRAYS[2]
 _UNCHANGED: Final = _PAIR + b"\xc0"
 _FALSE: Final = b"\xc2"
@@ -350,7 +370,7 @@ _TRUE: Final = b"\xc3"
 
 
 class UpdateReply(NamedTuple):
-    """What became of an Update or Adopt, with the current histories of its objects."""
+    """The outcome of an Update or Adopt, with the current histories of its objects."""
 
     status: Status
     code: Code = Code.OK
@@ -359,7 +379,7 @@ class UpdateReply(NamedTuple):
     culled: tuple[Culled, ...] = ()
 
     def pack(self, number: int) -> bytes:
-        """The payload; msgpack of (status, code, answer, [(history, has a vector) ...], culled), put together here."""
+        """Serialize the reply by hand, as msgpack of (status, code, answer, [(history, has vector), ...], culled)."""
         status, code, answer, histories, culled = self
         parts = [_UPDATE_REPLIES[status][code], bytes_head(len(answer)), answer, _ARRAYS[len(histories)]]
         vectors: list[bytes] = []
@@ -381,28 +401,32 @@ class UpdateReply(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class StatusReply:
-    """Counters and settings of a replica, by name."""
+    """A replica's counters and settings, by name."""
 
     values: dict[str, Any]
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return join_reply(Type.STATUS_REPLY, number, pack(self.values))
 
 
 class VouchReply(NamedTuple):
-    """The record asked for, or nothing; then ``answer`` is not empty if the server has gone past it."""
+    """The reply to a Vouch: the serialized record, or empty if the server cannot vouch for it.
+
+    If ``record`` is empty, a non-empty ``answer`` means that the server has already accepted a later record.
+    """
 
     record: bytes
     answer: bytes = b""
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return join_reply(Type.VOUCH_REPLY, number, pack((self.record, self.answer)))
 
 
 class SyncReply(NamedTuple):
-    """Rows in key order (None: no such key any more), or their digest; unless ``known``, a version is not held."""
+    """A chunk of the difference between two versions: rows in key order, or only their digest.
+
+    A row's value is None if its key was deleted.  ``known`` is false if the server lacks one of the versions.
+    """
 
     known: bool
     digest: bytes
@@ -410,18 +434,17 @@ class SyncReply(NamedTuple):
     more: bool
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return join_reply(Type.SYNC_REPLY, number, pack((self.known, self.digest, self.rows, self.more)))
 
 
 def rows_digest(rows: tuple[tuple[bytes, bytes | None], ...], more: bool) -> bytes:
-    """What hosts that do not send the rows send instead."""
+    """Return the digest of a sync chunk, which servers send when they are not asked for the rows themselves."""
     packed: bytes = msgpack.packb((rows, more))
     return blake2b(packed, digest_size=DIGEST_BYTES).digest()
 
 
 class Listed(NamedTuple):
-    """An object that a replica holds: its newest version, and whether that has a state that methods can see."""
+    """An entry of a replica's object list: the id, the newest version, and whether that has rows visible to methods."""
 
     obj: int
     lt: LogicalTimestamp
@@ -429,42 +452,43 @@ class Listed(NamedTuple):
 
 
 class RollReply(NamedTuple):
-    """ANSWERED with objects in ascending order of ids, and whether there are more; REFUSED; or BUSY, ask later."""
+    """A page of a replica's object list, in ascending order of id, and whether more pages follow.
+
+    ``status`` is ANSWERED, REFUSED, or BUSY if the client should retry later.
+    """
 
     status: Status
     listed: tuple[Listed, ...] = ()
     more: bool = False
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         listed = [(obj, lt.pack(), present) for obj, lt, present in self.listed]
         return join_reply(Type.ROLL_REPLY, number, pack((self.status, listed, self.more)))
 
 
 class NewsReply(NamedTuple):
-    """The rows of these news are ids with their newest versions."""
+    """A page of a replica's change feed.  Each row is an object id and that object's newest version."""
 
     news: News
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return join_reply(Type.NEWS_REPLY, number, pack(self.news))
 
 
 class ClockReply(NamedTuple):
-    """The time of a replica's common clock in microseconds."""
+    """A replica's reading of the common clock, in microseconds."""
 
     time_us: int
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return join_reply(Type.CLOCK_REPLY, number, pack((self.time_us,)))
 
 
 class BeginReply(NamedTuple):
-    """The life and start of each server, as the sender knows them.
+    """The reply to a Begin: each server's incarnation and latest start, as the sender has recorded them.
 
-    ``is_older``: the sender has data from before lives were recorded.  ``has_objects``: it has accepted something.
+    ``is_older`` means that the sender has data from before incarnations were recorded.  ``has_objects`` means that it
+    has accepted at least one record.
     """
 
     is_older: bool
@@ -472,47 +496,44 @@ class BeginReply(NamedTuple):
     has_objects: bool = False
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return join_reply(Type.BEGIN_REPLY, number, pack(self))
 
 
 TOMBSTONE: Final = b"\x00"
-"""In place of the history of a buried object."""
+"""The value that replaces an object's serialized history in a listing once only its tombstone is left."""
 
 
 class RecallReply(NamedTuple):
-    """Histories by ascending object id; empty for an object that the server cannot serve.
+    """The reply to a Recall: serialized histories, by ascending object id.
 
-    ``known`` is false if it can serve none.
+    A history is empty if the server cannot serve that object.  ``known`` is false if it can serve no object at all.
     """
 
     known: bool
     histories: tuple[tuple[int, bytes], ...] = ()
     more: bool = False
     closed: tuple[int, ...] = ()
-    """Those of the objects that the server has closed."""
+    """The listed objects that the server has *closed*: their removal is established, and they may be reaped."""
     lives: tuple[int, ...] = ()
-    """The life of each server, as the sender has noted it."""
+    """Each server's incarnation number, as the sender has recorded it."""
 
     def closed_or_buried(self) -> list[int]:
-        """The objects that the sender knows to be dead for good."""
+        """Return the objects that the sender knows to be permanently removed: closed, or already tombstones."""
         return [*self.closed, *[obj for obj, wire in self.histories if wire == TOMBSTONE]]
 
     def pack(self, number: int) -> bytes:
-        """The payload."""
         return join_reply(Type.RECALL_REPLY, number, pack(self))
 
 
 class LivesReply(NamedTuple):
-    """The life of each server.  Sent to clients unasked, ahead of any later reply."""
+    """A notice of each server's incarnation number.  Clients receive it unrequested, ahead of any later reply."""
 
     numbers: tuple[int, ...]
-    """In a message to a server: the lives that the sender has heard of."""
+    """The incarnation numbers.  A message to a server has those that the sender has heard of."""
     is_short: bool = False
-    """In a message to a client: whether the sender is short of disk space."""
+    """True if the sender is low on disk space.  Used only in messages to clients."""
 
     def pack(self, number: int = 0) -> bytes:
-        """The payload."""
         return join_reply(Type.LIVES_REPLY, number, pack(self))
 
 
@@ -551,12 +572,12 @@ def _pack(kind: Type, number: int, body: object) -> bytes:
 
 
 def pack_query(number: int, items: tuple[QueryItem, ...]) -> bytes:
-    """The payload of a QUERY."""
+    """Serialize a QUERY message."""
     return _pack(Type.QUERY, number, items)
 
 
 def pack_update_body(request: Request) -> bytes:
-    """The part of an UPDATE that is the same for every server: its outline and the histories that this names."""
+    """Serialize the part of an UPDATE that is the same for every server: the request's outline and its histories."""
     parts = [request.outline]
     for sets in (request.views, request.evidence):
         for histories in sets:
@@ -566,10 +587,10 @@ def pack_update_body(request: Request) -> bytes:
 
 
 def pack_update(number: int, body: bytes, column: bytes) -> bytes:
-    """The payload of an UPDATE for one server."""
+    """Serialize an UPDATE for one server from the shared body and that server's MACs."""
     return b"".join((BODY_HEADER.pack(Type.UPDATE, number, len(body)), body, column))
 
 
 def join_reply(kind: Type, number: int, body: bytes, vectors: Sequence[bytes] = ()) -> bytes:
-    """The payload of a reply."""
+    """Serialize a reply from its packed body and the MAC vectors that follow it."""
     return b"".join((BODY_HEADER.pack(kind, number, len(body)), body, *vectors))

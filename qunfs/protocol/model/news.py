@@ -1,6 +1,7 @@
-"""A server lists all that it holds, and from then on only what has changed (docs/internals/mirror.md).
+"""The change feed ("news"): a server first lists all that it stores, and from then on only what has changed.
 
-Replicas and block servers do this alike.  A *row* is a key and a value, each of a fixed length.
+Replicas and block servers both provide one.  A *row* of the feed is a key and a value, each of a fixed length.  See
+docs/internals/mirror.md.
 """
 
 import struct
@@ -11,27 +12,30 @@ from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.history import LT_BYTES
 
 ROWS_MAX: Final = 512
-"""A page has at most so many rows."""
+"""Maximum number of rows in one page."""
 CHANGES_MAX: Final = 500_000
-"""The size of the ring of changes.  A reader that is further behind gets a full listing."""
+"""Capacity of the ring buffer of changes.  A reader that falls further behind gets a full listing."""
 HOLD_S: Final = 0.8
-"""A replica ends a hold at its first tick after this time."""
+"""Maximum duration of a hold, in which a replica defers updates.  The hold ends at the first tick after this time."""
 
 _CURSOR: Final = struct.Struct(">qq?15x32s")
-"""A cursor has the time at which the server began to note changes, the number of changes that were told, whether the
-first listing goes on, and the last key of that listing."""
+"""Layout of a reader's position in the feed.
+
+The fields are the time at which the server started its log, the number of changes already reported, whether the initial
+listing is still in progress, and the last key of that listing.
+"""
 CURSOR_BYTES: Final = _CURSOR.size
 START: Final = bytes(CURSOR_BYTES)
 
 ID_BYTES: Final = 8
 OBJECT_BYTES: Final = ID_BYTES + LT_BYTES
-"""A replica's row is an object's id and its newest version."""
+"""Size of a row in a replica's feed: an object's id and its newest version."""
 DEAD: Final = b"\xff" * LT_BYTES
-"""This is the version of a tombstone.  It is later than any other."""
+"""The version that the feed reports for a tombstone.  It sorts after every real version."""
 
 
 class News(NamedTuple):
-    """A server sends a page of rows, the cursor for the next question, and whether it has more to tell now."""
+    """A page of the change feed: its rows, the cursor for the next request, and whether more rows are ready now."""
 
     rows: bytes
     cursor: bytes
@@ -39,20 +43,20 @@ class News(NamedTuple):
 
 
 def news_untrusted(rows: bytes, cursor: bytes, more: bool, row_bytes: int) -> News:
-    """Raises MalformedMessage."""
+    """Check the lengths of a received page and return it.  Raises MalformedMessage."""
     if len(cursor) != CURSOR_BYTES or len(rows) % row_bytes or len(rows) > ROWS_MAX * row_bytes:
         raise MalformedMessage("news of a wrong length")
     return News(rows, cursor, more)
 
 
 def is_same_log(earlier: bytes, later: bytes) -> bool:
-    """Return whether two cursors of a server continue one log: it has neither restarted nor gone back."""
+    """Return whether two cursors from one server belong to the same log, which has neither restarted nor gone back."""
     old, new = _CURSOR.unpack(earlier), _CURSOR.unpack(later)
     return earlier != START and bool(old[0] == new[0] and old[1] <= new[1])
 
 
 class ChangeLog:
-    """An in-memory ring of changed keys for any number of readers.  The first request turns it on."""
+    """An in-memory ring buffer of changed keys, shared by all readers.  Recording starts with the first request."""
 
     def __init__(self, key_bytes: int) -> None:
         self._key_bytes = key_bytes
@@ -60,7 +64,7 @@ class ChangeLog:
         self._began_ns = 0
         self._keys = bytearray()
         self._first = 0
-        """So many changes were before those in the list."""
+        """Number of changes that have been dropped from the front of ``_keys``."""
 
     def note(self, key: bytes) -> None:
         """Record that a key's row has changed."""
@@ -78,9 +82,10 @@ class ChangeLog:
     def news(
         self, cursor: bytes, now_ns: int, listing: Callable[[bytes], list[bytes]], row_of: Callable[[bytes], bytes]
     ) -> News:
-        """Return the page that follows a cursor.  With a cursor that cannot be continued, it begins anew.
+        """Return the page that follows ``cursor``, or restart with a full listing if the cursor is no longer valid.
 
-        ``listing`` gives some rows with higher keys, or none at the end.  ``row_of`` gives a key's row, or no bytes.
+        ``listing(key)`` returns the next few rows after a key, or an empty list at the end.  ``row_of(key)`` returns a
+        key's row, or empty bytes.
         """
         if not self.is_on:
             self.is_on, self._began_ns = True, max(now_ns, self._began_ns + 1)

@@ -1,7 +1,11 @@
-"""Operations, methods and the registry of object types (Figure 3, lines 100-102).
+"""Operations, methods, and the registry of the methods that replicas run (Figure 3, lines 100-102).
 
-A method is a deterministic function of its argument and the state of its objects, nothing else.  State is an ordered
-map of byte keys to byte values; keys that begin with a zero byte belong to the protocol (:mod:`execution`).
+A method is a deterministic function of its argument and the state of its objects, and of nothing else.  An object's
+state is an ordered map from bytes to bytes, whose entries are called *rows*.  Keys that start with a zero byte are
+reserved for the protocol (:mod:`execution`).
+
+Each update names one of its objects as its session object, ``home`` in the code.  That object's state holds the
+duplicate-request cache that makes the update run exactly once.
 """
 
 import struct
@@ -20,56 +24,60 @@ from qunfs.protocol.model.private_ids import NONCE_BYTES
 from qunfs.protocol.model.protocols import FIRST, PROTOCOL, protocol_of, version_in
 
 RESERVED_PREFIX: Final = b"\x00"
-"""Keys of an object's state that methods never see."""
+"""Prefix of the keys in an object's state that are reserved for the protocol and hidden from methods."""
 FIRST_ROW: Final = b"\x01"
-"""The first key that they do see."""
+"""The lowest key that methods can see."""
 
 SESSION_BYTES: Final = 16
 NO_SESSION: Final = bytes(SESSION_BYTES)
 TYPE_KEY: Final = b"\x00t"
-"""Where an object's state has its type, which the first update fixes."""
+"""Key of the row that stores an object's type, which the first update sets for good."""
 FINAL_KEY: Final = b"\x00z"
-"""Only the state of a removed object has this row: when it was removed, in ns as 8 bytes.  More may follow."""
+"""Key of the row that marks an object as removed.  The value starts with the removal time in ns, as 8 bytes."""
 
 
 class Code(IntEnum):
-    """How a method ended; part of what replicas must agree on."""
+    """The result code of a method call.  Replicas must agree on it as well as on the answer."""
 
     OK = 0
     FAILED = 1
-    """The method refused (EEXIST and its like); the answer is the method's own."""
+    """The method refused, for example with EEXIST.  The answer is the method's own."""
     STALE = 2
-    """A later operation of the same session has taken effect on the home object."""
+    """A later operation of the same session has already taken effect on the session object."""
     WRONG_TYPE = 3
-    """An object is of another type than the operation says."""
+    """An object's type differs from the type that the operation expects."""
     BAD_ARGUMENT = 4
-    """The argument is not one that the method takes."""
+    """The argument is not valid for the method."""
     NO_VERSION = 5
-    """The version asked for by name is not held (queries only)."""
+    """The replica does not hold the specific version that was requested (queries only)."""
     LATER = 6
-    """The reply was full before this one's turn came: ask again (queries only)."""
+    """The reply was full before this query was run, so the client must resend it (queries only)."""
     DELEGATED = 7
-    """Objects are delegated to the leases in the answer, which an update has to recall.  A query is told only of those
-    that write back, and has been run all the same."""
+    """Some objects are delegated to the leases listed in the answer.
+
+    An update has to recall these leases.  A query is run anyway, and its answer lists only write-back leases.
+    """
     GONE = 8
-    """An update would change the removed objects in the answer; or an object of a query is buried at this replica."""
+    """An update would change the removed objects listed in the answer, or a queried object is a tombstone here."""
     FORGOTTEN = 9
-    """The home has dropped entries of its duplicate cache, and one of them may have been this update's.  The answer is
-    the earliest ``since`` that it would take, in 8 bytes."""
+    """The duplicate-request cache has dropped entries, possibly including the one for this update.
+
+    The answer is the earliest ``since`` that the session object would accept, as 8 bytes.
+    """
 
 
 class MethodClass(IntEnum):
-    """Read-only methods are queries, the others updates (Figure 3, line 100)."""
+    """The class of a method: a query only reads, and an update may write (Figure 3, line 100)."""
 
     QUERY = 0
     UPDATE = 1
 
 
 class ObjectView(Protocol):
-    """One version of an object's state as a method sees it: an ordered map; updates go to an overlay."""
+    """One version of an object's state as a method sees it: an ordered map whose writes go to an overlay."""
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a key."""
+        """Return the value of a key, or None if it is absent."""
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set a key."""
@@ -78,11 +86,11 @@ class ObjectView(Protocol):
         """Remove a key if present."""
 
     def scan(self, start: bytes, stop: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
-        """Keys and values with start <= key < stop, ascending."""
+        """Iterate over the (key, value) pairs with start <= key < stop, in ascending order."""
 
 
 class Credentials(NamedTuple):
-    """On whose behalf an operation runs, as NFS's AUTH_SYS states it (RFC 5531 appendix A)."""
+    """The user on whose behalf an operation runs, as in NFS's AUTH_SYS (RFC 5531 appendix A)."""
 
     uid: int
     gid: int
@@ -90,7 +98,10 @@ class Credentials(NamedTuple):
 
 
 class MethodFailed:
-    """What a method returns to refuse, deterministically: no version is made and ``answer`` is what the client gets."""
+    """The return value with which a method fails deterministically.
+
+    No version is created, and the client receives ``answer``.
+    """
 
     __slots__ = ("answer",)
 
@@ -99,7 +110,7 @@ class MethodFailed:
 
 
 class Context:
-    """What a method may read besides its objects' state."""
+    """The inputs of a method other than the state of its objects."""
 
     __slots__ = ("argument", "client_time", "credentials", "lease", "objects", "protocol")
 
@@ -112,9 +123,10 @@ class Context:
         lease: bytes = b"",
         protocol: int = FIRST,
     ) -> None:
-        """``client_time`` is the client's clock in nanoseconds since the epoch; zero in queries.
+        """Create a context.  ``client_time`` is the client's clock in nanoseconds since the epoch, or zero in queries.
 
-        ``protocol`` is the operation's.  A method that has changed branches on it, and never on the replica's.
+        ``protocol`` is the operation's protocol number.  A method whose behaviour has changed between protocols must
+        branch on it, and never on the replica's protocol.
         """
         self.objects: Final = objects
         self.argument: Final = argument
@@ -124,7 +136,7 @@ class Context:
         self.protocol: Final = protocol
 
     def inner(self, objects: tuple[int, ...], argument: Any) -> "Context":
-        """Return the context for a method that another one wraps."""
+        """Return a copy with other objects and another argument, for a method that calls another method."""
         return Context(objects, argument, self.credentials, self.client_time, self.lease, self.protocol)
 
 
@@ -140,35 +152,47 @@ class Method:
     kind: MethodClass
     body: MethodBody
     follow: Callable[[bytes], tuple[int, str, str] | None] | None = None
-    """For queries: from an answer, the (object, type, method) whose answer travels along, such as LOOKUP's child."""
+    """For queries: a function from the answer to a follow-up query (object, type, method), or to None.
+
+    The follow-up's answer is sent in the same reply.  LOOKUP uses this for the attributes of the child.
+    """
     grows: bool = False
-    """For updates: whether it is refused where disks are full."""
+    """True for an update that needs space, and is therefore refused when disks are full."""
     alone: bool = False
-    """For updates that replicas may lack or differ on: no group may have one, for they would all accept the group."""
+    """True for an update that may not be a member of a group, because replicas may lack it or differ on it.
+
+    They would all accept the group regardless, and so diverge.
+    """
     any_id: bool = False
-    """The superuser's updates that restore or mend a tree set this: they need no nonce for an unused private id."""
+    """True for the superuser's restore and repair updates, which may use an unused private id without its nonce."""
     raw: bool = False
-    """Only a resize may call such a method.  Types, marks, the duplicate cache and the limit on litter do not apply."""
+    """True for a method that only a resize may call.
+
+    Type checks, lease marks, the duplicate-request cache and the limit on abandoned records do not apply to it.
+    """
     for_admins: bool = False
-    """True for a raw query that any client may call if it may act for root."""
+    """True for a raw query that is also open to every client that may act as root."""
 
 
 NO_ARGUMENT: Final = b"\xc0"
 VOID: Final = "void"
-"""An update of one object that changes nothing.
+"""Name of the no-op update of one object.
 
-Sent with the sequence number of another update, it cancels that update unless it has already taken effect.
+Sent with the sequence number of another update, it cancels that update unless that has already taken effect.
 """
 VOID_ANSWER: Final = b"\xc1void"
-"""Invalid msgpack, so it cannot be the answer of any other method."""
+"""The answer of the no-op update.  It is invalid msgpack, so no other method can return it."""
 
 GROUP: Final = "group"
-"""An update whose argument is a list of updates, its members.  They run in order, and each may fail by itself."""
+"""Name of the update whose argument is a list of updates, its *members*.  They run in order and fail independently."""
 CHAIN: Final = "chain"
-"""The same, but it stops at the first member that fails, and answers only with a digest of the others' answers."""
+"""Name of the update that is like GROUP, but stops at the first member that fails.
+
+It returns only a digest of the answers of the members that succeeded.
+"""
 MEMBERS_MAX: Final = 32
 AGO_MAX_NS: Final = 60_000_000_000
-"""How far an update may be backdated: replicas refuse times that are far from their own clocks."""
+"""Maximum time by which an update may be backdated, since replicas refuse times far from their own clocks."""
 
 
 def _void(_views: Mapping[int, ObjectView], _context: Context) -> bytes:
@@ -176,25 +200,38 @@ def _void(_views: Mapping[int, ObjectView], _context: Context) -> bytes:
 
 
 class Registry:
-    """Every method that replicas run, by name and version."""
+    """The table of all methods that replicas run, by name and version."""
 
     def __init__(self) -> None:
         self._methods: dict[tuple[str, int], Method] = {}
         self.sweepers: Final[list[Callable[[ObjectView, int], None]]] = []
-        """Called with home and time of an update that sweeps the duplicate cache, to drop what else is old there."""
+        """Callbacks that drop other expired rows whenever an update sweeps the duplicate-request cache.
+
+        Each receives the session object's state and the update's time.
+        """
         self.places: Final[dict[bytes, tuple[int, int]]] = {}
-        """By the key of a row that anybody may write to any id, the range of ids where that is no litter."""
+        """Map from the key of a row that any client may write on any object to the range of ids meant for it.
+
+        An object created with that row outside the range counts as an abandoned record.
+        """
         self.naming_rows: Final[set[bytes]] = set()
-        """The first bytes of rows that name objects.  Who writes one can fill the disks, and pays for no litter."""
+        """The first bytes of the keys of rows that name objects, such as directory entries.
+
+        An update that writes such a row is not charged for abandoned records: its client could fill the disks anyway.
+        """
         self.mirrored: Final[set[bytes]] = set()
-        """The types whose rows a client may read directly if it may act for root."""
+        """The object types whose rows a client may read directly if it may act as root."""
         self.ages: Final[dict[str, Callable[[Operation, int], int]]] = {}
-        """By method: at a time in ns, the age of the blocks that an update names.  Those do not keep for ever."""
-        for name in (VOID, GROUP, CHAIN):  # of the last two the members run, and never the body
+        """Map from method name to a function that returns the age of the blocks that an update refers to.
+
+        The function takes the update and the time in ns.  Age matters because unreferenced blocks are eventually
+        deleted.
+        """
+        for name in (VOID, GROUP, CHAIN):  # For GROUP and CHAIN the members run, and this body never does.
             self.register(Method(name, 1, MethodClass.UPDATE, _void))
 
     def copy(self) -> "Registry":
-        """Another one with the same contents, to which methods can be added apart."""
+        """Return a copy of the registry, to which methods can be added without affecting the original."""
         other = Registry()
         other._methods.update(self._methods)
         other.sweepers.extend(self.sweepers)
@@ -205,7 +242,7 @@ class Registry:
         return other
 
     def register(self, method: Method) -> None:
-        """Add a method, for all protocols from its own on.  A second of the same name and version is a LocalError."""
+        """Add a method for its own protocol and all later ones.  Raises LocalError if name and version are taken."""
         key = (method.name, method.version)
         if key in self._methods:
             raise LocalError(f"method {method.name} version {method.version} is registered twice")
@@ -215,7 +252,7 @@ class Registry:
     def query(
         self, name: str, *, version: int = 1, follow: Callable[[bytes], tuple[int, str, str] | None] | None = None
     ) -> Callable[[MethodBody], MethodBody]:
-        """Decorator that registers a query."""
+        """Return a decorator that registers a function as a query method."""
 
         def decorate(body: MethodBody) -> MethodBody:
             self.register(Method(name, version, MethodClass.QUERY, body, follow))
@@ -226,7 +263,7 @@ class Registry:
     def update(
         self, name: str, *, version: int = 1, grows: bool = False, any_id: bool = False
     ) -> Callable[[MethodBody], MethodBody]:
-        """Decorator that registers an update."""
+        """Return a decorator that registers a function as an update method."""
 
         def decorate(body: MethodBody) -> MethodBody:
             self.register(Method(name, version, MethodClass.UPDATE, body, grows=grows, any_id=any_id))
@@ -235,11 +272,11 @@ class Registry:
         return decorate
 
     def find(self, name: str, version: int) -> Method | None:
-        """The method, or None when replicas of this release do not know it."""
+        """Return the method with this name and version, or None if it is not registered."""
         return self._methods.get((name, version))
 
     def age_ns(self, update: "Operation", wall_ns: int) -> int:
-        """Of the oldest blocks that an update or its members name; 0 if there are none."""
+        """Return the age of the oldest blocks that an update or its members refer to, or 0 if there are none."""
         age_of = self.ages.get(update.method)
         oldest = 0 if age_of is None else age_of(update, wall_ns)
         for member in update.members:
@@ -247,16 +284,18 @@ class Registry:
         return oldest
 
     def grows(self, update: "Operation | Call") -> bool:
-        """Whether an update, or one of its members, is refused where disks are full."""
+        """Return whether an update or any of its members needs space, and is therefore refused when disks are full."""
         method = self.find(update.method, update.version)
         return (method is not None and method.grows) or any(self.grows(member) for member in update.members)
 
 
 class Operation:
-    """One method call on one or several objects (Figure 3, line 102), with what makes it run exactly once.
+    """An immutable method call on one or several objects (Figure 3, line 102).
 
-    ``objects`` are ascending; ``types[i]`` is the type of ``objects[i]``.  ``home`` is the object whose duplicate
-    cache remembers an update: the same at every re-issue.  Queries have no home, session or sequence.  Never changed.
+    ``objects`` is in ascending order, and ``types[i]`` is the type of ``objects[i]``.
+
+    ``home``, ``session`` and ``sequence`` make an update run exactly once.  ``home`` is the object whose
+    duplicate-request cache remembers the update, and stays the same in every retry.  Queries have none of the three.
     """
 
     __slots__ = (
@@ -301,12 +340,17 @@ class Operation:
         stake: int = 0,
         nonce: bytes = b"",
     ) -> None:
-        """``received`` are the bytes it was parsed from, when it came over the network.
+        """Create an operation.
 
-        ``lease`` is the caller's own and ``passes`` are for those of others; ``members``: a group's argument, parsed.
-        ``since`` is the same in all attempts at an update: the ``client_time`` of the first, which need not give it.
-        ``lasting``: the update may be sent again after days.  ``stake``: an object that must have the undisturbed mark
-        of ``lease``.  ``nonce``: that of the private id of which the update makes an object.
+        * ``received``: the serialized operation, if it was parsed from the network.
+        * ``lease``: the caller's own lease.
+        * ``passes``: other clients' leases that the caller no longer has to wait for, concatenated.
+        * ``members``: the parsed argument of a group or chain.
+        * ``since``: the ``client_time`` of the first attempt at an update, which every retry repeats.  The first
+          attempt may omit it.
+        * ``lasting``: true if the update may be resent after days.
+        * ``stake``: an object that must still be delegated to ``lease``, and unchanged by other clients.
+        * ``nonce``: the nonce of the private id under which the update creates an object.
         """
         self.objects: Final = objects
         self.types: Final = types
@@ -329,7 +373,7 @@ class Operation:
 
     @property
     def wire(self) -> bytes:
-        """The bytes that go over the network and into the timestamp of an update."""
+        """The serialized operation, which is sent to replicas and hashed into an update's timestamp."""
         if not self._wire:
             uid, gid, groups = self.credentials
             if self.lease or self.passes:
@@ -347,7 +391,7 @@ class Operation:
         return self._wire
 
     def context(self, argument: Any) -> Context:
-        """Return what the method gets to see, given the unpacked argument."""
+        """Return the context to pass to the method, given the unpacked argument."""
         return Context(
             self.objects, argument, self.credentials, self.client_time, self.lease, protocol_of(self.version)
         )
@@ -360,7 +404,7 @@ class Operation:
 
 
 class _CallHeader:
-    """What many operations have in common: what is called on which types, and for whom."""
+    """The fields that many operations share, parsed once and cached: types, method, credentials and leases."""
 
     __slots__ = ("credentials", "has_members", "lease", "method", "passes", "types", "version")
 
@@ -377,8 +421,12 @@ class _CallHeader:
 
 
 _FIXED: Final = struct.Struct(f">QQ{SESSION_BYTES}sQHB")
-"""Client time, home, session, sequence; the length of the header and the number of objects, with four flags.  Behind it
-lie the header in msgpack; since, stake and nonce if flagged; the ids; and the argument.  Journals hold this too."""
+"""Fixed start of a serialized operation, which is also the format in journals.
+
+The fields are client time, session object, session, sequence number, header length, and one byte with the number of
+objects and four flags.  After them come the msgpack header; since, stake and nonce if flagged; the object ids; and the
+argument.
+"""
 _HAS_SINCE: Final = 0x80
 _LASTING: Final = 0x40
 _HAS_STAKE: Final = 0x20
@@ -396,24 +444,25 @@ _ID_END: Final = 1 << 32
 _TIME_END: Final = 1 << 63
 _ID_BYTES: Final = 8
 _IDS: Final = [struct.Struct(f">{count}Q") for count in range(_OBJECTS_MAX + 1)]
-"""The layout of the object ids, by their number."""
+"""Layouts of a list of object ids, indexed by the number of ids."""
 _HEADERS_KEPT: Final = 1_024
 _SHORT_HEADER_BYTES: Final = 512
-"""Longer ones, with hundreds of groups, are rare and not remembered: anybody can send them."""
+"""Maximum size of a cached header.  Longer ones, with hundreds of groups, are rare, and any client can send them."""
 _unpack: Final = msgpack.unpackb
 _headers: Final[dict[bytes, _CallHeader]] = {}
-"""One decode per distinct header: a client asks for few different ones, again and again."""
+"""Cache of parsed headers by their bytes.  A client sends the same few headers over and over."""
 
 
 def parse_operation_untrusted(data: bytes) -> Operation:
-    """An operation from its bytes, every field checked for type and bound.  Raises MalformedMessage.
+    """Parse an operation, checking the type and bounds of every field.  Raises MalformedMessage.
 
-    The bytes as sent are what gets hashed: another encoding of the same fields is another operation.
+    The bytes are hashed as they were sent, so a different encoding of the same fields is a different operation.
     """
     return _operation_untrusted(data, None)
 
 
 def _operation_untrusted(data: bytes, group_time: int | None) -> Operation:
+    """Parse an operation.  ``group_time`` is the enclosing group's time for a member, and None otherwise."""
     client_time: int
     home: int
     session: bytes
@@ -482,14 +531,14 @@ def _operation_untrusted(data: bytes, group_time: int | None) -> Operation:
 
 
 def time_within(time: int, now: int) -> int:
-    """When an update has happened: at the time that it gives if that was a short while ago, or else now."""
+    """Return the time to record for an update: ``time`` if that is less than AGO_MAX_NS ago, and otherwise ``now``."""
     return time if time and now - AGO_MAX_NS < time < now else now
 
 
 def _members_untrusted(argument: bytes, objects: tuple[int, ...], home: int, group_time: int) -> tuple[Operation, ...]:
     try:
         wires = _unpack(argument, use_list=False, max_array_len=MEMBERS_MAX)
-    except Exception as error:  # as for a header
+    except Exception as error:  # On bad input, msgpack raises half a dozen unrelated exception types.
         raise MalformedMessage("group's members are not msgpack, or too many") from error
     if type(wires) is not tuple or set(map(type, wires)) != {bytes}:
         raise MalformedMessage("group's members of a wrong shape")
@@ -502,7 +551,7 @@ def _members_untrusted(argument: bytes, objects: tuple[int, ...], home: int, gro
 def _header_untrusted(packed: bytes) -> _CallHeader:
     try:
         fields = _unpack(packed, use_list=False)
-    except Exception as error:  # msgpack raises half a dozen unrelated types on bad input
+    except Exception as error:  # On bad input, msgpack raises half a dozen unrelated exception types.
         raise MalformedMessage("operation's calling is not msgpack") from error
     if type(fields) is not tuple or tuple(map(type, fields)) not in (_SHAPE, _SHAPE_WITH_LEASES):
         raise MalformedMessage("operation's calling of a wrong shape")
@@ -538,46 +587,58 @@ def _sound_groups(groups: tuple[Any, ...]) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """What a user of the update core asks for: a method on objects, by (id, type) in any order."""
+    """A query or update as an application submits it to the client: a method on objects, as (id, type) in any order."""
 
     method: str
     objects: tuple[tuple[int, str], ...]
     argument: bytes
     credentials: Credentials
     home: int = 0
-    """For updates: the object whose duplicate cache makes the update run exactly once."""
+    """For updates: the object whose duplicate-request cache makes the update run exactly once."""
     fresh: frozenset[int] = frozenset()
-    """For updates: objects that the caller has just invented an id for, so that nobody need be asked for them."""
+    """For updates: objects whose ids the caller has just generated, so that their histories need not be read first."""
     everyone: bool = False
-    """For updates: have all replicas take part, also those that a quorum does not need."""
+    """For updates: True to send the update to all replicas, and not only to a quorum."""
     large: bool = False
-    """For queries: the answer may be long; one replica sends it whole and the others a digest."""
+    """For queries: True if the answer may be long, so that one replica sends it in full and the others a digest."""
     version: int = 1
-    """This is the version with which the method was registered.  The client sends it in the cluster's protocol."""
+    """The version under which the method was registered.  The client converts it to the cluster's protocol."""
     time: int = 0
-    """For updates: when it has happened, in ns of the wall clock; 0, or long ago: now."""
+    """For updates: the wall-clock time of the change, in ns.  The current time is used if this is 0 or too old."""
     lease: bytes = b""
-    """The caller's lease tells a method who calls.  An update delegates new objects to it, and brings a report."""
+    """The caller's lease, which identifies the caller to the method.
+
+    An update delegates the objects that it creates to this lease, and its answer reports the changed rows.
+    """
     members: tuple[Operation, ...] = ()
-    """For groups: what the argument holds."""
+    """For groups: the member updates that are packed in ``argument``."""
     session: bytes = NO_SESSION
     sequence: int = 0
-    """Both for an update that must run once although several processes may send it; 0: the client numbers it."""
+    """Sequence number within ``session``, or 0 to let the client number the update.
+
+    Set both for an update that must run only once although several processes may send it.
+    """
     is_first_try: bool = False
-    """For an update that the caller has numbered: no process has sent it before."""
+    """For an update that the caller has numbered: True if no process has sent it before."""
     since: int = 1
-    """With them: a time, in ns of the wall clock, that all those processes give; best just before the first sends."""
+    """For an update that the caller has numbered: a wall-clock time in ns, which all its senders must agree on.
+
+    The best value is a time just before the first attempt.
+    """
     only_if: Callable[[], bool] | None = None
-    """For updates: asked before each attempt, which waits a few seconds for a yes.  OutcomeUnknown if none comes."""
+    """For updates: a condition that is checked before each attempt.
+
+    The attempt waits a few seconds for it to become true, and otherwise fails with OutcomeUnknown.
+    """
     guard: Callable[[], bytes] | None = None
-    """For updates that may be queued: gives the claims that must not be revoked before they run."""
+    """For updates that may be queued: a function that returns the lock claims that must stay valid until they run."""
     for_update: bool = False
-    """For queries in a batch: an update will follow, so histories are to come with MACs, as for a single query."""
+    """For queries in a batch: True if an update will follow, so that histories need MACs, as for a single query."""
     nonce: bytes = b""
-    """An update that makes an object of a private id proves with this that the id is its own."""
+    """For an update that creates an object with a private id: the nonce that proves that the id is the caller's."""
 
     def under(self, lease: bytes) -> "Call":
-        """The same update by the holder of a lease."""
+        """Return this update as sent by the holder of ``lease``, or unchanged if ``lease`` is empty."""
         if not lease:
             return self
         return Call(
@@ -599,18 +660,21 @@ class Call:
 
 
 class Answer(NamedTuple):
-    """What a query gives."""
+    """The result of a query."""
 
     value: bytes
     followed: bytes | None = None
-    """The answer of the method that the registered ``follow`` named, or None when it is not at hand."""
+    """The answer of the follow-up query (see ``Method.follow``), or None if it is not available."""
 
 
 class QueryUpdate(Protocol):
-    """The update core as the services on top of it see it; operations wait for a quorum and run exactly once."""
+    """The client interface on which services are built.  Operations wait for a quorum, and run exactly once."""
 
     async def query(self, *calls: Call) -> list[Answer]:
-        """Answers in the order of the calls, each the newest established one of its objects."""
+        """Run queries on the newest established versions of their objects, and return the answers in order."""
 
     async def update(self, call: Call) -> bytes:
-        """The answer of an update that took effect exactly once, or failed deterministically without effect."""
+        """Run an update and return its answer.
+
+        The update has taken effect exactly once, or has failed deterministically without any effect.
+        """

@@ -1,7 +1,8 @@
-"""Reading messages: bytes from the network in, checked values out.
+"""Parse and validate messages from the network.
 
-Every function that touches such bytes ends in ``_untrusted`` and raises only MalformedMessage.  What is read for every
-request is made by ``tuple.__new__``, since a NamedTuple's own constructor is Python code.
+Every function that handles unvalidated bytes has a name ending in ``_untrusted``, and raises only MalformedMessage.
+Tuples that every request needs are built with ``tuple.__new__``, because a NamedTuple's constructor is slow Python
+code.
 """
 
 import struct
@@ -74,7 +75,10 @@ _unpack: Final = msgpack.unpackb
 _OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
 _EVIDENCE_MAX: Final = DEFAULT_LIMITS.evidence_sets_max
 _CULLED_MAX: Final = 4_096
-"""More than a request can show: one history per server for each view and each set of evidence."""
+"""Maximum number of rejected histories in a reply.
+
+It exceeds what a request can contain: one history per server for each view and each set of evidence.
+"""
 _HISTORIES_CACHED: Final = 4_096
 _OBJECT_END: Final = 1 << 64
 _CLOCK_END: Final = 1 << 63
@@ -95,12 +99,14 @@ _CODES: Final = tuple(Code)
 _STATUSES: Final = tuple(Status)
 
 _parse_history_untrusted = lru_cache(maxsize=_HISTORIES_CACHED)(parse_history_untrusted)
-"""One decode per distinct history, none of which is long: the same bytes come from every server and come back in the
-next view."""
+"""The history parser with a cache.
+
+Histories are short, and the same bytes arrive from every server and come back in the next view.
+"""
 
 
 def _fields_untrusted(value: object, *shape: type) -> Any:
-    """The value, if it is a sequence of just these types."""
+    """Return ``value`` if it is a tuple whose items have exactly the types in ``shape``."""
     if type(value) is not tuple or tuple(map(type, value)) != shape:
         raise MalformedMessage("field of a wrong shape")
     return value
@@ -139,16 +145,16 @@ def _bytes_untrusted(value: object, bound: int) -> bytes:
 def _unpack_untrusted(body: bytes) -> Any:
     try:
         return _unpack(body, use_list=False, max_ext_len=0)
-    except Exception as error:  # msgpack raises half a dozen unrelated types on bad input
+    except Exception as error:  # On bad input, msgpack raises half a dozen unrelated exception types.
         raise MalformedMessage("body is not msgpack") from error
 
 
 Known = Callable[[int], ReplicaHistory]
-"""The history of an object that is most likely to be shown: bytes are compared with it before they are parsed."""
+"""A function from an object id to the history that a request most likely contains.  Matching bytes are not parsed."""
 
 
 def parse_to_server_untrusted(payload: bytes, client: int, known: Known | None = None) -> tuple[int, ToServer]:
-    """Request number and message that a client or server sent; ``client`` is who the connection belongs to."""
+    """Parse a request from a client or server into its number and message.  ``client`` is the connection's owner."""
     if not payload:
         raise MalformedMessage("unknown message")
     if payload[0] == _UPDATE:
@@ -207,7 +213,10 @@ def _update_untrusted(payload: bytes, client: int, known: Known | None) -> tuple
 
 
 def _fit(operation: Operation, objects: tuple[int, ...], session: bytes) -> bool:
-    """Whether a request has views of an operation's objects.  It may leave out removed ones, but not the home."""
+    """Return whether a request's session and the objects of its views match its operation.
+
+    The request may omit removed objects, but not the session object.
+    """
     if session != operation.session:
         return False
     return objects == operation.objects or (operation.home in objects and set(objects) <= set(operation.objects))
@@ -216,9 +225,10 @@ def _fit(operation: Operation, objects: tuple[int, ...], session: bytes) -> bool
 def _sets_untrusted(
     payload: bytes, at: int, end: int, wires: int, bound: int, known: Known | None
 ) -> tuple[tuple[ObjectHistorySet, ...], int]:
-    """The history sets that an outline names from ``at`` to ``end``, and where their histories end.
+    """Parse the history sets whose SHOWN entries lie between the offsets ``at`` and ``end``.
 
-    Histories begin at ``wires``; those of one object follow one another.
+    The histories themselves start at offset ``wires``, and those of one object are adjacent.  Return the sets, of which
+    there may be at most ``bound``, and the offset at which their histories end.
     """
     obj: int
     mask: int
@@ -247,7 +257,7 @@ def _sets_untrusted(
 
 
 def _another_untrusted(histories: ObjectHistorySet, wire: bytes, mask: int, known: Known | None) -> ObjectHistorySet:
-    """The set with one more history of its object."""
+    """Parse one more history of the same object, and return the set with that history added."""
     if not histories.groups:
         raise MalformedMessage("one more history of a view of nothing")
     _, before = histories.groups[-1]
@@ -260,11 +270,12 @@ def _another_untrusted(histories: ObjectHistorySet, wire: bytes, mask: int, know
 
 
 def _likely_untrusted(wire: bytes, obj: int, known: Known | None) -> ReplicaHistory:
+    """Parse a history, reusing this replica's own history or records where the bytes match."""
     if known is None:
         return _parse_history_untrusted(wire, obj)
     try:
         mine = known(obj)
-    except ObjectDamaged:  # what others show of it may still prove something of its siblings
+    except ObjectDamaged:  # Other servers' histories of it may still prove records on its sibling objects.
         return _parse_history_untrusted(wire, obj)
     return mine if mine.wire == wire else parse_history_untrusted(wire, obj, (ZERO, mine.base, mine.latest))
 
@@ -352,7 +363,7 @@ def _begin_untrusted(body: object) -> Begin:
 
 def _recall_untrusted(body: object) -> Recall:
     after, most, objects = _fields_untrusted(body, int, int, tuple)
-    last = _OBJECT_END - 1 if objects else _OBJECT_END - 2  # behind which there is something to list
+    last = _OBJECT_END - 1 if objects else _OBJECT_END - 2  # A listing needs at least one possible id above ``after``.
     if not 0 <= after <= last or not 0 < most <= DEFAULT_LIMITS.roll_entries_max:
         raise MalformedMessage("recall out of bounds")
     return Recall(after, most, tuple([_object_untrusted(obj) for obj in _list_untrusted(objects, most)]))
@@ -377,21 +388,24 @@ _TO_SERVER: Final[dict[int, Callable[[object], ToServer]]] = {
 def parse_reply_untrusted(
     payload: bytes, objects: tuple[tuple[int, ...], ...] = (), servers: int = DEFAULT_LIMITS.servers_max
 ) -> tuple[int, Reply]:
-    """Request number and reply of a server; the arguments are those of the two steps it takes."""
+    """Parse a whole reply, including its MAC vectors, into its request number and message.
+
+    ``objects`` is as in :func:`parse_reply_body_untrusted`.  ``servers`` is the number of MACs in each vector.
+    """
     kind, number, end = reply_head_untrusted(payload)
     reply = parse_reply_body_untrusted(kind, payload[_BODY:end], objects)
     return number, _with_vectors_untrusted(reply, payload[end:], servers * MAC_BYTES)
 
 
 def number_untrusted(payload: bytes) -> int:
-    """The request number of a reply, without parsing the rest.  Unpacked by hand, since every reply needs it."""
+    """Return a reply's request number without parsing the rest.  It is unpacked by hand, since every reply needs it."""
     if len(payload) < _HEADER_BYTES:
         raise MalformedMessage("unknown message")
     return payload[1] << 24 | payload[2] << 16 | payload[3] << 8 | payload[4]
 
 
 def reply_head_untrusted(payload: bytes) -> tuple[Type, int, int]:
-    """Type and request number of a reply, and where its body ends and its vectors of MACs begin."""
+    """Return a reply's type, its request number, and the offset at which its body ends and its MAC vectors start."""
     try:
         kind, number, length = _body_header_at(payload)
         known = _TYPES[kind]
@@ -404,7 +418,7 @@ def reply_head_untrusted(payload: bytes) -> tuple[Type, int, int]:
 
 
 _PENDING: Final = b"?"
-"""Stands for a vector of MACs in a reply's body, whose bytes come behind the body."""
+"""Placeholder in a parsed reply body for a MAC vector, whose real bytes follow the body."""
 _UNCHANGED: Final = Shown(None, b"")
 _UNCHANGED_PENDING: Final = Shown(None, _PENDING)
 
@@ -415,11 +429,11 @@ def parse_reply_body_untrusted(
     objects: tuple[tuple[int, ...], ...] = (),
     expected: tuple[ReplicaHistory, ...] = (),
 ) -> Reply:
-    """A server's reply without its vectors of MACs.
+    """Parse the body of a reply, leaving placeholders for its MAC vectors.
 
-    ``objects`` are those of each item of the query, or those of the update as the only item: histories are checked
-    against them.  ``expected`` are sound histories of the update's objects, with which bytes are compared before they
-    are parsed.
+    ``objects`` has the object ids of each query item, or of the update as its only item; histories are checked against
+    them.  ``expected`` has valid histories of the update's objects.  Bytes that match one of those are not parsed
+    again.
     """
     value = _unpack_untrusted(body)
     if kind is Type.QUERY_REPLY:
@@ -454,7 +468,7 @@ def parse_reply_body_untrusted(
 
 
 def pending_vectors(reply: Reply) -> int:
-    """How many vectors of MACs must come behind the body of a reply."""
+    """Return the number of MAC vectors that must follow the body of a reply."""
     count = 0
     if isinstance(reply, UpdateReply):
         for _, vector in reply.histories:
@@ -469,7 +483,7 @@ def pending_vectors(reply: Reply) -> int:
 
 
 def _with_vectors_untrusted(reply: Reply, vectors: bytes, size: int) -> Reply:
-    """The reply with the vectors that came behind its body, each of that size."""
+    """Return the reply with its placeholders replaced by the MAC vectors in ``vectors``, of ``size`` bytes each."""
     if len(vectors) != pending_vectors(reply) * size:
         raise MalformedMessage("more or fewer vectors of MACs than histories")
     each = iter([vectors[at : at + size] for at in range(0, len(vectors), size)])

@@ -1,6 +1,7 @@
-"""Ids that only one client can begin to use (docs/internals/protocol.md, "Private ids").
+"""Private ids: object ids under which only one client can create an object.
 
-Such an id ends with the hash of a *nonce*, which begins with the number of that client.
+The low bits of such an id are the hash of a *nonce*, which starts with that client's number.  See
+docs/internals/protocol.md, "Private ids".
 """
 
 from hashlib import blake2b
@@ -9,26 +10,26 @@ from typing import Final
 NONCE_BYTES: Final = 12
 HASH_BITS: Final = 60
 PRIVATE_RANGES: Final = (1, 7)
-"""The bits above the hash."""
+"""The values of an id's top four bits, above the hash, that make it a private id."""
 _CLIENT_BYTES: Final = 4
 _HASHES: Final = 1 << HASH_BITS
 
 
 def nonce_of(client: int, number: int) -> bytes:
-    """One of a client's nonces, by a number of 64 bits."""
+    """Build a nonce from a client's number and a 64-bit number."""
     return client.to_bytes(_CLIENT_BYTES, "big") + number.to_bytes(NONCE_BYTES - _CLIENT_BYTES, "big")
 
 
 def owner_of(nonce: bytes) -> int:
-    """The only client that may show a nonce."""
+    """Return the only client that may use this nonce."""
     return int.from_bytes(nonce[:_CLIENT_BYTES], "big")
 
 
 def hash_of(nonce: bytes) -> int:
-    """What the ids of a nonce end with."""
+    """Return the 60-bit hash of a nonce, which forms the low bits of its private ids."""
     return int.from_bytes(blake2b(nonce, digest_size=8).digest(), "big") % _HASHES
 
 
 def may_begin(obj: int, nonce: bytes) -> bool:
-    """Whether an update with this nonce, or with none, may make something of an unused id."""
+    """Return whether an update with this nonce (possibly empty) may create an object under the unused id ``obj``."""
     return obj >> HASH_BITS not in PRIVATE_RANGES or (nonce != b"" and obj % _HASHES == hash_of(nonce))

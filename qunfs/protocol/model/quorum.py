@@ -1,8 +1,11 @@
 """Quorum systems as predicates over sets of servers (paper section 3.3).
 
-A set of servers is an int used as a bitmap: bit s stands for server s.  The protocol asks only the predicates
-of :class:`QuorumSystem`; "at least q, r, b+1" are what they mean for thresholds.  Thresholds of thresholds are in
-:mod:`qunfs.protocol.model.recursive_quorum`.
+A set of servers is an int used as a bitmap, in which bit s stands for server s.  The protocol never counts servers, and
+uses only the predicates of :class:`QuorumSystem`.  In a threshold system these mean "at least q", "at least r" and "at
+least b+1".  Nested thresholds are in :mod:`qunfs.protocol.model.recursive_quorum`.
+
+A *malevolent* server is a Byzantine one.  A *repairable set* is large enough to share a correct server with every
+quorum.  A *view* is a quorum with no server to spare.
 """
 
 from abc import ABCMeta, abstractmethod
@@ -13,7 +16,7 @@ from qunfs.protocol.model.errors import LocalError
 
 
 def mask_of(servers: Sequence[int]) -> int:
-    """The bitmap of some servers."""
+    """Convert a sequence of server indexes to a bitmap."""
     mask = 0
     for server in servers:
         mask |= 1 << server
@@ -21,7 +24,7 @@ def mask_of(servers: Sequence[int]) -> int:
 
 
 def servers_of(mask: int) -> list[int]:
-    """The servers of a bitmap, ascending."""
+    """Convert a bitmap to an ascending list of server indexes."""
     servers = []
     while mask:
         low = mask & -mask
@@ -31,7 +34,7 @@ def servers_of(mask: int) -> list[int]:
 
 
 def completing(suffices: Callable[[int], bool], servers: Iterable[int]) -> int | None:
-    """Add servers one by one, and return the one with which the set first suffices; None if it never does."""
+    """Add servers to a bitmap one by one, and return the server that first makes ``suffices`` true, or None."""
     reached = 0
     for server in servers:
         reached |= 1 << server
@@ -41,75 +44,78 @@ def completing(suffices: Callable[[int], bool], servers: Iterable[int]) -> int |
 
 
 class QuorumSystem(metaclass=ABCMeta):
-    """What the protocol asks about sets of servers.
+    """The interface through which the protocol tests sets of servers.
 
-    A system is four families of sets: its quorums, their repairable sets, the sets of servers that may be malevolent
-    together, and those that may be faulty together (the fail prone system of section 3.1, with two kinds of faults).
-    What can be constructed satisfies, for all its quorums:
+    A system consists of four families of sets: its quorums, their repairable sets, the sets of servers that may be
+    malevolent together, and the sets that may be faulty together (the fail prone system of section 3.1, with two kinds
+    of faults).  Every system that can be constructed satisfies these constraints of the paper for all its quorums:
 
-    * (2) whatever servers are faulty together, some quorum has none of them;
-    * (3) what two quorums share holds a repairable set of either even without those that are malevolent together;
-    * (4) what a quorum and a repairable set share cannot consist of malevolent servers alone.
+    * (2) Whichever servers are faulty together, some quorum contains none of them.
+    * (3) The intersection of two quorums contains a repairable set of either, even without its malevolent servers.
+    * (4) The intersection of a quorum and a repairable set cannot consist of malevolent servers alone.
     """
 
     n: int
     """Number of servers."""
     b: int
-    """So many servers may be malevolent, whichever they are (B of section 3.1 has all sets of that size)."""
+    """Number of malevolent servers tolerated, whichever they are (B of section 3.1 has all sets of this size)."""
     t: int
-    """So many servers may be faulty, the malevolent ones among them, whichever they are."""
+    """Number of faulty servers tolerated, whichever they are.  It includes the malevolent ones."""
     q: int
-    """Servers of the smallest quorum: fewer never make one."""
+    """Size of the smallest quorum."""
     r: int
-    """Servers of the smallest repairable set: fewer never make one."""
+    """Size of the smallest repairable set."""
 
     @abstractmethod
     def contains_quorum(self, mask: int) -> bool:
-        """Whether some quorum lies within the set ("order >= q")."""
+        """Return whether the set of servers contains a quorum ("order >= q")."""
 
     @abstractmethod
     def contains_repairable(self, mask: int) -> bool:
-        """Whether some repairable set lies within the set ("order >= r")."""
+        """Return whether the set of servers contains a repairable set ("order >= r")."""
 
     @abstractmethod
     def exceeds_malevolent(self, mask: int) -> bool:
-        """Whether the set cannot consist of malevolent servers alone (">= b+1")."""
+        """Return whether the set has more servers than can be malevolent together (">= b+1")."""
 
     @abstractmethod
     def exceeds_faulty(self, mask: int) -> bool:
-        """Whether the set cannot consist of faulty servers alone (">= t+1"), so that operations may have to wait."""
+        """Return whether the set has more servers than can be faulty together (">= t+1").
+
+        Operations may have to wait for some server of such a set.
+        """
 
     @abstractmethod
     def is_view(self, mask: int) -> bool:
-        """Whether the set is a quorum with no server to spare ("exactly q")."""
+        """Return whether the set is a quorum with no server to spare ("exactly q")."""
 
     @abstractmethod
     def views_within(self, order: Sequence[int], limit: int) -> Iterator[int]:
-        """Views made of the given servers, those of the first servers first; at most ``limit``."""
+        """Yield up to ``limit`` minimal quorums made of the servers in ``order``, preferring the earlier servers."""
 
     @abstractmethod
     def rotated(self, turn: int) -> list[int]:
-        """All servers in an order; with each turn another view comes first, so that all get their share of work."""
+        """Return all servers in an order that depends on ``turn``, so that quorums rotate and share the load."""
 
     @abstractmethod
     def to_ask(self, held: int, order: Sequence[int], count: int) -> Sequence[int]:
-        """Choose ``count`` servers to ask besides those in ``held``, preferring the first in ``order``.
+        """Choose ``count`` servers to query in addition to those in ``held``, preferring the first in ``order``.
 
-        In a system where not every q servers are a quorum, the choice completes a quorum with ``held`` if possible,
-        even if that takes more than ``count``.
+        In a system where not every set of q servers is a quorum, the choice completes a quorum with ``held`` if
+        possible, even if that takes more than ``count`` servers.
         """
 
     @abstractmethod
     def lacking(self, mask: int) -> int:
-        """How many more servers it takes at least to make a quorum of the set."""
+        """Return the minimum number of servers that must be added to the set to get a quorum."""
 
     def helping(self, mask: int) -> list[int]:
-        """The servers that would each bring the set one step closer to a quorum."""
+        """Return the servers that would each bring the set one server closer to a quorum."""
         lacking = self.lacking(mask)
         return [s for s in range(self.n) if not mask >> s & 1 and self.lacking(mask | 1 << s) < lacking]
 
     def completion(self, mask: int) -> list[int]:
-        """Servers, no more than necessary, that make a quorum of a set."""
+        """Return a shortest list of additional servers that turns the set into a quorum."""
         servers: list[int] = []
         while self.lacking(mask):
             servers.append(self.helping(mask)[0])
@@ -118,13 +124,13 @@ class QuorumSystem(metaclass=ABCMeta):
 
 
 class ThresholdQuorums(QuorumSystem):
-    """The threshold construction of section 3.3: any q servers are a quorum, any r of them a repairable set.
+    """The threshold construction of section 3.3: any q servers are a quorum, and any r servers a repairable set.
 
-    Any t servers may be faulty, and any b <= t of them malevolent, the others only crashed (section 3.1).
+    Any t servers may be faulty.  Up to b <= t of them may be malevolent, and the others only crash (section 3.1).
     """
 
     def __init__(self, n: int, b: int, t: int, q: int, r: int) -> None:
-        """Raises LocalError when the sizes do not satisfy the constraints."""
+        """Create the system.  Raises LocalError if the sizes violate the paper's constraints."""
         self.n, self.b, self.t, self.q, self.r = n, b, t, q, r
         if not 0 <= self.b <= self.t:
             raise LocalError(f"b={self.b} malevolent servers cannot exceed t={self.t} faulty ones; need 0 <= b <= t")
@@ -136,15 +142,15 @@ class ThresholdQuorums(QuorumSystem):
             raise LocalError(f"constraint (4) violated: q+r-n <= b for n={self.n} q={self.q} r={self.r} b={self.b}")
 
     def _operations_can_complete(self) -> bool:
-        """Constraint (2): a quorum is left when t servers fail."""
+        """Check constraint (2): a quorum remains when t servers fail."""
         return self.q + self.t <= self.n
 
     def _established_is_repairable(self) -> bool:
-        """Constraint (3): every quorum shows an established candidate as repairable, even if b servers hide it."""
+        """Check constraint (3): an established record is repairable in every quorum, even if b servers hide it."""
         return 2 * self.q - self.b - self.n >= self.r
 
     def _established_excludes_others(self) -> bool:
-        """Constraint (4): no rival of an established candidate is repairable, even if b servers claim to hold it."""
+        """Check constraint (4): no rival of an established record is repairable, even if b servers claim to hold it."""
         return self.q + self.r - self.n > self.b
 
     def __eq__(self, other: object) -> bool:
@@ -191,9 +197,9 @@ class ThresholdQuorums(QuorumSystem):
 
 
 def threshold(b: int, t: int | None = None, n: int | None = None) -> ThresholdQuorums:
-    """The smallest threshold system for b malevolent among t faulty servers, or the one for n servers.
+    """Return a threshold quorum system for n servers that tolerates t faulty servers, b of them malevolent.
 
-    ``t`` defaults to b and n to 3t+2b+1.  Raises LocalError when n is too small.
+    ``t`` defaults to b, and ``n`` to the minimum, 3t+2b+1.  Raises LocalError if n is too small.
     """
     t = b if t is None else t
     least = 3 * t + 2 * b + 1

@@ -1,4 +1,4 @@
-"""A bounded cache made of two plain dictionaries; an OrderedDict costs several times as much."""
+"""A bounded cache made of two plain dictionaries, which is several times faster than an OrderedDict."""
 
 from typing import Generic, TypeVar
 
@@ -7,7 +7,7 @@ V = TypeVar("V")
 
 
 class Recent(Generic[K, V]):
-    """Remembers the last ``kept`` values that were put, and at most as many older ones; None is no value."""
+    """A cache of the last ``kept`` entries that were put, and at most as many older ones.  Values must not be None."""
 
     __slots__ = ("_kept", "_new", "_old")
 
@@ -20,16 +20,15 @@ class Recent(Generic[K, V]):
         return len(self._new) + len(self._old)
 
     def get(self, key: K) -> V | None:
-        """The value last put, unless it has been forgotten."""
+        """Return the value last put for a key, or None if there is none or it has been evicted."""
         found = self._new.get(key)
         return self._old.get(key) if found is None else found
 
     def put(self, key: K, value: V) -> None:
-        """Remember a value."""
+        """Store a value, evicting the older dictionary if the newer one is full."""
         if len(self._new) >= self._kept:
             self._old, self._new = self._new, {}
         self._new[key] = value
 
     def clear(self) -> None:
-        """Forget everything."""
         self._new, self._old = {}, {}

@@ -1,22 +1,21 @@
-"""Recursive threshold quorums (paper section 3.3, after its references [27] and [28]): thresholds whose members are
-quorum systems themselves.
+"""Recursive threshold quorums, whose members are themselves quorum systems (paper section 3.3, after [27] and [28]).
 
-Think of sites: servers are divided into groups, a quorum is a quorum of groups with a quorum of servers within each of
-them, and repairable sets alike.  Faults follow the same shape: up to t groups are lost, in each other group up to t'
-servers are faulty; up to b of the lost groups are malevolent as a whole, in each other group up to b' servers.  This
-goes on for as many levels as one likes, and groups may differ.
+Servers are divided into groups, such as sites.  A quorum consists of a quorum of groups, with a quorum of servers in
+each of them.  Repairable sets are built in the same way.  Faults have the same structure: up to t whole groups fail,
+and up to t' servers are faulty in each other group.  Up to b of the failed groups are entirely malevolent, and up to b'
+servers are malevolent in each other group.  Groups may differ, and may be nested to any depth.
 
-A system of sound groups under a sound threshold is sound; by induction so is one of any depth.  For each constraint of
-section 3.3, apply that of the outer threshold to the groups and that of the groups within:
+If the groups and the outer threshold satisfy the constraints of section 3.3, so does the whole system, and by induction
+a system of any depth.  To see this, apply each constraint first to the outer threshold and then within the groups:
 
-* (2) At most t groups are lost, so q others have a quorum of servers that are not faulty.
-* (3) Two quorums have quorums within 2q - n common groups or more.  At most b of these are malevolent as a whole; in
-  each of the others, r or more, the two quorums share a repairable set of benign servers.
-* (4) A quorum and a repairable set have a quorum and a repairable set within q + r - n > b common groups, and so share
-  more servers than can be malevolent within each of more than b groups.
+* (2) At most t groups fail, so q other groups each have a quorum of servers that are not faulty.
+* (3) Two quorums have at least 2q - n groups in common.  At most b of these are entirely malevolent.  In each of the
+  others, of which there are at least r, the two quorums share a repairable set of benign servers.
+* (4) A quorum and a repairable set have q + r - n > b groups in common.  In each of these they share more servers than
+  can be malevolent there.
 
-Whichever servers they are, b = (b1 + 1)(b2 + 1)... - 1 of n1 n2... may be malevolent and t, likewise, faulty, where a
-quorum has q1 q2... of them.  A flat threshold takes fewer servers for such b and t, but then cannot lose a whole group.
+A system of n1 n2... servers has quorums of q1 q2... servers.  It tolerates any b = (b1 + 1)(b2 + 1)... - 1 malevolent
+servers, and likewise for t.  A flat threshold needs fewer servers for the same b and t, but cannot lose a whole group.
 """
 
 from collections.abc import Iterator, Sequence
@@ -27,13 +26,13 @@ from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of,
 
 
 class RecursiveThresholdQuorums(QuorumSystem):
-    """A threshold of groups; servers are numbered from 0, group after group."""
+    """A threshold quorum system over groups of servers.  Servers are numbered from 0, group after group."""
 
     def __init__(self, outer: ThresholdQuorums, groups: Sequence[QuorumSystem]) -> None:
-        """``groups`` are themselves thresholds, of servers or of further groups.
+        """Combine ``groups``, which are thresholds of servers or of further groups, under the threshold ``outer``.
 
-        Raises LocalError when there are not as many as ``outer`` takes; its constraints and theirs were checked when
-        they were made, and no others are needed.
+        Raises LocalError unless there are ``outer.n`` groups.  The constraints of ``outer`` and of each group were
+        checked when these were created, and no others are needed.
         """
         if len(groups) != outer.n:
             raise LocalError(f"{len(groups)} groups of servers given where the threshold {outer!r} takes {outer.n}")
@@ -50,7 +49,7 @@ class RecursiveThresholdQuorums(QuorumSystem):
             parts.append((1 << index, first, (1 << group.n) - 1, group))
             first += group.n
         self._parts: Final = tuple(parts)
-        """Of each group: its bit among the groups, its first server, and the bitmap of its servers from there."""
+        """For each group: (its bit in a bitmap of groups, its first server, a mask of its size, the group)."""
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, RecursiveThresholdQuorums):
@@ -102,10 +101,10 @@ class RecursiveThresholdQuorums(QuorumSystem):
         return mask >> self.n == 0 and self.outer.is_view(groups)
 
     def views_within(self, order: Sequence[int], limit: int) -> Iterator[int]:
-        """Views that deviate from the preferred servers in no group, then in one, and so on.
+        """Yield the minimal quorums that use the preferred servers in every group, then in all but one, and so on.
 
-        This soon yields a view without any given server.  Groups are ranked by how early in ``order`` their servers
-        make a quorum.
+        This order soon reaches a quorum that avoids any given server.  Groups are ranked by how early in ``order``
+        their servers form a quorum.
         """
         groups, within = self._in_order(order, limit)
         chosen = [
@@ -121,7 +120,7 @@ class RecursiveThresholdQuorums(QuorumSystem):
                     yield view
 
     def _in_order(self, order: Sequence[int], limit: int) -> tuple[list[int], dict[int, list[int]]]:
-        """The groups with a quorum of the given servers, the first to have one first, and the views within each."""
+        """Return the groups that have a quorum among ``order``, earliest first, and the minimal quorums within each."""
         ready: list[int] = []
         servers: list[list[int]] = [[] for _ in self.groups]
         masks = [0] * len(self.groups)
@@ -139,7 +138,10 @@ class RecursiveThresholdQuorums(QuorumSystem):
         return ready, within
 
     def rotated(self, turn: int) -> list[int]:
-        """Group after group, another group first with each turn, and other servers of the groups with each round."""
+        """Return all servers, group by group.
+
+        Each turn starts with another group, and each full cycle of the groups also rotates the servers within them.
+        """
         count = len(self._parts)
         servers: list[int] = []
         for place in range(count):
@@ -148,7 +150,7 @@ class RecursiveThresholdQuorums(QuorumSystem):
         return servers
 
     def to_ask(self, held: int, order: Sequence[int], count: int) -> Sequence[int]:
-        """Servers of groups that are asked already come first: a group's first servers alone are no use."""
+        """Choose servers, preferring groups that are already in ``held``: a group counts only with a full quorum."""
         near = sorted(order, key=lambda s: self._apart(held, s)) if held else order
         first = near[:count] if count > 0 else ()
         if self.contains_quorum(held | mask_of(first)):
@@ -159,7 +161,7 @@ class RecursiveThresholdQuorums(QuorumSystem):
         return missing + others[: max(0, count - len(missing))]
 
     def _apart(self, held: int, server: int) -> int:
-        """How many of the nested groups that contain a server have no server in ``held``."""
+        """Return how many of the nested groups that contain ``server`` have no server in ``held``."""
         for _, first, everyone, group in self._parts:
             if first <= server < first + group.n:
                 part = held >> first & everyone
@@ -174,10 +176,10 @@ class RecursiveThresholdQuorums(QuorumSystem):
 
 
 def recursive_threshold(levels: Sequence[tuple[int, int]], n: int | None = None) -> QuorumSystem:
-    """The smallest system whose levels, the outermost first, tolerate so many malevolent (b) and faulty (t) members.
+    """Return the smallest system that tolerates the faults in ``levels``, which has (b, t) per level, outermost first.
 
-    With n servers there are more of the outermost groups than needed.  Raises LocalError when n is too small or does
-    not come to whole groups.
+    If ``n`` is given, the outermost level has as many groups as n servers fill.  Raises LocalError if n is too small,
+    or is not a whole number of groups.
     """
     if not levels:
         raise LocalError("a recursive quorum system needs at least one level [b, t]")
@@ -200,11 +202,12 @@ def recursive_threshold(levels: Sequence[tuple[int, int]], n: int | None = None)
 
 
 def _least(sizes: Sequence[int], count: int) -> int:
+    """Return the sum of the ``count`` smallest sizes."""
     return sum(sorted(sizes)[:count])
 
 
 def _choices(options: Sequence[Sequence[int]], others: int) -> Iterator[int]:
-    """All unions of one set from each sequence, where exactly ``others`` sets are not the first of theirs."""
+    """Yield each union of one bitmap per sequence that uses a non-first bitmap of exactly ``others`` sequences."""
     if not options:
         if others == 0:
             yield 0
