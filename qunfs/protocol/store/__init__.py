@@ -1,4 +1,15 @@
-"""What a replica keeps: histories and versions, as rows.  The package ``server`` takes the rows to the disk."""
+"""A replica's store of histories and object versions, kept as rows in an ordered key-value map with a write-ahead log.
+
+Read :mod:`.interface` first: ``StoreView`` is what the replica uses, and ``Rows`` is the map beneath it, which the
+package ``qunfs.server`` implements on disk.  ``VersionStore`` implements ``StoreView`` in three layers:
+
+* :mod:`.holdings` caches objects in memory (:mod:`.held_object`, :mod:`.version_tree`, :mod:`.loading`).
+* :mod:`.forgetting` prunes old versions, compacts idle objects (:mod:`.resting`), and writes tombstones.
+* :mod:`.versions` adds versions, logs the calls (:mod:`.call_log`), and writes checkpoints.
+
+:mod:`.layout` lists the keys of all rows.  In identifiers, to *rest* is to prune and compact an idle object, to *bury*
+is to replace a removed object by a tombstone, and rows *wait* while they are in memory until the next checkpoint.
+"""
 
 from qunfs.compat.old_names import attributes_of
 

@@ -1,4 +1,8 @@
-"""The records of a store's log: what it was told since the commit before, and how many versions it kept then."""
+"""The format of the store's write-ahead log.
+
+Each log record has the calls that changed the store since the previous commit, and the limit on old versions that
+applied to them.
+"""
 
 import struct
 from collections.abc import Iterator
@@ -9,15 +13,16 @@ from qunfs.protocol.model.history import LT_BYTES
 from qunfs.protocol.store.layout import BURIED
 
 KEPT: Final = struct.Struct(">I")
-"""How a record begins: the number of versions kept outside a history."""
+"""Header of a log record: the maximum number of versions kept per object outside its history."""
 LENGTH: Final = struct.Struct(">I")
 _OBJECT: Final = struct.Struct(">cQ")
 
 
 class Call(NamedTuple):
-    """``add_version`` with a version's timestamp and stored record, or ``set_history`` with b"" and a history.
+    """One logged call to the store.
 
-    ``bury`` has neither.
+    For ``add_version``, ``lt`` is the version's timestamp and ``entry`` is its stored record.  For ``set_history``,
+    ``lt`` is empty and ``entry`` is the history.  For ``bury``, both are empty.
     """
 
     obj: int
@@ -27,7 +32,7 @@ class Call(NamedTuple):
 
 
 def calls_in(record: bytes) -> Iterator[Call]:
-    """What a record says, in order.  Raises LocalError and struct.error when it is not whole."""
+    """Yield the calls in a log record, in order.  Raises LocalError or struct.error if the record is malformed."""
     at = KEPT.size
     while at < len(record):
         kind, obj = _OBJECT.unpack_from(record, at)
@@ -47,7 +52,7 @@ def calls_in(record: bytes) -> Iterator[Call]:
 
 
 def packed(call: Call) -> bytes:
-    """A call as it lies in a record."""
+    """Serialize a call for a log record."""
     if call.buries:
         return _OBJECT.pack(BURIED, call.obj)
     kind = b"v" if call.lt else b"o"

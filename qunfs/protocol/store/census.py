@@ -1,4 +1,4 @@
-"""How many objects a store has of each kind, and which of them are final: kept up with each checkpoint."""
+"""The store's object counts and its index of removed objects, both updated at each checkpoint."""
 
 import struct
 from collections.abc import Container, Iterable, Mapping
@@ -16,13 +16,16 @@ _TIME_BYTES: Final = 8
 
 
 class Census:
-    """Objects that have rows, those of them that are final and those that rest, and tombstones."""
+    """Counts of stored objects, of the removed (``dead``) and compacted (``resting``) among them, and of tombstones."""
 
     def __init__(self, objects: int, dead: int, resting: int, tombstones: int) -> None:
         self.objects, self.dead, self.resting, self.tombstones = objects, dead, resting, tombstones
 
     def after(self, rows: Rows, dirty: Iterable[HeldObject], rested: int, index: list[Row]) -> "Census":
-        """What it is once changed objects are written and so many others rest; adds what changes in the index."""
+        """Return the counts as they will be once ``dirty`` is written and ``rested`` more objects are compacted.
+
+        Changes to the index of removed objects are appended to ``index``.
+        """
         objects, dead, resting = self.objects, self.dead, self.resting + rested
         for known in dirty:
             if known.lies == NOWHERE:
@@ -38,11 +41,11 @@ class Census:
         return Census(objects, dead, resting, self.tombstones)
 
     def row(self) -> Row:
-        """As it is stored."""
+        """Return the row in which the counts are stored."""
         return _COUNTS, _PACKED.pack(self.objects, self.dead, self.resting, self.tombstones)
 
     def told(self) -> dict[str, int]:
-        """As a replica's status has it."""
+        """Return the counts by name, as a replica's status reports them."""
         return {
             "live_objects": self.objects - self.dead,
             "dead_objects": self.dead,
@@ -52,7 +55,10 @@ class Census:
 
 
 def read_census(rows: Rows) -> Census:
-    """That of some rows.  Those of earlier formats are counted: they have neither final nor resting objects."""
+    """Read the stored counts, or count the objects if there are none.
+
+    Older formats store no counts, and have no removed or compacted objects.
+    """
     packed = rows.get(_COUNTS)
     if packed is not None and len(packed) == _PACKED.size:
         objects, dead, resting, tombstones = _PACKED.unpack(packed)
@@ -66,7 +72,7 @@ def read_census(rows: Rows) -> Census:
 def page_of_ended(
     rows: Rows, waiting: Mapping[int, HeldObject], unusable: Container[int], after: int, most: int
 ) -> tuple[list[tuple[int, int]], bool]:
-    """The final objects with the next higher ids, each with its time, and whether there are more."""
+    """Return up to ``most`` (id, removal time) pairs of removed objects above id ``after``, and whether more follow."""
     changed = {obj: _final(rows, known) for obj, known in waiting.items() if obj > after and _may_have_ended(known)}
     found = {obj: time for obj, time in changed.items() if time is not None}
     stored = 0
@@ -80,10 +86,11 @@ def page_of_ended(
 
 
 def _may_have_ended(known: HeldObject) -> bool:
-    """Whether the head may differ in this from what the index says."""
+    """Return whether the object's entry in the index of removed objects may be out of date."""
     return known.moved or FINAL_KEY in known.rows
 
 
 def _final(rows: Rows, known: HeldObject) -> bytes | None:
+    """Return the packed removal time in the object's head version, or None if the object is not removed."""
     time = known.rows[FINAL_KEY] if FINAL_KEY in known.rows else rows.get(known.prefix + FINAL_KEY)
     return None if time is None else time[:_TIME_BYTES]

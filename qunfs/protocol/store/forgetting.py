@@ -1,7 +1,8 @@
-"""What a store lets go of: surplus versions of busy objects, old versions of idle ones, and all of the buried.
+"""The store's middle layer: prune surplus versions, compact idle objects, and replace removed objects by tombstones.
 
-Surplus versions go in the course of calls that are logged, and so by nothing but what the rows and the log say.  To
-rest is not logged: it happens with a checkpoint, to objects of which the log says nothing.
+Surplus versions are pruned during logged calls, so pruning must depend only on the rows and the log.  Compacting an
+idle object (letting it *rest*) is not logged.  It takes effect at a checkpoint, and only for objects that the log does
+not mention.
 """
 
 from bisect import bisect_left
@@ -53,17 +54,17 @@ from qunfs.protocol.store.version_tree import (
 
 NO_CHANGES: Final[FlatChanges] = []
 BYTES_PER_KEPT: Final = 32 * 1024
-"""Versions from before the base take no more than this for each that may be kept.  The log's meaning depends on it."""
+"""Byte budget for versions older than the base, per version that may be kept.  Log replay depends on this value."""
 _OLD_BYTES_AT_REST: Final = 64 * 1024
-"""What a large object keeps of them at rest: a replica that lags a little need not fetch all of it."""
+"""Bytes of old versions that a large idle object keeps, so that a slightly lagging replica need not fetch all of it."""
 _REMOVED_AT_ONCE: Final = 64
-"""Where a buried object has more rows of a kind, they are cleared away by and by."""
+"""Number of state or version rows from which a reaped object's rows are deleted gradually, over several checkpoints."""
 _NONE: Final[set[LogicalTimestamp]] = set()
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Forgetting(Holdings):
-    """Holdings that can shrink."""
+    """The object cache, extended with pruning of versions, compaction and tombstones."""
 
     def __init__(self, rows: Rows, genesis: Genesis, limits: Limits, cached_versions: int) -> None:
         super().__init__(rows, genesis, cached_versions)
@@ -72,12 +73,12 @@ class Forgetting(Holdings):
         self._bytes_per_kept = BYTES_PER_KEPT
         self._areas = Areas(rows)
         self._census = read_census(rows)
-        """Of the rows, and the tombstones that wait."""
+        """Object counts of the stored rows, plus the tombstones that are not yet written."""
 
-    # ---- surplus versions
+    # ---- Pruning surplus versions
 
     def _collect(self, known: HeldObject, spared: Version | None = None) -> None:
-        """Drop the oldest versions outside the history until there are few enough; ``spared`` was just added."""
+        """Drop the oldest versions outside the history until the limit is met.  ``spared`` was just added and stays."""
         held = known.tree.held
         safe = _NONE if spared is None else _needed_soon(spared, known.history)
         excess = len(held) - known.recorded - len(safe) - self._kept_max
@@ -89,15 +90,19 @@ class Forgetting(Holdings):
         needed = _needed_by(known.history) | safe
         versions = known.tree.versions
         spare = [versions[lt] for lt in held if lt not in needed]
-        if known.apart:  # other grounds go as a whole
+        if known.apart:  # Versions in other areas are dropped only with their whole area.
             spare = [version for version in spare if version.top() is known.tree.root]
         for version in spare[:excess]:
             self._drop(known, version)
 
     def _drop(self, known: HeldObject, version: Version) -> None:
-        """Take a version other than the head out of the tree; its children move to its parent or to each other."""
+        """Remove a version other than the head from the tree.
+
+        Its children are attached to its parent.  If it is the root, the child that leads to the head becomes the root,
+        and adopts the other children.
+        """
         tree, children, parent = known.tree, version.children, version.parent
-        if parent is None and len(children) == 1:  # the usual one
+        if parent is None and len(children) == 1:  # Usual case: a root with one child.
             heir = children[0]
             tree.shift_root(heir)
             self._lighten(known, heir)
@@ -111,7 +116,7 @@ class Forgetting(Holdings):
                 self._lighten(known, parent)
             elif children:
                 way = self._changes_of(known, version)
-            known.added = None  # which may get another parent
+            known.added = None  # The last added version may get another parent, which invalidates ``redo``.
             for child in children:
                 answer, changes = self._answer_of(known, child), compose(way, self._changes_of(known, child))
                 tree.move(child, parent)
@@ -122,13 +127,13 @@ class Forgetting(Holdings):
         self._waiting += known.forget(version)
 
     def _lighten(self, known: HeldObject, root: Version) -> None:
-        """The changes of what has become the root mean nothing any more."""
+        """Strip large changes from the record of a version that has become the root, since it has no parent now."""
         if root.heavy:
             answer = self._answer_of(known, root)
             self._waiting += known.record(root, root.wire, answer, NO_CHANGES) + len(answer) // UNLOGGED_BYTES
 
     def _collect_old(self, known: HeldObject, size: int) -> None:
-        """Drop the oldest versions from before the base until those outside the history take no more than a size."""
+        """Drop the oldest versions before the base until those outside the history take at most ``size`` bytes."""
         tree, base = known.tree, known.history.base.src
         needed = {known.head, tree.versions[base]}
         for lt in tree.held[: bisect_left(tree.held, base)]:
@@ -139,11 +144,12 @@ class Forgetting(Holdings):
                 self._drop(known, version)
 
     def _is_needed(self, known: HeldObject, ground: Ground) -> bool:
+        """Return whether the base or the head of the object's history descends from the state in this area."""
         versions = known.tree.versions
         return any(versions[record.src].top() is ground.root for record in (known.history.base, known.history.head))
 
     def _leave(self, known: HeldObject, ground: Ground) -> None:
-        """Forget a ground and all of its versions."""
+        """Drop one of the object's additional state areas, with all versions that are based on it."""
         tree = known.tree
         gone = [version for version in tree.versions.values() if version.top() is ground.root]
         for version in gone:
@@ -154,10 +160,10 @@ class Forgetting(Holdings):
         self._cached -= len(gone)
         self._areas.give_up(ground.prefix)
 
-    # ---- rest
+    # ---- Compacting idle objects
 
     def _rest(self, known: HeldObject) -> list[Row]:
-        """Trim an object of which nothing waits, and let go of it; what that changes in the rows."""
+        """Prune and compact an object that has no unwritten changes, evict it, and return the rows to write."""
         waiting = self._waiting
         for ground in known.apart:
             if not self._is_needed(known, ground):
@@ -183,7 +189,7 @@ class Forgetting(Holdings):
         return rows
 
     def _beginning_of(self, known: HeldObject, most: int) -> tuple[dict[bytes, bytes], int]:
-        """The head's state and its size, until that is more than ``most``."""
+        """Return the stored state of the head and its size, stopping early once the size exceeds ``most``."""
         state: dict[bytes, bytes] = {}
         size = 0
         for key, value in self._rows.scan(known.prefix, end_of(known.prefix)):
@@ -194,7 +200,7 @@ class Forgetting(Holdings):
         return state, size
 
     def _trim(self, known: HeldObject, size: int) -> None:
-        """Drop all versions outside the history, but for so many bytes of the last ones before its base."""
+        """Drop all versions outside the history, except up to ``size`` bytes of the newest ones before its base."""
         tree, needed, base = known.tree, _needed_by(known.history), known.history.base.src
         for version in [tree.versions[lt] for lt in tree.held if lt not in needed and (lt > base or not size)]:
             if not known.apart or version.top() is tree.root:
@@ -203,6 +209,7 @@ class Forgetting(Holdings):
             self._collect_old(known, size)
 
     def _in_one_row(self, known: HeldObject, state: dict[bytes, bytes]) -> bytes | None:
+        """Return the object compressed into a single row, or None if it does not fit."""
         head, base = known.head, self._find(known, known.history.base.src)
         back: dict[bytes, bytes | None] = {}
         if base.lt != ZERO_TIMESTAMP:
@@ -210,10 +217,10 @@ class Forgetting(Holdings):
         answers = [b"" if version.lt == ZERO_TIMESTAMP else self._answer_of(known, version) for version in (head, base)]
         return pack_resting(Resting(known.history.wire, state, back, answers))
 
-    # ---- burial
+    # ---- Tombstones
 
     def _bury(self, obj: int) -> None:
-        """Let the tombstone of an object wait, in place of all that is held and stored of it."""
+        """Discard an object from memory, and queue the rows that replace its stored data by a tombstone."""
         known = self._known.get(obj) or self._dirty.get(obj)
         if known is not None and (known.apart or known.moved):
             for prefix in (known.prefix, *[ground.prefix for ground in known.apart]):
@@ -230,7 +237,10 @@ class Forgetting(Holdings):
         self._waiting += len(rows)
 
     def _keys_of(self, obj: int) -> list[bytes]:
-        """The rows that go with an object, which is counted as a tombstone instead; many are left to the areas."""
+        """Return the keys to delete with an object, and count it as a tombstone from now on.
+
+        If the object has many state or version rows, these are scheduled for gradual deletion instead.
+        """
         singles = [key_of(HEADER, obj), key_of(PACKED, obj), key_of(ENDED, obj), key_of(DAMAGED, obj), grounds_key(obj)]
         values = [self._rows.get(key) for key in singles]
         header, packed, ended = values[:3]
@@ -250,12 +260,15 @@ class Forgetting(Holdings):
 
 
 def _needed_by(history: ReplicaHistory) -> set[LogicalTimestamp]:
-    """The versions of a history are never collected."""
+    """Return the versions that a history refers to, which must never be pruned."""
     return {record.src for record in history.records}
 
 
 def _needed_soon(added: Version, history: ReplicaHistory) -> set[LogicalTimestamp]:
-    """A new version is about to enter the history, and its parent may be about to become the base."""
+    """Return the versions to protect from pruning after one has been added.
+
+    The new version is about to enter the history, and its parent may be about to become the base.
+    """
     needed = {added.lt}
     if added.parent is not None and not history.holds(added.parent.lt):
         needed.add(added.parent.lt)

@@ -1,6 +1,7 @@
-"""What a store holds in memory of one object in use: its versions, its history, and the rows that wait to be written.
+"""The in-memory form of one cached object: its versions, its history, and its unwritten rows.
 
-The head's state is the object's rows with ``rows`` laid over them.  A version's record waits on the version itself.
+The state of the head version is the object's stored rows, overlaid with ``HeldObject.rows``.  A version's unwritten
+record is kept on the ``Version`` itself.  :mod:`large_states` explains *grounds*, the areas that hold full states.
 """
 
 from typing import Final
@@ -14,19 +15,23 @@ from qunfs.protocol.store.version_tree import HEAVY_BYTES as HEAVY_BYTES
 from qunfs.protocol.store.version_tree import Version, VersionTree, pack_record
 
 NOWHERE: Final = 0
-"""How an object lies in the rows: it has no header,"""
+"""Value of ``HeldObject.lies`` for an object that has no stored header."""
 AWAKE: Final = 1
-"""it has plain rows,"""
+"""Value of ``HeldObject.lies`` for an object that is stored in ordinary rows."""
 TRIMMED: Final = 2
-"""it rests in plain rows, since it is large,"""
+"""Value of ``HeldObject.lies`` for an idle object that was pruned, but is too large to compress into one row."""
 IN_ONE_ROW: Final = 3
-"""or it rests as :mod:`resting` says."""
+"""Value of ``HeldObject.lies`` for an idle object that is compressed into one row (:mod:`resting`)."""
 _BARRIER: Final = Kind.BARRIER
 _NOTHING: Final[Difference] = {}
 
 
 class HeldObject:
-    """One object; ``stored`` says whether it has any rows, ``prefix`` where those of its head begin."""
+    """One object in the store's cache.
+
+    ``prefix`` is the key prefix of the head's state rows, and ``stored`` is true if the object has such rows to read.
+    ``lies`` is the form in which the object is stored.
+    """
 
     __slots__ = (
         "added",
@@ -61,26 +66,26 @@ class HeldObject:
         self.stored = stored
         self.lies = NOWHERE
         self.ballast = 0
-        """For how many versions the cache counts what was read of it from a single row."""
+        """Extra weight in the cache, counted in versions, for the data that was loaded from a compressed row."""
         self.apart: tuple[Ground, ...] = ()
-        """The grounds that it does not stand on: hardly ever any."""
+        """The object's state areas other than the one that its head uses.  Almost always empty."""
         self.moved = False
-        """Whether the rows say where its grounds are, or have to."""
+        """True if the object has, or needs, a row that lists its state areas."""
         self.rows: dict[bytes, bytes | None] = {}
-        """What may differ from the head's rows; None where a row goes away."""
+        """Unwritten changes to the head's stored rows.  A value of None deletes the row."""
         self.keys: list[bytes] = []
-        """Some of the keys of ``rows``, in order: see :class:`~qunfs.protocol.store.interface.Overlay`."""
+        """Sorted cache of some keys of ``rows``; see :class:`~qunfs.protocol.store.interface.Overlay`."""
         self.memo: dict[bytes, bytes | None] | None = None
-        """Some stored rows of the head, while the object is dirty."""
+        """Read cache of a few stored rows of the head, kept while the object is dirty."""
         self.gone: set[bytes] | None = None
-        """The versions whose stored record is of no use any more."""
+        """Packed timestamps of dropped versions whose stored records have yet to be deleted."""
         self.added: Version | None = None
-        """The version added last, as long as ``redo`` are what it changes in its parent."""
+        """The most recently added version, for as long as ``redo`` holds its changes against its parent."""
         self.redo: Difference = _NOTHING
         self.dirty = False
-        """Whether anything waits to be written."""
+        """True if the object has unwritten changes."""
         self.used = False
-        """Whether a request has opened it since it was last considered for eviction."""
+        """True if a request has opened the object since it was last considered for eviction."""
         self.take(history)
 
     def take(self, history: ReplicaHistory) -> None:
@@ -95,7 +100,7 @@ class HeldObject:
         self.history, self.head, self.recorded = history, head, recorded
 
     def _version_of(self, record: Candidate) -> Version:
-        """A record may be in the history only while its version is held."""
+        """Return the version that a history record stands for.  Raises VersionMissing if it is not in the tree."""
         added = self.added
         version = added if added is not None and record.src is added.lt else self.tree.versions.get(record.src)
         if version is None:
@@ -103,12 +108,15 @@ class HeldObject:
         return version
 
     def ground_of(self, version: Version) -> Ground | None:
-        """The ground of a version, None for the one that the object stands on."""
+        """Return the state area that a version is based on, or None if that is the object's current area."""
         top = version.top()
         return next((ground for ground in self.apart if ground.root is top), None)
 
     def stand_below(self, version: Version, old: Version) -> Version:
-        """Stand on the ground of a version; gives the version whose state lies there, ``old`` where it stood."""
+        """Make the state area of ``version`` the object's current one, and return the version stored in that area.
+
+        ``old`` is the version stored in the area that was current so far, and is returned if the area stays the same.
+        """
         ground = self.ground_of(version)
         if ground is None:
             return old
@@ -120,14 +128,14 @@ class HeldObject:
         return ground.at
 
     def record(self, version: Version, parent: bytes, answer: bytes, changes: FlatChanges) -> int:
-        """Let a version's record wait, instead of the one it may have; how many more rows wait."""
+        """Set a version's unwritten record, replacing any earlier one.  Return the increase in unwritten rows."""
         more = 1 if version.record is None else 0
         record = version.record = pack_record(parent, answer, changes)
         self.tree.weigh(version, record)
         return more
 
     def forget(self, version: Version) -> int:
-        """A version is gone from the tree, and its record with it; how many more rows wait."""
+        """Discard the record of a version that has left the tree.  Return the change in unwritten rows."""
         more = 0
         self.tree.size -= version.size
         if version is self.added:
@@ -143,7 +151,7 @@ class HeldObject:
         return more
 
     def take_rows(self, headers: list[Row], states: list[Row], records: list[Row], stamp: bytes = b"") -> None:
-        """Add what is to be written, None where a row goes away; it waits no more."""
+        """Append the object's unwritten rows to the three lists, and mark it clean.  A value of None deletes a row."""
         tree, prefix = self.tree, self.prefix
         headers.append((self.header_key, stamp + tree.root.wire + self.history.wire))
         if self.lies == IN_ONE_ROW:
@@ -168,6 +176,7 @@ class HeldObject:
         self.stored, self.dirty, self.lies = True, False, AWAKE
 
     def _take_grounds(self, headers: list[Row], states: list[Row]) -> None:
+        """Append the row that lists the object's state areas, and the unwritten rows of its other areas."""
         self.moved = len(self.apart) > 0 or self.prefix != b"r" + self.header_key[1:]
         headers.append((grounds_key(self.obj), pack_grounds(self.prefix, self.apart) if self.moved else None))
         for ground in self.apart:

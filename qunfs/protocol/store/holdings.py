@@ -1,6 +1,7 @@
-"""The objects that a store holds in memory: reading them and their versions from the rows, and letting go of them.
+"""The store's object cache: load objects and their versions from the rows, and evict them.
 
-The lowest of a store's three layers.  :mod:`forgetting` drops what is not needed, and :mod:`versions` adds and logs.
+This is the lowest of the store's three layers.  :mod:`forgetting` adds pruning, and :mod:`versions` adds writing and
+logging.
 """
 
 import struct
@@ -50,22 +51,22 @@ from qunfs.protocol.store.version_tree import (
 )
 
 Genesis = Mapping[int, Mapping[bytes, bytes]]
-"""The initial state of the few objects that have one."""
+"""Map from object id to initial state, for the few objects that do not start empty."""
 
 CACHED_VERSIONS: Final = 150_000
-"""Versions, over all objects, whose place in the tree is held in memory: some 50 MB."""
+"""Maximum number of version tree nodes in the cache, over all objects.  They take about 50 MB."""
 CACHED_OBJECTS: Final = 20_000
-"""Objects held in memory: some 40 MB besides their versions."""
+"""Maximum number of cached objects.  They take about 40 MB, not counting their versions."""
 UNLOGGED_BYTES: Final = 1024
-"""So much in memory that is not in the log counts as one more row that waits."""
+"""Number of unlogged bytes in memory that count as one unwritten row when deciding on a checkpoint."""
 _UNMADE_MAX: Final = 64
-"""Cached objects that do not exist yet: one is looked up several times while it is being created."""
+"""Maximum number of cached objects that do not exist yet.  An object is looked up several times during its creation."""
 _NOTHING: Final[Difference] = {}
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Holdings:
-    """The objects in use, and what waits to be written of others."""
+    """The cache of objects in use, and the changes that await the next checkpoint."""
 
     def __init__(self, rows: Rows, genesis: Genesis, cached_versions: int) -> None:
         self._rows = rows
@@ -73,22 +74,22 @@ class Holdings:
         self._cached_max = cached_versions
         self._known: dict[int, HeldObject] = {}
         self._eviction_queue: OrderedDict[int, HeldObject] = OrderedDict()
-        """The cached objects, the next to be evicted first.  One that is in use gets a second chance."""
+        """The cached objects in eviction order.  An object that was recently used gets a second chance."""
         self._unmade: dict[int, HeldObject] = {}
-        """Some that nobody has made."""
+        """A small separate cache of objects that were looked up but do not exist."""
         self._cached = 0
         self._dirty: dict[int, HeldObject] = {}
-        """The objects of which something waits to be written."""
+        """The objects that have unwritten changes."""
         self._buried: dict[int, list[Row]] = {}
-        """Those whose tombstone waits, each with what changes in the rows."""
+        """Map from each object whose tombstone is not yet written to the row changes that will write it."""
         self._rested: dict[int, list[Row]] = {}
-        """The same of those that come to rest with the next checkpoint, unless they are used before."""
+        """Map from idle object to the row changes that compact it at the next checkpoint, unless it is used first."""
         self._waiting = 0
-        """How many rows wait, at most; what else waits in memory and is not in the log counts as some more."""
+        """Upper bound on the number of unwritten rows, plus an allowance for other unlogged data in memory."""
         self.damaged: set[int] = {int.from_bytes(key[1:], "big") for key, _ in rows.scan(DAMAGED, end_of(DAMAGED))}
-        """The objects that are out of use, since what is stored of them is damaged."""
+        """The objects that are out of service because their stored data is damaged."""
         self._unmarked: list[int] = []
-        """The damaged objects that are not yet marked as such in the rows."""
+        """The damaged objects whose damage marker is not yet written."""
         self._genesis = MemoryRows()
         self._genesis_objects: Final = frozenset(genesis)
         for obj, state in genesis.items():
@@ -96,10 +97,15 @@ class Holdings:
                 self._genesis.put(key_of(STATE, obj) + key, value)
 
     def _load(self, obj: int, making: bool = False) -> HeldObject:
+        """Load an object into the cache and return it.  Raises ObjectDamaged or ObjectBuried.
+
+        An object that does not exist enters the main cache only if ``making`` says that it is about to be created.
+        """
         if obj in self.damaged:
             raise ObjectDamaged(obj)
         known = self._dirty.get(obj) or self._unmade.pop(obj, None) or self._read(obj)
-        if not (making or known.stored or known.dirty or known.lies != NOWHERE):  # anybody can ask for any number
+        # Any client can query any number of nonexistent ids, so these stay out of the main cache.
+        if not (making or known.stored or known.dirty or known.lies != NOWHERE):
             if len(self._unmade) >= _UNMADE_MAX:
                 self._unmade.clear()
             self._unmade[obj] = known
@@ -112,7 +118,8 @@ class Holdings:
     def _read(self, obj: int) -> HeldObject:
         if obj in self._buried:
             raise ObjectBuried(obj)
-        if obj in self._rested:  # the log says nothing of that, so it can go on only from the rows as they are
+        # Cancel the pending compaction: it is not logged, so later calls must start from the stored rows.
+        if obj in self._rested:
             self._waiting -= len(self._rested.pop(obj))
         try:
             return load(self._rows, obj, obj in self._genesis_objects, self._all_plain)
@@ -120,7 +127,7 @@ class Holdings:
             raise self._damage(obj) from error
 
     def _forget(self, spared: HeldObject | None) -> None:
-        """Let go of objects that have not been opened for long, until few enough are held."""
+        """Evict objects that were not opened recently, other than ``spared``, until the cache is within its limits."""
         queue = self._eviction_queue
         while len(queue) > CACHED_OBJECTS or (self._cached > self._cached_max and len(queue) > 1):
             known = queue[next(iter(queue))]
@@ -129,7 +136,7 @@ class Holdings:
                 queue.move_to_end(known.obj)
                 continue
             self._evict(known.obj)
-            if known.dirty:  # which keeps it until the next checkpoint
+            if known.dirty:  # A dirty object stays in memory until the next checkpoint.
                 self._waiting += len(known.tree.held)
 
     def _evict(self, obj: int) -> None:
@@ -141,7 +148,7 @@ class Holdings:
                 known.tree.dissolve()
 
     def _discard(self, obj: int) -> None:
-        """Let go of an object with all that waits of it."""
+        """Evict an object, and discard its unwritten changes."""
         self._evict(obj)
         known = self._dirty.pop(obj, None)
         if known is not None:
@@ -150,18 +157,22 @@ class Holdings:
     def _mark_dirty(self, known: HeldObject) -> None:
         known.dirty = True
         self._dirty[known.obj] = known
-        self._waiting += 1  # its header
-        if known.lies == IN_ONE_ROW:  # all of it is to be written out again
+        self._waiting += 1  # Count the object's header row.
+        if known.lies == IN_ONE_ROW:  # A compressed object has to be written out in full again.
             self._waiting += 1 + len(known.rows) + len(known.tree.held)
 
     def _damage(self, obj: int) -> ObjectDamaged:
-        """Take an object out of use for good, with all that was to be written: it might come back older than it was."""
+        """Take an object out of service permanently, discard its unwritten changes, and return the error to raise.
+
+        If the object were loaded again, it could be in an older state than the replica has already reported.
+        """
         self._discard(obj)
         self.damaged.add(obj)
         self._unmarked.append(obj)
         return ObjectDamaged(obj)
 
     def _open(self, known: HeldObject, lt: LogicalTimestamp) -> Overlay:
+        """Return an overlay on the state of any version of the object.  Raises VersionMissing."""
         if lt == ZERO_TIMESTAMP:
             rows: Rows = self._genesis if known.obj in self._genesis_objects else NO_ROWS
             return Overlay(rows, key_of(STATE, known.obj), _NOTHING, known.tree.versions.get(lt))
@@ -186,13 +197,13 @@ class Holdings:
         return version
 
     def _way(self, known: HeldObject, start: Version, end: Version) -> dict[bytes, bytes | None]:
-        """What is to be put into the rows where another version becomes the head."""
+        """Return the row changes that move the head from ``start`` to ``end``, and count them as unlogged data."""
         changes = self._changes(known, start, end)
         self._waiting += size_of(changes) // UNLOGGED_BYTES
         return {key: after for key, (_, after) in changes.items()}
 
     def _changes(self, known: HeldObject, start: Version, end: Version) -> Changes:
-        """The net changes from one version to another."""
+        """Return the net changes from one version to another."""
         undo, redo = path(start, end)
         changes: Changes = {}
         for version in undo:
@@ -202,7 +213,7 @@ class Holdings:
         return changes
 
     def _changes_of(self, known: HeldObject, version: Version) -> Changes:
-        """A version's changes against its parent."""
+        """Return a version's changes against its parent."""
         record = self._record(known, version)
         try:
             return record_changes(record)
@@ -217,6 +228,7 @@ class Holdings:
             raise self._damage(known.obj) from error
 
     def _record(self, known: HeldObject, version: Version) -> bytes:
+        """Return a version's record from memory or from the rows.  If it is missing, mark the object as damaged."""
         record = version.record or self._rows.get(known.record_prefix + version.wire)
         if record is None:
             raise self._damage(known.obj)
@@ -224,5 +236,5 @@ class Holdings:
 
 
 def size_of(changes: Changes) -> int:
-    """The bytes of some changes."""
+    """Return the total size in bytes of the keys, old values and new values in ``changes``."""
     return sum([len(key) + len(before or b"") + len(after or b"") for key, (before, after) in changes.items()])

@@ -1,8 +1,8 @@
-"""What a replica asks of its store, and the parts every store is made of.
+"""The interface between a replica and its store (:class:`StoreView`), and the store's building blocks.
 
-At the bottom lies one ordered map of bytes with a log in front (:class:`Rows`), in memory or on disk.
+The bottom layer is an ordered map of bytes with a write-ahead log (:class:`Rows`), in memory or on disk.
 :mod:`qunfs.protocol.store.versions` keeps all versions of all objects in it.  A method sees one version through an
-:class:`Overlay`, whose writes stay its own until the replica accepts the operation.
+:class:`Overlay`, whose writes stay private until the replica accepts the operation.
 """
 
 from bisect import bisect_left, insort
@@ -19,52 +19,58 @@ from qunfs.protocol.model.news import ChangeLog
 from qunfs.protocol.store.row_log import RowLog
 
 Difference = Mapping[bytes, bytes | None]
-"""Keys that change and their new values; None where the key goes away."""
+"""Map from each changed key to its new value, or to None if the key is deleted."""
 
 Changes = dict[bytes, tuple[bytes | None, bytes | None]]
-"""Per key that differs: the value before and the value after, None where the key is absent."""
+"""Map from each changed key to (old value, new value).  None means that the key is absent."""
 
 FlatChanges = list[bytes | None]
-"""The same as one flat list: key, before, after, key, before, after ..."""
+"""The contents of ``Changes`` as one flat list: key, old value, new value, key, and so on."""
 
 KEY_BYTES_MAX: Final = 480
-"""The longest key of an object's state: LMDB takes 511 bytes and the store puts 9 in front.  NFS names have 255."""
+"""Maximum length of a key in an object's state.
+
+LMDB allows 511 bytes, and the store adds a prefix of 9.  NFS names have at most 255.
+"""
 _RECORDS_MAX: Final = 50
-"""Records that rows in memory take before they ask for what the log says."""
+"""Maximum number of log records that ``MemoryRows`` accepts before it demands a checkpoint."""
 
 
 class Rows(Protocol):
-    """An ordered map of bytes, and a log of records that say what is to become of it.
+    """An ordered map of bytes, with a write-ahead log of records that describe pending changes to it.
 
-    What has been appended or applied outlives the process.  Only ``apply`` changes the map, and it takes the place of
-    every record before it.
+    Data that has been appended or applied survives the process.  Only ``apply`` changes the map, and it supersedes all
+    earlier log records.
     """
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a key."""
+        """Return the value of a key, or None if it is absent."""
 
     def scan(self, start: bytes, stop: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
-        """Rows with start <= key < stop, ascending and lazily; may be abandoned, must not see changes meanwhile."""
+        """Iterate lazily over the rows with start <= key < stop, in ascending order.
+
+        The iterator may be abandoned early.  The map must not change while it is in use.
+        """
 
     def append(self, record: bytes, waiting: int) -> bool:
-        """Log a record; False, and nothing done, when it is time to apply what all of them say.
+        """Append a record to the log, or do nothing and return False if a checkpoint (``apply``) is due instead.
 
-        So many rows wait for it.  Raises StorageError.
+        ``waiting`` is the number of rows that the checkpoint would write.  Raises StorageError.
         """
 
     def has_room(self, size: int) -> bool:
-        """Whether so many bytes can be applied, in rows that follow one another.  Raises StorageError."""
+        """Return whether there is space to apply ``size`` bytes of consecutive rows.  Raises StorageError."""
 
     def apply(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
-        """Change rows, None removing one, and drop the records; all or nothing.  Raises StorageError."""
+        """Atomically write rows, deleting those whose value is None, and clear the log.  Raises StorageError."""
 
     def recovered(self) -> Sequence[bytes]:
-        """The records that an earlier process has appended and nobody applied."""
+        """Return the log records that an earlier process appended and that were never applied."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class MemoryRows:
-    """Rows in memory, which survive whoever uses them."""
+    """An in-memory implementation of :class:`Rows`.  Its contents and log can outlive a store that uses it."""
 
     def __init__(self) -> None:
         self._values: dict[bytes, bytes] = {}
@@ -90,13 +96,13 @@ class MemoryRows:
         for at in range(bisect_left(keys, start), len(keys) if stop is None else bisect_left(keys, stop)):
             yield keys[at], values[keys[at]]
 
-    def append(self, record: bytes, waiting: int) -> bool:  # noqa: ARG002 - of any number of rows
+    def append(self, record: bytes, waiting: int) -> bool:  # noqa: ARG002 - Any number of rows may be pending.
         if len(self._records) >= _RECORDS_MAX:
             return False
         self._records.append(record)
         return True
 
-    def has_room(self, size: int) -> bool:  # noqa: ARG002 - as the protocol says
+    def has_room(self, size: int) -> bool:  # noqa: ARG002 - The Rows interface has this parameter.
         return True
 
     def apply(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
@@ -112,22 +118,27 @@ class MemoryRows:
 
 
 NO_ROWS: Final = MemoryRows()
-"""The rows of an object that has none; nothing is ever put there."""
+"""A shared empty map, for objects that have no stored rows.  It is never written to."""
 
 _MEMO_ROWS: Final = 8
 _MEMO_ROW_BYTES: Final = 128
-"""Enough for what every update reads and few change: an object's type and mark."""
+"""Maximum size of a row in an overlay's read cache.
+
+It is enough for the rows that every update reads and few change: an object's type and lease mark.
+"""
 
 
 class Overlay:
-    """One version of an object's state; what is written here is seen here only.
+    """A copy-on-write view of one version of an object's state.  Writes are visible only through this overlay.
 
-    ``rows`` below ``prefix`` hold a materialised version and ``under`` what the wanted one differs in; ``version`` is
-    the store's own mark of it.  Valid until its object's next change in the store.
+    The ``rows`` under ``prefix`` hold a fully stored version, and ``under`` has the differences between that and the
+    version to show.  ``version`` is the store's own handle for that version.  The overlay is valid until the object
+    next changes in the store.
 
-    ``keys``, where given, is a list that goes with ``under`` and starts empty: its keys in order, as far as somebody
-    has needed them.  It is brought up to date here and may serve again, as long as ``under`` only ever gains keys.
-    ``memo`` keeps a few short rows, or their absence, for the next overlay; it serves until the rows change.
+    ``keys`` is an optional cache of the sorted keys of ``under``.  It starts empty, and the overlay updates it on
+    demand.  Later overlays may reuse it as long as ``under`` only gains keys.
+
+    ``memo`` caches a few short rows, or their absence, for the next overlay.  It is valid until the stored rows change.
     """
 
     __slots__ = ("_keys", "_memo", "_prefix", "_read", "_rows", "_under", "version", "writes")
@@ -147,12 +158,12 @@ class Overlay:
         self.version: Final = version
         self._keys, self._memo = keys, memo
         self._read: dict[bytes, bytes | None] = {}
-        """What the rows were asked for, so that nothing is asked twice."""
+        """Cache of the values read from the stored rows, so that no key is read twice."""
         self.writes: Final[dict[bytes, bytes | None]] = {}
-        """What was written; None where a key goes away."""
+        """The values written through this overlay.  None marks a deleted key."""
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a key."""
+        """Return the value of a key, or None if it is absent."""
         if key in self.writes:
             return self.writes[key]
         if key in self._under:
@@ -162,7 +173,7 @@ class Overlay:
         return None if self._rows is NO_ROWS else self._fetch(key)
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set a key.  Raises LocalError for a key that no state can hold."""
+        """Set a key.  Raises LocalError if the key is empty or too long."""
         if not 0 < len(key) <= KEY_BYTES_MAX:
             raise LocalError(f"a key of {len(key)} bytes: state keys have 1 to {KEY_BYTES_MAX}")
         self.writes[key] = value
@@ -172,31 +183,32 @@ class Overlay:
         self.writes[key] = None
 
     def scan(self, start: bytes = b"", stop: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
-        """Keys and values with start <= key < stop, ascending, as they are at this call."""
+        """Iterate over the (key, value) pairs with start <= key < stop, in ascending order, as of this call."""
         rows, under, writes = self._rows, self._under, self.writes
         if rows is NO_ROWS and not writes and not under:
             return iter(())
         if len(start) > KEY_BYTES_MAX:
-            start = start[:KEY_BYTES_MAX] + b"\x00"  # no key lies in between, and rows take no longer ones
+            # The rows reject longer keys, and no valid key sorts between the two.
+            start = start[:KEY_BYTES_MAX] + b"\x00"
         patches = self._patches(start, stop) if under else []
         if writes:
             changed = dict(patches)
             for key, value in writes.items():
                 if key >= start and (stop is None or key < stop):
                     changed[key] = value
-            patches = sorted(changed.items())  # keys differ, so that values are never compared
+            patches = sorted(changed.items())  # Keys are unique, so values (possibly None) are never compared.
         if rows is NO_ROWS:
             return iter([(key, value) for key, value in patches if value is not None])
         end = end_of(self._prefix) if stop is None else self._prefix + stop
         return patched(rows.scan(self._prefix + start, end), len(self._prefix), patches)
 
     def changes(self) -> dict[bytes, bytes | None]:
-        """The net difference to the version this was opened on."""
+        """Return the net difference from the version that this overlay was opened on."""
         self.settle()
         return dict(self.writes)
 
     def settle(self) -> FlatChanges:
-        """Forget what was written and changes nothing; what changes, with the values before."""
+        """Drop the writes that change nothing, and return the remaining changes with their old values."""
         flat: FlatChanges = []
         idle: list[bytes] = []
         under, read, no_rows = self._under, self._read, self._rows is NO_ROWS
@@ -226,7 +238,7 @@ class Overlay:
         return value
 
     def _patches(self, start: bytes, stop: bytes | None) -> list[tuple[bytes, bytes | None]]:
-        """What lies under, from one key to another."""
+        """Return the entries of ``under`` with start <= key < stop, sorted by key."""
         keys, under = self._keys, self._under
         if keys is None:
             keys = self._keys = []
@@ -238,7 +250,7 @@ class Overlay:
 
 
 def end_of(prefix: bytes) -> bytes:
-    """The least bytes above everything that begins with a prefix."""
+    """Return the smallest key that sorts after every key with this prefix."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes((stem[-1] + 1,))
 
@@ -246,7 +258,10 @@ def end_of(prefix: bytes) -> bytes:
 def patched(
     rows: Iterator[tuple[bytes, bytes]], cut: int, patches: list[tuple[bytes, bytes | None]]
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Rows less their prefix, with sorted patches laid over them."""
+    """Merge sorted ``patches`` into sorted ``rows``, after removing the first ``cut`` bytes of each row's key.
+
+    A patch whose value is None deletes the row.
+    """
     at, end = 0, len(patches)
     for row, value in rows:
         key = row[cut:]
@@ -270,7 +285,7 @@ def patched(
 def compare(
     old: Iterable[tuple[bytes, bytes]], new: Iterable[tuple[bytes, bytes]]
 ) -> Iterator[tuple[bytes, bytes | None, bytes | None]]:
-    """(key, before, after) wherever two sorted states differ, in key order, holding one row of each."""
+    """Yield (key, old value, new value) wherever two sorted states differ, keeping one row of each in memory."""
     olds, news = iter(old), iter(new)
     before, after = next(olds, None), next(news, None)
     while before is not None or after is not None:
@@ -288,11 +303,11 @@ def compare(
 
 
 Redo = Difference | Overlay
-"""What changes from one version to another; an overlay that was opened on the first one knows the values before too."""
+"""The changes from one version to the next.  An overlay opened on the first version also knows the old values."""
 
 
 class Building:
-    """A state that comes piece by piece; nobody sees it before it is whole."""
+    """A large object state that is being assembled in chunks.  It is invisible until it is complete."""
 
     __slots__ = ("obj", "prefix", "rows")
 
@@ -300,109 +315,122 @@ class Building:
         self.obj: Final = obj
         self.prefix: Final = prefix
         self.rows: Final = rows
-        """What waits to be written."""
+        """The rows that have been added but not yet written."""
 
 
 class StoreView(Protocol):
-    """Every version of every object that a replica holds.
+    """The interface of a replica's store, which holds the histories and versions of all its objects.
 
-    A method that changes something changes nothing when it raises VersionMissing or LocalError; after a StorageError
-    the store is of no use any more.
+    A modifying method has changed nothing if it raises VersionMissing or LocalError.  After a StorageError the store
+    must not be used any more.
     """
 
     def history(self, obj: int) -> ReplicaHistory:
-        """The object's replica history; ZERO_HISTORY when nothing was ever accepted on it."""
+        """Return the object's history, or ZERO_HISTORY if no record was ever accepted on it."""
 
     def has_version(self, obj: int, lt: LogicalTimestamp) -> bool:
-        """Whether a version is held; ZERO_TIMESTAMP always is."""
+        """Return whether the store holds a version.  It always holds ZERO_TIMESTAMP."""
 
     def kept(self, obj: int) -> list[LogicalTimestamp]:
-        """The versions held: the head first, then the others, newest first, down to ZERO_TIMESTAMP."""
+        """Return the stored versions: the head first, then the others from the newest down to ZERO_TIMESTAMP."""
 
     def open(self, obj: int, lt: LogicalTimestamp) -> Overlay:
-        """A version's state.  Raises VersionMissing."""
+        """Return a writable overlay on a version's state.  Raises VersionMissing."""
 
     def answer(self, obj: int, lt: LogicalTimestamp) -> bytes | None:
-        """The answer stored with a version, or None when the version is not held; ZERO_TIMESTAMP has none."""
+        """Return the answer of the update that created a version, or None for a missing version or ZERO_TIMESTAMP."""
 
     def add_version(self, obj: int, lt: LogicalTimestamp, parent: LogicalTimestamp, redo: Redo, answer: bytes) -> None:
-        """Hold one more version: the parent's state changed by ``redo``; one that is held already stays as it is.
+        """Add a version whose state is that of ``parent`` changed by ``redo``.  Do nothing if the version exists.
 
-        An overlay is taken as what was written to it, and is not to be written to any more.  Raises VersionMissing when
-        the parent is not held.
+        If ``redo`` is an overlay, its writes are the changes, and it must not be written to afterwards.  Raises
+        VersionMissing if the store does not hold the parent.
         """
 
     def outgrows(self, obj: int, size: int) -> bool:
-        """Whether the head's state is larger than so many bytes."""
+        """Return whether the state of the object's head is larger than ``size`` bytes."""
 
     def has_room(self, size: int) -> bool:
-        """Whether there is room for a piece of a version."""
+        """Return whether there is space for another ``size`` bytes of a version that is being built."""
 
     def build(self, obj: int) -> Building:
-        """Begin a version that is too large to be added at once: what differs from the initial one is to follow."""
+        """Start building a version that is too large to add at once.  It starts as the object's initial state."""
 
     def extend(self, building: Building, rows: Iterable[tuple[bytes, bytes | None]]) -> None:
-        """Add to it; nobody sees that before it is whole."""
+        """Add rows to a version that is being built.  They stay invisible until :meth:`add_built`."""
 
     def give_up(self, building: Building) -> None:
         """Discard a version that was being built."""
 
     def add_built(self, obj: int, lt: LogicalTimestamp, building: Building, answer: bytes) -> None:
-        """Hold it as one more version; one that is held already stays as it is."""
+        """Add a completely built state as version ``lt``, or discard it if that version already exists."""
 
     def set_history(self, obj: int, history: ReplicaHistory) -> None:
-        """Replace the history; its head becomes the object's head, and surplus versions are collected.
+        """Replace the object's history, make its head the object's head, and prune surplus versions.
 
-        Raises VersionMissing when a record's version is not held.
+        Raises VersionMissing if the store does not hold the version of one of its records.
         """
 
     def difference(
         self, obj: int, base: LogicalTimestamp, target: LogicalTimestamp, after: bytes, limit_bytes: int
     ) -> tuple[list[tuple[bytes, bytes | None]], bool]:
-        """The part behind key ``after`` of the net sorted difference from one version to another.
+        """Return the next chunk of the sorted difference between two versions, and whether more follows.
 
-        Every replica that holds both versions cuts it at the same key: behind the first entry that reaches
-        ``limit_bytes``.  The flag says that more follows.  Raises VersionMissing.
+        The chunk starts after the key ``after``, and ends with the first entry that brings it to ``limit_bytes``.
+        Every replica that holds both versions therefore cuts it at the same key.  Raises VersionMissing.
         """
 
     def roll(self, after: int, most: int) -> tuple[list[Listed], bool]:
-        """The objects held with the next higher ids, and whether there are more; none that is as it was at genesis."""
+        """List up to ``most`` objects with ids above ``after``, and return whether more follow.
+
+        Objects that are untouched since the cluster was created are not listed.
+        """
 
     def histories(self, after: int, most: int) -> tuple[list[tuple[int, bytes]], bool]:
-        """The histories of the same objects, packed, and whether there are more.
+        """Return up to ``most`` (id, serialized history) pairs with ids above ``after``, and whether more follow.
 
-        That of a damaged one is empty.  Buried ones are among them, with TOMBSTONE.
+        The history of a damaged object is empty, and that of a reaped object is TOMBSTONE.
         """
 
     def row_log(self) -> RowLog:
         """Return the log of the changed rows of large objects."""
 
     def change_log(self) -> ChangeLog:
-        """Return the log of the objects whose history has changed or that were buried."""
+        """Return the log of the objects whose history has changed or that were replaced by tombstones."""
 
     def ended(self, after: int, most: int) -> tuple[list[tuple[int, int]], bool]:
-        """The objects with the next higher ids whose head has FINAL_KEY, each with the time there; and whether more."""
+        """Return up to ``most`` (id, removal time) pairs with ids above ``after``, and whether more follow.
+
+        Only removed objects are listed: those whose head has the row FINAL_KEY.
+        """
 
     def bury(self, obj: int) -> None:
-        """Replace whatever there is of an object by a tombstone; from then on any use of it raises ObjectBuried."""
+        """Replace all data of an object by a tombstone.  Any later use of the object raises ObjectBuried."""
 
     def rest(self, objects: Iterable[int]) -> None:
-        """Keep of some objects little more than their histories need, in less room; makes everything durable."""
+        """Prune the objects to little more than their histories need, compact them, and make all changes durable."""
 
     def census(self) -> dict[str, int]:
-        """``live_objects``, ``dead_objects`` (final ones), ``tombstones``, and ``resting_objects``, live or dead."""
+        """Return the counts ``live_objects``, ``dead_objects``, ``tombstones`` and ``resting_objects``.
+
+        Dead objects are removed but not yet reaped.  Resting objects are compacted, and may be live or dead.
+        """
 
     def take_over(self, obj: int, history: ReplicaHistory) -> None:
-        """:meth:`set_history` for an object of which this replica has lost what it knew."""
+        """Set the history of an object that this replica is rebuilding after data loss; see :meth:`set_history`."""
 
     def note(self, name: bytes) -> bytes:
-        """What was last noted under a name; nothing at first."""
+        """Return the replica's own metadata value stored under ``name``, or empty bytes if none was set."""
 
     def set_note(self, name: bytes, value: bytes, can_wait: bool = False) -> None:
-        """Note something that is to be durable with the next commit, or if it ``can_wait`` after write_notes."""
+        """Store a metadata value under ``name``.
+
+        It becomes durable with the next commit.  With ``can_wait``, it need not be durable until the commit after
+        :meth:`write_notes`.
+        """
 
     def write_notes(self) -> None:
-        """Make the next commit include the notes that could wait."""
+        """Make the next commit include the values that were set with ``can_wait``."""
 
     def commit(self) -> None:
-        """Make everything so far durable.  Raises StorageError."""
+        """Make all changes so far durable.  Raises StorageError."""

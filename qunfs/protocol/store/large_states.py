@@ -1,14 +1,17 @@
-"""States that lie in the rows apart from their object's others: those too large to be held in memory when they come.
+"""Storage for object states that are too large to hold in memory while a replica fetches them.
 
-Such a state is *built* in an area of its own, a piece at a time, and becomes a version when it is whole.  From then on
-its object has two *grounds*: states that lie there as they are, and the versions that are known by their changes from
-one of them.  The object stands on the ground of its head; to move from one to another costs nothing.
+Such a state is built chunk by chunk in its own *area*, a range of rows with a common 9-byte key prefix.  It becomes a
+version when it is complete.
 
-    "s" number key         value in a state that was built
-    "g" id                 the area an object stands on, then area, root and state of its other grounds
-    "d" area               nobody needs it: it is being built, or given up
+The object then has more than one *ground*.  A ground is an area that holds one version's state in full, together with
+the versions that are stored as changes against it.  The object's current ground is that of its head.  Switching to
+another ground copies no rows.
 
-What a crash leaves half-built is such an area, and goes away by and by.
+    "s" number key         a value in a state that was built
+    "g" id                 the object's current area, then area, root and stored version of each other ground
+    "d" area               marks an area that no object uses: it is being built, or was abandoned
+
+An area that a crash leaves half-built has the "d" mark, and is deleted gradually.
 """
 
 import struct
@@ -22,7 +25,7 @@ from qunfs.protocol.store.interface import Building, Rows, end_of
 from qunfs.protocol.store.version_tree import Version
 
 Row = tuple[bytes, bytes | None]
-"""Key and value; None where it goes away."""
+"""A row to write, as (key, value).  A value of None deletes the row."""
 
 AREA_BYTES: Final = 9
 _AREA: Final = struct.Struct(">cQ")
@@ -31,13 +34,17 @@ _GROUNDS: Final = b"g"
 _USELESS: Final = b"d"
 _GROUND_BYTES: Final = AREA_BYTES + 2 * LT_BYTES
 _PENDING_BYTES: Final = 4 << 20
-"""So much of what is built is written at a time."""
+"""Number of buffered bytes of states under construction that forces a checkpoint."""
 _CLEARED_ROWS: Final = 2_048
-"""So many rows of useless areas go away with each checkpoint, and twice as many as are written there."""
+"""Rows of abandoned areas that each checkpoint deletes, or twice the number of rows that it writes if that is more."""
 
 
 class Ground:
-    """A ground that its object does not stand on; the state of version ``at`` lies there, with ``rows`` over it."""
+    """One of an object's state areas other than the one that its head uses.
+
+    The rows under ``prefix``, overlaid with the unwritten ``rows``, are the state of version ``at``.  ``root`` is the
+    root of the tree of versions that are based on this area.
+    """
 
     __slots__ = ("at", "keys", "prefix", "root", "rows")
 
@@ -48,64 +55,67 @@ class Ground:
 
 
 class Areas:
-    """All areas that are being built or given up."""
+    """The bookkeeping for state areas that are under construction or await deletion."""
 
     def __init__(self, rows: Rows) -> None:
         self._building: dict[bytes, Building] = {}
         self._useless = {key[1:]: True for key, _ in rows.scan(_USELESS, end_of(_USELESS))}
-        """Those to be cleared, and whether the rows say so."""
+        """Map from each area that awaits deletion to whether its "d" marker row has been written."""
         used = [*self._useless]
         for _, packed in rows.scan(_GROUNDS, end_of(_GROUNDS)):
             used += _areas_in(packed)
         self._last = max([_AREA.unpack(area)[1] for area in used if area[:1] == _BUILT], default=0)
         self.pending = 0
-        """How many bytes have not been written yet."""
+        """Number of bytes that have been added to areas but not yet written."""
         self._finished: list[bytes] = []
         self.urgent = False
-        """Whether something has to be written that the log does not say."""
+        """True if the next commit must be a checkpoint, because there are changes that the log does not record."""
 
     def begin(self, rows: dict[bytes, bytes | None], obj: int = 0) -> Building:
-        """Build a state of an object, beginning with some rows."""
+        """Start building a state for an object in a new area, with ``rows`` as its initial contents."""
         self._last += 1
         building = Building(_AREA.pack(_BUILT, self._last), rows, obj)
         self._building[building.prefix] = building
         return building
 
     def extend(self, building: Building, rows: Iterable[Row]) -> None:
-        """Add rows, None where one of those that were there goes away."""
+        """Add rows to a state under construction.  A value of None deletes an existing row."""
         for key, value in rows:
             building.rows[key] = value
             self.pending += len(key) + len(value or b"")
         self.urgent |= self.pending >= _PENDING_BYTES
 
     def finish(self, building: Building) -> None:
-        """It belongs to a version from now on."""
+        """Mark an area as complete, because it now belongs to a version."""
         del self._building[building.prefix]
         self._finished.append(building.prefix)
         self.urgent = True
 
     def give_up(self, prefix: bytes) -> None:
-        """Nobody needs an area any more."""
+        """Schedule an area for deletion."""
         self._building.pop(prefix, None)
         if prefix in self._finished:
             self._finished.remove(prefix)
         self._useless.setdefault(prefix, False)
 
     def give_up_all(self, obj: int, grounds: bytes | None) -> None:
-        """Nobody needs what is being built for an object any more, nor the areas that its stored grounds name."""
+        """Schedule for deletion the areas being built for an object, and the built areas listed in its ``grounds``."""
         areas = [building.prefix for building in self._building.values() if building.obj == obj]
         if grounds is not None:
             areas += _areas_in(grounds)
         for area in areas:
-            if len(area) == AREA_BYTES and area[:1] == _BUILT:  # the row may be damaged
+            if len(area) == AREA_BYTES and area[:1] == _BUILT:  # The stored list of areas may be damaged.
                 self.give_up(area)
 
     def has_useless(self) -> bool:
-        """Whether there is something to clear away."""
+        """Return whether any area still awaits deletion."""
         return len(self._useless) > 0
 
     def take_rows(self, rows: Rows, others: int) -> list[Row]:
-        """What is to be written of it, beside so many other rows."""
+        """Return the area rows for a checkpoint: new rows, marker rows, and a batch of deletions.
+
+        ``others`` is the number of other rows in the checkpoint.  The batch of deletions grows with it.
+        """
         taken: list[Row] = [(_USELESS + prefix, None) for prefix in self._finished]
         for building in self._building.values():
             taken.append((_USELESS + building.prefix, b""))
@@ -128,17 +138,17 @@ class Areas:
 
 
 def grounds_key(obj: int) -> bytes:
-    """Where an object with other grounds than its own area has them."""
+    """Return the key of the row that lists an object's state areas, if it uses any besides its default one."""
     return _AREA.pack(_GROUNDS, obj)
 
 
 def pack_grounds(prefix: bytes, apart: Iterable[Ground]) -> bytes:
-    """The area that an object stands on, and its other grounds."""
+    """Serialize the prefix of an object's current area, followed by its other areas."""
     return b"".join([prefix, *[part for g in apart for part in (g.prefix, g.root.wire, g.at.wire)]])
 
 
 def unpack_grounds(packed: bytes) -> list[tuple[bytes, LogicalTimestamp, LogicalTimestamp]]:
-    """Area, root and state of the other grounds.  Raises MalformedMessage."""
+    """Return (prefix, root version, stored version) for each of an object's other areas.  Raises MalformedMessage."""
     if len(packed) < AREA_BYTES or (len(packed) - AREA_BYTES) % _GROUND_BYTES:
         raise MalformedMessage("no whole list of grounds")
     return [

@@ -1,18 +1,18 @@
-"""Where the rows of a store lie, and how the header of an object begins.
+"""The key layout of the store's rows, and the prefix of an object's header.
 
-    "m"                    format and genesis that the rows were made for
-    "c"                    how many objects there are (:mod:`census`)
-    "n" name               what the replica notes of itself and others
-    "o" id                 header: when it was written, root of the tree, replica history
-    "r" id key             value in the head
-    "v" id timestamp       parent, answer, changes
-    "q" id                 these three in one, of an object at rest (:mod:`resting`)
-    "e" id                 its head is final, and since when
-    "x" id                 its data is damaged
-    "z" id                 tombstone: nothing else is left of it
+    "m"                    the store's format, and a digest of the initial state (genesis)
+    "c"                    object counts (:mod:`census`)
+    "n" name               the replica's metadata about itself and its peers
+    "o" id                 header: time of writing, root of the version tree, replica history
+    "r" id key             a value in the state of the head version
+    "v" id timestamp       a version's record: parent, answer, changes
+    "q" id                 an idle object's "o", "r" and "v" rows, compressed into one (:mod:`resting`)
+    "e" id                 the removal time, if the head version is final
+    "x" id                 marks the object's data as damaged
+    "z" id                 tombstone: nothing else is left of the object
 
-Large states have "d", "g" and "s" (:mod:`large_states`).  Objects in use, objects at rest and tombstones lie apart, so
-that neither a checkpoint nor a listing has to go through the pages of those that it is not about.
+Large states use "d", "g" and "s" (:mod:`large_states`).  Active objects, idle objects and tombstones have separate key
+ranges, so that a checkpoint or a listing touches only the database pages that it needs.
 """
 
 import struct
@@ -30,21 +30,24 @@ DAMAGED: Final = b"x"
 BURIED: Final = b"z"
 
 AT_REST: Final = b"\xff"
-"""In front of the header of an object that rests, but is too large for one row."""
+"""Header prefix of an idle object that was pruned, but is too large to compress into one row."""
 _WRITTEN: Final = b"\xfe"
-"""In front of any other, with a time in milliseconds.  A bare header begins with a logical time, below 2^63."""
+"""Header prefix of an active object, followed by the time of writing in milliseconds.
+
+A header without a prefix starts with a logical time below 2^63, so it cannot be mistaken for one with a prefix.
+"""
 _KEY: Final = struct.Struct(">cQ")
 ID_END: Final = _KEY.size
 _ID_MAX: Final = (1 << 64) - 1
 
 
 def key_of(kind: bytes, obj: int) -> bytes:
-    """The key of an object's row, or how the keys of several begin."""
+    """Return the key of an object's row of this kind, or the common prefix if it has several such rows."""
     return _KEY.pack(kind, obj)
 
 
 def rows_after(rows: Rows, kind: bytes, after: int, most: int) -> Iterator[tuple[int, bytes]]:
-    """The next rows of a kind that an object has one of: id and value."""
+    """Yield (id, value) for up to ``most`` rows with ids above ``after``.  ``kind`` must have one row per object."""
     if after >= _ID_MAX:
         return
     for key, value in rows.scan(key_of(kind, after + 1), end_of(kind)):
@@ -55,17 +58,17 @@ def rows_after(rows: Rows, kind: bytes, after: int, most: int) -> Iterator[tuple
 
 
 def stamp(time_ms: int) -> bytes:
-    """What stands in front of a header that is written at a time; nothing where the store has no clock."""
+    """Return the header prefix that records a time of writing, or empty bytes if ``time_ms`` is 0 (no clock)."""
     return _KEY.pack(_WRITTEN, time_ms) if time_ms else b""
 
 
 def written_ms(header: bytes) -> int:
-    """When a header was written; 0 if it does not say."""
+    """Return the time in milliseconds at which a header was written, or 0 if it records none."""
     return int.from_bytes(header[1:ID_END], "big") if header.startswith(_WRITTEN) else 0
 
 
 def bare(header: bytes) -> bytes:
-    """Root and history."""
+    """Strip a header's prefix, leaving the root of the version tree and the history."""
     if header.startswith(_WRITTEN):
         return header[ID_END:]
     return header[len(AT_REST) :] if header.startswith(AT_REST) else header

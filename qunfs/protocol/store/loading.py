@@ -1,4 +1,4 @@
-"""From the rows of one object to what is held of it in memory."""
+"""Load an object from its stored rows into a ``HeldObject``."""
 
 import struct
 from collections.abc import Iterable
@@ -21,11 +21,14 @@ from qunfs.protocol.store.resting import unpack_resting
 from qunfs.protocol.store.version_tree import VersionTree, flattened, record_parent
 
 _BYTES_PER_VERSION: Final = 350
-"""About what the place of a version takes in memory."""
+"""Approximate memory use of one node of a version tree."""
 
 
 def load(rows: Rows, obj: int, in_genesis: bool, all_plain: bool) -> HeldObject:
-    """An object as the rows have it.  Raises ObjectBuried, and MalformedMessage where they are damaged."""
+    """Load an object, or return an empty one if it has no rows.
+
+    Raises ObjectBuried for a tombstone, and MalformedMessage if the rows are damaged.
+    """
     prefix = key_of(STATE, obj)
     name = prefix[1:]
     try:
@@ -43,7 +46,7 @@ def load(rows: Rows, obj: int, in_genesis: bool, all_plain: bool) -> HeldObject:
 
 
 def are_all_plain(rows: Rows) -> bool:
-    """Whether no object lies in one row or is buried, so that one without a header need not be looked for."""
+    """Return whether the store has no compressed objects or tombstones, so that loading can skip those lookups."""
     return all(next(rows.scan(kind, end_of(kind)), None) is None for kind in (PACKED, BURIED))
 
 
@@ -64,7 +67,7 @@ def _from_plain_rows(rows: Rows, obj: int, prefix: bytes, stamped: bytes) -> Hel
 
 
 def _read_versions(tree: VersionTree, records: Iterable[tuple[bytes, bytes]]) -> None:
-    """Give a tree that has its roots the versions of some rows."""
+    """Add the versions in the stored ``records`` to a tree that so far has only its roots."""
     parents: list[tuple[LogicalTimestamp, LogicalTimestamp]] = []
     for key, record in records:
         lt = unpack_timestamp(key, ID_END)
@@ -79,7 +82,7 @@ def _read_versions(tree: VersionTree, records: Iterable[tuple[bytes, bytes]]) ->
 
 
 def _from_one_row(obj: int, prefix: bytes, row: bytes) -> HeldObject:
-    """It is held like one that was never written: its next change writes all of its rows."""
+    """Load a compressed object.  It is treated as never written, so that its next change writes all its rows."""
     wire, state, back, answers = unpack_resting(row)
     history = parse_history_untrusted(wire, obj)
     tree = VersionTree(history.base.src)

@@ -1,12 +1,12 @@
-"""Takes over what the first format in use has stored: rows and log marked ``qunfs 3``.
+"""Migrate rows and log from the first released storage format, ``qunfs 3``.
 
-Histories could be long then, and each COPY had a version of its own, under its own timestamp.  Now a history is a base,
-the newest record that is no barrier, and the newest barrier; and what a COPY renews stands for the version ``src``.  So
-histories are cut down to these three, and where ``src`` is not held under its name the copy's version, which has the
-same content, gets a child without changes by that name.
+In that format, histories could be long, and each COPY had its own version under its own timestamp.  Now a history has
+only a base, the newest record that is not a barrier, and the newest barrier, and a COPY that renews a version refers to
+it as ``src``.  Migration therefore cuts histories down to these three records.  If no version is stored under ``src``,
+it adds one as an unchanged child of the COPY's version, which has the same state.
 
-The same rows and log always become the same, and nothing is written before the store has taken in all of it: whoever is
-stopped on the way begins anew.
+Migration is deterministic, and nothing is written until the store has read everything.  An interrupted migration simply
+starts over.
 """
 
 import struct
@@ -26,11 +26,14 @@ _TWO: Final = _COUNT.pack(2)
 _METHOD_BYTES: Final = 2 + LT_BYTES
 _CONDITION_BYTES: Final = 8 + LT_BYTES
 _ALL_KEPT: Final = KEPT.pack(0xFFFFFFFF)
-"""What was in a long history was never collected, and the log may build on it: the next update collects it."""
+"""Log record header that disables pruning during replay.
+
+Versions in a long history were never pruned, and the log may build on them.  The next update prunes them.
+"""
 
 
 class ReleasedRows:
-    """Rows as the present version would have left them; the first ``apply`` writes all that differs."""
+    """A wrapper that presents ``qunfs 3`` rows in the current format.  The first ``apply`` writes the conversion."""
 
     def __init__(self, rows: Rows, mark_key: bytes, mark: bytes) -> None:
         self._rows = rows
@@ -41,10 +44,11 @@ class ReleasedRows:
         self._keys = sorted(self._converted)
 
     def _convert(self, key: bytes, header: bytes) -> None:
+        """Convert an object's header, and add the versions that its shortened history needs."""
         try:
             history = _shortened(header[LT_BYTES:])
         except (MalformedMessage, struct.error):
-            return  # damaged, which is for the store to say when it needs the object
+            return  # The header is damaged.  The store reports that when it loads the object.
         if history.wire != header[LT_BYTES:]:
             self._converted[key] = header[:LT_BYTES] + history.wire
         for name, record in _stand_ins(history):
@@ -61,7 +65,7 @@ class ReleasedRows:
         there = keys[bisect_left(keys, start) : len(keys) if stop is None else bisect_left(keys, stop)]
         return patched(self._rows.scan(start, stop), 0, [(key, self._converted[key]) for key in there])
 
-    def append(self, record: bytes, waiting: int) -> bool:  # noqa: ARG002 - it would not be told from the old ones
+    def append(self, record: bytes, waiting: int) -> bool:  # noqa: ARG002 - New records would look like old ones.
         return False
 
     def has_room(self, size: int) -> bool:
@@ -75,7 +79,10 @@ class ReleasedRows:
 
 
 def _is_usual(header: bytes) -> bool:
-    """Whether a history is nothing but a METHOD on what is established, as nearly all are: it stays as it is."""
+    """Return whether a header's history is just one METHOD on top of its base, and so needs no conversion.
+
+    Nearly all histories are like that.
+    """
     at = LT_BYTES + _COUNT.size
     if header[LT_BYTES:at] != _TWO:
         return False
@@ -99,7 +106,7 @@ def _converted_record(record: bytes) -> bytes:
 
 
 def _shortened(wire: bytes) -> ReplicaHistory:
-    """What a stored history of any length comes to.  Raises MalformedMessage and struct.error."""
+    """Parse a history of any length, and keep only base, head and barrier.  Raises MalformedMessage or struct.error."""
     at = _COUNT.size
     base, head, barrier = None, None, None
     for _ in range(_COUNT.unpack_from(wire)[0]):
@@ -121,7 +128,7 @@ def _by_time(record: Candidate) -> tuple[int, int, int, bytes]:
 
 
 def _stand_ins(history: ReplicaHistory) -> Iterator[tuple[bytes, bytes]]:
-    """The versions that a history stands for by another name than their copy's: name and record."""
+    """Yield (``src`` timestamp, version record) for each renewal in a history, aliasing the COPY's own version."""
     for record in {history.base: None, history.head: None}:
         if not record.starts_segment:
             yield record.packed_src, pack_record(record.packed_lt, b"", [])

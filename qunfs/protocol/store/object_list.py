@@ -1,4 +1,4 @@
-"""Which objects a store holds, a page at a time, for finding those that no name leads to any more.
+"""List a store's objects page by page, so that tools can find objects that no directory entry refers to.
 
 Listing bypasses the store's cache, so that it does not evict the objects in use.
 """
@@ -17,16 +17,17 @@ from qunfs.protocol.store.layout import BURIED, HEADER, PACKED, STATE, bare, key
 from qunfs.protocol.store.resting import unpack_resting
 
 _VISIBLE: Final = RESERVED_PREFIX[:-1] + bytes((RESERVED_PREFIX[-1] + 1,))
-"""Where the keys begin that methods see."""
+"""The lowest key that methods can see."""
 _NOTHING: Final[dict[bytes, bytes | None]] = {}
 
 
 def page(
     rows: Rows, waiting: Mapping[int, HeldObject], damaged: Container[int], after: int, most: int
 ) -> tuple[list[Listed], bool]:
-    """Objects with the next higher ids, and whether there are more; damaged ones are left out.
+    """List up to ``most`` undamaged objects with ids above ``after``, and return whether more follow.
 
-    They lie in the rows or wait to be written.  Raises StorageError, of which ObjectDamaged names one more.
+    The list covers both the stored rows and the unwritten objects in ``waiting``.  Raises StorageError, in particular
+    ObjectDamaged for an object that is newly found to be damaged.
     """
     headers, packed = _next(rows, HEADER, damaged, after, most), _next(rows, PACKED, damaged, after, most)
     ids = sorted({*headers, *packed, *[obj for obj in waiting if obj > after]})
@@ -51,10 +52,10 @@ def page_of_histories(
     most: int,
     buried: Collection[int] = (),
 ) -> tuple[list[tuple[int, bytes]], bool]:
-    """The histories of the objects with the next higher ids, packed, and whether there are more.
+    """Return up to ``most`` (id, serialized history) pairs with ids above ``after``, and whether more follow.
 
-    A damaged one has no bytes, also if all its rows are gone: it must not pass for one that nobody has ever made.
-    ``buried`` are those whose tombstones wait to be written.
+    A damaged object is listed with an empty history even if all its rows are gone, so that it is not mistaken for an
+    object that never existed.  ``buried`` has the objects whose tombstones are not yet written.
     """
     packed = dict(rows_after(rows, PACKED, after, most + 1))
     found = {obj: bare(header)[LT_BYTES:] for obj, header in rows_after(rows, HEADER, after, most + 1)}
@@ -67,6 +68,7 @@ def page_of_histories(
 
 
 def _next(rows: Rows, kind: bytes, left_out: Container[int], after: int, most: int) -> dict[int, bytes]:
+    """Return the values of the next ``most + 1`` rows of a kind by object id, skipping the ids in ``left_out``."""
     found: dict[int, bytes] = {}
     for obj, value in rows_after(rows, kind, after, 1 << 62):
         if obj not in left_out:
@@ -95,4 +97,5 @@ def _resting(obj: int, row: bytes) -> Listed:
 
 
 def _is_present(rows: Rows, prefix: bytes, under: Mapping[bytes, bytes | None]) -> bool:
+    """Return whether a state has any row that methods can see."""
     return next(Overlay(rows, prefix, under).scan(_VISIBLE), None) is not None

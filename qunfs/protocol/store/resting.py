@@ -1,8 +1,10 @@
-"""An object at rest: its history, the head's state and the way back to the base's, deflated together in one row.
+"""The compressed single-row format of an idle ("resting") object.
 
-They repeat each other's timestamps and attributes, so that together they take a fraction.  An answer is kept only where
-it ends one of the values, as in the duplicate cache.  The bytes are each replica's own affair: nothing that leaves it
-is made from them.
+The row has the history, the head's state, and the changes that lead back to the base's state.  These repeat each
+other's timestamps and attributes, so they deflate well together.  An answer is kept only if it is a suffix of one of
+the values, as it is in the duplicate-request cache.
+
+The compressed bytes may differ between replicas: nothing that a replica sends depends on them.
 """
 
 import zlib
@@ -13,40 +15,44 @@ import msgpack
 from qunfs.protocol.model.errors import MalformedMessage
 
 ROW_BYTES_MAX: Final = 2000
-"""A longer value takes whole pages of its own."""
+"""Maximum size of a compressed row.  A longer value would occupy whole database pages of its own."""
 PLAIN_BYTES_MAX: Final = 16 * 1024
-"""More is not worth trying, and would weigh on the cache."""
+"""Maximum uncompressed size.  Larger objects are unlikely to fit into a row, and would burden the cache."""
 _RAW: Final = -13
-"""Deflate without a frame, and with a small window: to set up a large one takes longer than the work."""
+"""The zlib ``wbits`` for raw deflate with a small window.  Setting up a large window takes longer than compressing."""
 _MEMORY_LEVEL: Final = 5
 _DICTIONARY: Final = bytes.fromhex(
-    "c4020074c403646972 c40161c44102000001ed00000002000003e8000003e8 0000000000001000"  # a directory
-    "01000001b400000001000003e8000003e800000000"  # a user's file
-    "9300c09193cf c17292c4759300c09193cf 9300cf 9192cf 9192c40161c45101000001a400000001"  # an answer
-    "c402006cc4108000000001 0000000000000001 c4020074c40461747472"  # mark and type
-    "c40161c45101000001a400000001 000000000000000000000000000000"  # attributes
-    "c416006400000001 c4ed00000000000000fff3 c0c40161c44101000001a400000001"  # an entry, and the way back
+    "c4020074c403646972 c40161c44102000001ed00000002000003e8000003e8 0000000000001000"  # A directory.
+    "01000001b400000001000003e8000003e800000000"  # A user's file.
+    "9300c09193cf c17292c4759300c09193cf 9300cf 9192cf 9192c40161c45101000001a400000001"  # An answer.
+    "c402006cc4108000000001 0000000000000001 c4020074c40461747472"  # Lease mark and type.
+    "c40161c45101000001a400000001 000000000000000000000000000000"  # Attributes.
+    # An entry, and the changes back to the base.
+    "c416006400000001 c4ed00000000000000fff3 c0c40161c44101000001a400000001"
     "000000000000000000000000000000000000000000000000"
-    "00020102 00000000000000010000000001 "  # a history of two updates, the first of which made the object
+    "00020102 00000000000000010000000001 "  # A history of two updates, the first of which created the object.
     "000000000000000000000000000000000000000000000000000000000000000000000000000000000000000000"
     "0101 00000000000000020000000001"
 )
-"""Bytes that most rows have, which saves a sixth.  Part of the format: no row can be read with another."""
+"""Preset deflate dictionary of bytes that most rows contain.  It saves a sixth of the size.
+
+It is part of the storage format: stored rows cannot be read with a different dictionary.
+"""
 
 
 class Resting(NamedTuple):
-    """All that is kept."""
+    """The uncompressed contents of an idle object's row."""
 
     history: bytes
     state: dict[bytes, bytes]
     back: dict[bytes, bytes | None]
-    """What the base's state differs in; nothing if that is the initial one."""
+    """The changes from the head's state back to the base's.  Empty if the base is the initial version."""
     answers: list[bytes]
-    """Of the head and of the base."""
+    """The answers of the updates that created the head and the base, in this order."""
 
 
 def pack_resting(resting: Resting) -> bytes | None:
-    """The row, unless it would be too long."""
+    """Compress an object into one row, or return None if it is too large."""
     values = [*resting.state.values(), *resting.back.values()]
     places: list[int] = []
     for answer in resting.answers:
@@ -60,7 +66,7 @@ def pack_resting(resting: Resting) -> bytes | None:
 
 
 def unpack_resting(row: bytes) -> Resting:
-    """What a row holds.  Raises MalformedMessage."""
+    """Decompress the row of an idle object.  Raises MalformedMessage."""
     try:
         plain = zlib.decompressobj(_RAW, _DICTIONARY).decompress(row, PLAIN_BYTES_MAX)
         history, state, back, (head_at, head_length, base_at, base_length) = msgpack.unpackb(plain)
@@ -75,7 +81,7 @@ def unpack_resting(row: bytes) -> Resting:
 
 
 def _place_of(answer: bytes, values: list[bytes | None]) -> list[int]:
-    """Which value ends with an answer, and its length; that is 0 if none does."""
+    """Return the index of a value that ends with ``answer`` and the answer's length, or [0, 0] if there is none."""
     for at, value in enumerate(values):
         if answer and value is not None and value.endswith(answer):
             return [at, len(answer)]

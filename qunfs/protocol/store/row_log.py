@@ -10,17 +10,20 @@ from qunfs.protocol.model.packing import pack
 OBJECTS_MAX: Final = 16_384
 BYTES_MAX: Final = 32 << 20
 OBJECT_BYTES_MAX: Final = 2 << 20
-"""The limit for one object.  It also bounds the size of a reply and the time to compute it."""
+"""Maximum size of one object's log.  It also bounds the size of a reply and the time to compute it."""
 _STEP_BYTES: Final = 256
-"""The memory overhead of one step."""
+"""Memory overhead of one log entry."""
 
 
 class RowLog:
-    """A bounded in-memory log of the objects that a client has asked about.  Versions are packed timestamps."""
+    """A bounded in-memory log of row changes, kept only for objects that a client has requested differences of.
+
+    Versions are given as packed timestamps.
+    """
 
     def __init__(self) -> None:
         self.watched: Final[dict[int, deque[tuple[bytes, bytes, bytes]]]] = {}
-        """Each object's steps (old version, new version, changes).  The least recently requested object is first."""
+        """Map from object to its log of (old version, new version, changes), least recently requested object first."""
         self._sizes: Final[dict[int, int]] = {}
         self._size = 0
 

@@ -1,10 +1,11 @@
-"""The versions of one object as a tree, and the record that each is stored as.
+"""The tree of one object's versions, and the stored record of each version.
 
-A version's record holds its parent, its answer and its *changes*: for every key in which the two states differ, the
-value in the parent and the value in the version.  They can be walked both ways, so that any version is reached from
-any other along the tree.  The root's changes mean nothing: its parent is not held.
+A version's record holds its parent, the answer of the update that created it, and its *changes*: the old and new value
+of every key that differs from the parent.  Changes can be applied in both directions, so any version can be reached
+from any other along the tree.  The root's changes are meaningless, because its parent is no longer stored.
 
-An answer that ends one of the new values, as in the duplicate cache, is not stored again: the record names that value.
+If the answer is a suffix of one of the new values, as it is in the duplicate-request cache, the record refers to that
+value and does not store the answer twice.
 """
 
 from bisect import bisect_left, insort
@@ -20,18 +21,18 @@ from qunfs.protocol.store.interface import Changes, FlatChanges
 _LENGTH: Final = Struct(">I")
 _ANSWER: Final = LT_BYTES + _LENGTH.size
 _ELSEWHERE: Final = 1 << 31
-"""Added to the length of an answer of which the record has only the place in its changes."""
+"""Flag in a record's answer length, set if the record has a reference into its changes in place of the answer."""
 _REFERENCE: Final = Struct(">II")
 _REFERENCE_BYTES: Final = _REFERENCE.size
 _pack: Final = msgpack.Packer().pack
 _pack_length: Final = _LENGTH.pack
 _pack_reference: Final = _REFERENCE.pack
 HEAVY_BYTES: Final = 16 * 1024
-"""Records whose changes are longer than this are cut down when these stop meaning anything."""
+"""Size of changes above which a record is rewritten without them once its version becomes the root."""
 
 
 def compose(first: Changes, second: Changes) -> Changes:
-    """Both changes one after the other, less what the second one takes back."""
+    """Return the net effect of applying ``first`` and then ``second``, omitting keys that end up unchanged."""
     both = dict(first)
     for key, (before, after) in second.items():
         before = first[key][0] if key in first else before
@@ -43,12 +44,12 @@ def compose(first: Changes, second: Changes) -> Changes:
 
 
 def inverse(changes: Changes) -> Changes:
-    """The way back."""
+    """Return the changes that undo ``changes``."""
     return {key: (after, before) for key, (before, after) in changes.items()}
 
 
 def flattened(changes: Changes) -> FlatChanges:
-    """Changes as one flat list: key, before, after, key ..."""
+    """Convert changes to one flat list: key, old value, new value, key, and so on."""
     flat: FlatChanges = []
     for key, (before, after) in changes.items():
         flat += (key, before, after)
@@ -56,7 +57,7 @@ def flattened(changes: Changes) -> FlatChanges:
 
 
 def pack_record(parent: bytes, answer: bytes, changes: FlatChanges) -> bytes:
-    """A version's stored form; the parent as packed timestamp."""
+    """Serialize a version's record.  ``parent`` is the parent's packed timestamp."""
     length = len(answer)
     if length > _REFERENCE_BYTES:
         for at in range(len(changes) - 1, 0, -3):
@@ -67,12 +68,12 @@ def pack_record(parent: bytes, answer: bytes, changes: FlatChanges) -> bytes:
 
 
 def record_parent(record: bytes) -> LogicalTimestamp:
-    """The parent of a stored version."""
+    """Return the parent's timestamp from a version's record."""
     return unpack_timestamp(record)
 
 
 def record_answer(record: bytes) -> bytes:
-    """The answer of a stored version."""
+    """Return the update's answer from a version's record."""
     length: int = _LENGTH.unpack_from(record, LT_BYTES)[0]
     if length < _ELSEWHERE:
         return record[_ANSWER : _ANSWER + length]
@@ -81,7 +82,7 @@ def record_answer(record: bytes) -> bytes:
 
 
 def record_changes(record: bytes) -> Changes:
-    """The changes of a stored version."""
+    """Return the changes against the parent from a version's record."""
     flat = iter(msgpack.unpackb(record[_changes_start(record) :]))
     return {key: (before, after) for key, before, after in zip(flat, flat, flat, strict=True)}
 
@@ -92,7 +93,7 @@ def _changes_start(record: bytes) -> int:
 
 
 class Version:
-    """One version's place in the tree, and its record as long as no row holds that."""
+    """A node in an object's version tree.  It also holds the version's record until that is written."""
 
     __slots__ = ("children", "heavy", "lt", "parent", "record", "size", "stored", "wire")
 
@@ -100,26 +101,26 @@ class Version:
         self.lt: Final = lt
         self.wire: Final = pack_timestamp(lt)
         self.record: bytes | None = None
-        """Its record, while that waits to be stored."""
+        """The serialized record while it is unwritten, and otherwise None."""
         self.stored = False
-        """Whether a row holds a record of it, this one or an older one."""
+        """True if a record of this version is stored, even an outdated one."""
         self.parent = parent
-        """None at the root."""
+        """The parent version, or None for a root."""
         self.children: tuple[Version, ...] = ()
         self.size = 0
-        """The length of its record."""
+        """Length of the version's record in bytes."""
         self.heavy = False
-        """Whether its record is so long that it is worth cutting down when its changes mean nothing any more."""
+        """True if the record's changes are large enough to be worth stripping when the version becomes the root."""
 
     def ancestry(self) -> "Iterator[Version]":
-        """This version, its parent and so on to the root."""
+        """Yield this version, its parent, and so on up to the root."""
         version: Version | None = self
         while version is not None:
             yield version
             version = version.parent
 
     def top(self) -> "Version":
-        """The root that it descends from."""
+        """Return the root that this version descends from."""
         version = self
         while version.parent is not None:
             version = version.parent
@@ -127,9 +128,10 @@ class Version:
 
 
 class VersionTree:
-    """The versions of one object; ``held`` has their timestamps in ascending order.
+    """The versions of one object.  ``held`` lists their timestamps in ascending order.
 
-    Those of its other grounds are trees of their own beside it (:mod:`qunfs.protocol.store.large_states`).
+    Each additional state area of the object has its own root besides ``root``
+    (:mod:`qunfs.protocol.store.large_states`).
     """
 
     __slots__ = ("held", "root", "size", "versions")
@@ -139,17 +141,20 @@ class VersionTree:
         self.versions: dict[LogicalTimestamp, Version] = {root: self.root}
         self.held: list[LogicalTimestamp] = [root]
         self.size = 0
-        """The length of all records."""
+        """Total length of all version records in bytes."""
 
     def weigh(self, version: Version, record: bytes) -> None:
-        """Note what a version's record is like.  It goes by nothing else, so that an object is the same when read."""
+        """Update the size accounting for a version's record.
+
+        It depends only on the record, so that an object has the same sizes after it is reloaded.
+        """
         size = len(record)
         self.size += size - version.size
         version.size = size
         version.heavy = size > HEAVY_BYTES and size - _changes_start(record) > HEAVY_BYTES
 
     def add(self, lt: LogicalTimestamp, parent: Version) -> Version:
-        """A new leaf."""
+        """Add and return a new leaf under ``parent``."""
         version = self.versions[lt] = Version(lt, parent)
         parent.children += (version,)
         if lt > self.held[-1]:
@@ -159,13 +164,13 @@ class VersionTree:
         return version
 
     def add_root(self, lt: LogicalTimestamp) -> Version:
-        """A version that no other leads to, beside the root."""
+        """Add and return a version without a parent, as an additional root."""
         version = self.versions[lt] = Version(lt)
         insort(self.held, lt)
         return version
 
     def move(self, version: Version, parent: Version | None) -> None:
-        """Hang a version and what descends from it elsewhere; None makes it the root."""
+        """Move a version and its descendants under another parent, or make it the root if ``parent`` is None."""
         self._detach(version)
         version.parent = parent
         if parent is None:
@@ -174,7 +179,7 @@ class VersionTree:
             parent.children += (version,)
 
     def shift_root(self, heir: Version) -> None:
-        """Forget the root; its only child takes its place."""
+        """Remove the root, and make its only child ``heir`` the new root."""
         old = self.root
         heir.parent = None
         self.root = heir
@@ -183,13 +188,13 @@ class VersionTree:
         del held[0 if held[0] == old.lt else bisect_left(held, old.lt)]
 
     def remove(self, version: Version) -> None:
-        """Forget a version that has no children any more."""
+        """Remove a version that has no children left."""
         self._detach(version)
         del self.versions[version.lt]
         del self.held[bisect_left(self.held, version.lt)]
 
     def dissolve(self) -> None:
-        """It is of no use any more: without cycles it is freed at once, and not by a long search for garbage."""
+        """Break the reference cycles of an unused tree, so that it is freed at once without the garbage collector."""
         for version in self.versions.values():
             version.children = ()
 
@@ -199,7 +204,7 @@ class VersionTree:
 
 
 def path(start: Version, end: Version) -> tuple[list[Version], list[Version]]:
-    """The versions to undo, then those to redo, on the way from one version of a tree to another."""
+    """Return the versions to undo and the versions to redo to get from ``start`` to ``end`` in one tree."""
     up = list(start.ancestry())
     above = set(up)
     down: list[Version] = []

@@ -1,19 +1,21 @@
-"""The versioned store: every object version that a replica holds, in one ordered map of bytes with a log in front.
+"""The versioned store, which keeps all of a replica's object versions in one ordered map with a write-ahead log.
 
-The rows of an object's *head*, the version that the next operation most likely builds on, lie there as they are.  The
-other versions form a tree with it (:mod:`version_tree`), of which each is stored as its changes against its parent.
-:mod:`layout` says where.
+An object's *head* is the version that the next operation most likely builds on, and its state is stored in full.  The
+other versions form a tree with it (:mod:`version_tree`), and each is stored as its changes against its parent.
+:mod:`layout` lists the keys.
 
-An update of the head therefore costs what it changes, whatever the object's size, and so does going back to a version
-nearby.  A version whose record is in the history is never collected; of the others the oldest go when there are too
-many.  The initial version is the object's genesis rows: it can always be opened, in the tree or not.  A version too
-large to be written at once lies in an area of its own (:mod:`large_states`).
+The cost of updating the head, or of opening a nearby version, therefore depends on the size of the changes and not on
+the size of the object.  A version that the history refers to is never pruned; the others are pruned oldest first when
+there are too many.  The initial version consists of the object's genesis rows, and can always be opened, even if it has
+left the tree.  A version that is too large to write at once gets its own area (:mod:`large_states`).
 
-What becomes durable with a commit are not rows but the *calls* that changed something (``add_version``,
-``set_history``, ``bury``), as one record of the log.  What they do to the rows waits in memory (:mod:`held_object`) and
-is worked out at the next checkpoint only, once for whatever has changed often.  A store that finds records makes the
-same calls again; they do the same, for they depend on nothing but the rows, the calls before and the number of versions
-kept, which the record says.  Any change to what a call does to the rows needs a new log format.
+A commit does not write rows.  It appends one log record with the *calls* that changed the store (``add_version``,
+``set_history``, ``bury``).  Their effect on the rows stays in memory (:mod:`held_object`) until the next checkpoint, so
+a row that changes often is written only once.
+
+On recovery the store replays the logged calls.  Replay is deterministic, because a call depends only on the rows, the
+earlier calls, and the limit on old versions, which is logged too.  Any change to a call's effect on the rows needs a
+new log format.
 """
 
 import struct
@@ -92,18 +94,18 @@ from qunfs.protocol.store.version_tree import (
 
 FORMAT: Final = b"qunfs 6 "
 _FORMAT_5: Final = b"qunfs 5 "
-"""It is good as it is.  Its programs would take a record on nine objects for damage."""
+"""An older format that needs no conversion.  Releases that use it would mistake a record on nine objects for damage."""
 _FORMAT_4: Final = b"qunfs 4 "
-"""Its rows are good as they are; its log was written with no bound on the bytes of old versions."""
+"""An older format whose rows need no conversion.  Its log was written without a byte limit on old versions."""
 _GENESIS_DIGEST_BYTES: Final = 16
 _META: Final = b"m"
 _NOTE: Final = b"n"
 _FETCHED_MAX: Final = 256
-"""Versions of which it is noted that others are fetching them."""
+"""Maximum number of versions that are tracked as being fetched by peers."""
 _FETCHED_FOR: Final = 10_000
-"""For how many commits such a note lasts: some seconds under load."""
+"""Number of commits for which a version counts as being fetched after a request.  That is a few seconds under load."""
 _UNNEEDED_GROUNDS_MAX: Final = 1
-"""How many states that were fetched, and that no history stands on, an object keeps apart beside the newest."""
+"""Number of fetched large states that an object keeps, besides the newest, although its history does not use them."""
 _ZERO_KIND: Final = Kind.ZERO
 _pack_length: Final = LENGTH.pack
 _pack_kept: Final = KEPT.pack
@@ -111,9 +113,9 @@ _pack_kept: Final = KEPT.pack
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class VersionStore(Forgetting):
-    """A :class:`StoreView` on rows that may hold a store already.
+    """The implementation of :class:`StoreView`.  It creates a new store in ``rows``, or recovers the one found there.
 
-    Raises StorageError when the rows were made for another genesis or by another release.
+    Raises StorageError if the rows were written for a different initial state (genesis) or in an unknown format.
     """
 
     def __init__(
@@ -123,16 +125,16 @@ class VersionStore(Forgetting):
         self._change_log = ChangeLog(ID_BYTES)
         self._row_log = RowLog()
         self.time_ms = 0
-        """What the next checkpoint notes as the time of the changes that it writes."""
+        """The time that the next checkpoint records in the headers of changed objects."""
         self._fetched: dict[tuple[int, LogicalTimestamp], int] = {}
-        """Objects and the versions of theirs that others fetch part by part, and at which commit they last did."""
+        """Map from each (object, version) that peers are fetching in chunks to the commit count at the last request."""
         self._commits = 0
         self._calls: list[bytes] = []
-        """What was called since the last commit, as the log has it."""
+        """The calls since the last commit, serialized for the log."""
         self._notes: dict[bytes, bytes] = {}
-        """Those that the rows do not have yet."""
+        """The metadata values from :meth:`set_note` that are not yet written."""
         self._notes_wait = True
-        """Whether they need not be durable yet."""
+        """True while none of the unwritten metadata values has to be durable yet."""
         initial = list(self._genesis.scan(b""))
         digest = blake2b(msgpack.packb(initial), digest_size=_GENESIS_DIGEST_BYTES).digest()
         expected = FORMAT + digest
@@ -157,7 +159,7 @@ class VersionStore(Forgetting):
             self.checkpoint()
 
     def _replay(self) -> None:
-        """Make the calls again that an earlier process made last."""
+        """Replay the calls that an earlier process logged after its last checkpoint.  Raises DataLost on failure."""
         kept_max = self._kept_max
         try:
             for record in self._rows.recovered():
@@ -169,6 +171,7 @@ class VersionStore(Forgetting):
         self._kept_max = kept_max
 
     def _calls_again(self, record: bytes) -> None:
+        """Replay the calls in one log record."""
         self._kept_max = KEPT.unpack_from(record)[0]
         for obj, lt, entry, buries in calls_in(record):
             if buries:
@@ -181,12 +184,13 @@ class VersionStore(Forgetting):
                     self._add_again(obj, unpack_timestamp(lt), entry)
                 else:
                     VersionStore.set_history(self, obj, parse_history_untrusted(entry, obj))
-            except VersionMissing:  # it was there when the log was written
+            except VersionMissing:  # The version existed when the log was written, so data has been lost.
                 self._damage(obj)
             except ObjectDamaged:
                 pass
 
     def _add_again(self, obj: int, lt: LogicalTimestamp, record: bytes) -> None:
+        """Replay an ``add_version`` call from the version's logged record."""
         known = self._known.get(obj) or self._load(obj, making=True)
         if lt not in known.tree.versions:
             origin = self._find(known, record_parent(record))
@@ -213,9 +217,10 @@ class VersionStore(Forgetting):
         if known is None:
             known = self._load(obj)
         else:
-            known.used = True  # here only: no request is served without opening its objects
+            known.used = True  # Setting it here is enough, because every request opens its objects.
         head = known.head
-        if lt == head.lt and head.parent is not None:  # the usual case, and not the initial version
+        # Usual case: the head, unless it is the root, which may be the initial version.
+        if lt == head.lt and head.parent is not None:
             if not known.stored:
                 return Overlay(NO_ROWS, known.prefix, known.rows, head, known.keys)
             if known.memo is None and known.dirty:
@@ -293,6 +298,7 @@ class VersionStore(Forgetting):
         redo: Difference,
         answer: bytes,
     ) -> None:
+        """Add a version as a child of ``origin``, log the call, and prune surplus versions."""
         tree = known.tree
         version = tree.add(lt, origin)
         self._waiting += known.record(version, origin.wire, answer, changes)
@@ -301,11 +307,11 @@ class VersionStore(Forgetting):
         assert record is not None
         self._calls += (known.record_prefix, version.wire, _pack_length(len(record)), record)
         self._count_in(known, version)
-        if len(tree.held) - known.recorded > self._kept_max + 1:  # the one just added does not count
+        if len(tree.held) - known.recorded > self._kept_max + 1:  # The version just added does not count.
             self._collect(known, version)
 
     def _count_in(self, known: HeldObject, version: Version) -> None:
-        """Note that there is one more version, whose record waits."""
+        """Account for a newly added version, whose record is not yet written."""
         if known.gone and version.wire in known.gone:
             known.gone.remove(version.wire)
             version.stored = True
@@ -315,9 +321,10 @@ class VersionStore(Forgetting):
             self._mark_dirty(known)
 
     def _against_held(self, known: HeldObject, parent: LogicalTimestamp, redo: Difference) -> tuple[Version, Changes]:
-        """A version of the tree and the changes against it that are ``redo`` against the parent.
+        """Return a version in the tree, and the changes against it that yield ``parent`` changed by ``redo``.
 
-        Raises VersionMissing, and LocalError for a key that no state can hold.
+        That version is the parent itself, or the head if the parent is the initial version and has left the tree.
+        Raises VersionMissing, or LocalError for a key that is empty or too long.
         """
         old = self._open(known, parent)
         changes: Changes = {}
@@ -330,7 +337,7 @@ class VersionStore(Forgetting):
         origin = known.tree.versions.get(parent)
         if origin is not None:
             return origin, changes
-        # made from the initial version, which has left the tree
+        # The parent is the initial version, which has left the tree, so express the new state against the head.
         for key, (_, value) in changes.items():
             if value is None:
                 old.delete(key)
@@ -353,7 +360,7 @@ class VersionStore(Forgetting):
             self._follow_head(known, old)
         root = tree.root
         if root.lt == ZERO_TIMESTAMP and history.base.kind is not _ZERO_KIND:
-            self._drop(known, root)  # it can be opened without
+            self._drop(known, root)  # The initial version can be opened without being in the tree.
         for ground in known.apart:
             if ground.at.lt < history.base.src and not self._is_needed(known, ground):
                 self._leave(known, ground)
@@ -398,7 +405,7 @@ class VersionStore(Forgetting):
         return part, False
 
     def _note_fetched(self, obj: int, target: LogicalTimestamp, has_more: bool) -> None:
-        """Somebody has had a part of a version: while there is more, versions are kept for longer."""
+        """Record that a peer has fetched a chunk of a version.  While chunks remain, more old versions are kept."""
         self._fetched.pop((obj, target), None)
         if has_more:
             self._fetched[obj, target] = self._commits
@@ -406,14 +413,15 @@ class VersionStore(Forgetting):
                 del self._fetched[next(iter(self._fetched))]
 
     def _choose_kept(self) -> None:
-        """How many versions to keep from the next call on: the log has it, so that the same calls leave the same."""
+        """Choose how many old versions to keep from the next call on.  It is logged, so replay prunes the same."""
         self._commits += 1
         while self._fetched and next(iter(self._fetched.values())) < self._commits - _FETCHED_FOR:
-            del self._fetched[next(iter(self._fetched))]  # nobody has asked on
+            del self._fetched[next(iter(self._fetched))]  # The peer has stopped requesting chunks.
         limits = self._limits
         self._kept_max = limits.versions_kept_for_others if self._fetched else limits.versions_kept_per_object
 
     def _are_apart(self, known: HeldObject, one: LogicalTimestamp, other: LogicalTimestamp) -> bool:
+        """Return whether two versions are based on different state areas, so that no path in the tree joins them."""
         return self._find(known, one).top() is not self._find(known, other).top()
 
     def take_over(self, obj: int, history: ReplicaHistory) -> None:
@@ -465,7 +473,10 @@ class VersionStore(Forgetting):
         return obj in self._buried or self._rows.get(key_of(BURIED, obj)) is not None
 
     def awake(self, after: int, most: int) -> tuple[list[tuple[int, int]], int | None]:
-        """Of the next headers, the objects that do not rest and when each was written; the last id, None at the end."""
+        """Scan up to ``most`` headers above id ``after`` for objects that are not compacted.
+
+        Return their (id, time of last write in ms) pairs, and the id at which to continue, or None at the end.
+        """
         headers = list(rows_after(self._rows, HEADER, after, most))
         found = [(obj, written_ms(header)) for obj, header in headers if not header.startswith(AT_REST)]
         return found, headers[-1][0] if len(headers) == most else None
@@ -477,7 +488,10 @@ class VersionStore(Forgetting):
         self.flush()
 
     def rest_soon(self, obj: int) -> None:
-        """Have an object rest with the next checkpoint, unless it has changed since the last or is used until then."""
+        """Schedule an object for pruning and compaction at the next checkpoint.
+
+        Nothing happens if the object has changed since the last checkpoint, or is used before the next one.
+        """
         if obj in self._dirty or obj in self._rested:
             return
         try:
@@ -488,15 +502,15 @@ class VersionStore(Forgetting):
             self._rested[obj] = self._rest(known)
         except ObjectDamaged:
             return
-        if has_grounds:  # what it has given up cannot be had back
+        if has_grounds:  # Dropping state areas cannot be undone, so this compaction must not be cancelled.
             self.checkpoint()
 
     def about_to_rest(self) -> int:
-        """How many objects rest with the next checkpoint."""
+        """Return the number of objects that the next checkpoint will compact."""
         return len(self._rested)
 
     def has_leftovers(self) -> bool:
-        """Whether there are rows of no use, of which each checkpoint clears some away."""
+        """Return whether abandoned rows remain.  Each checkpoint deletes some of them."""
         return self._areas.has_useless()
 
     def commit(self) -> None:
@@ -505,6 +519,7 @@ class VersionStore(Forgetting):
             self._choose_kept()
 
     def _write(self) -> None:
+        """Append the pending calls to the log, or write a checkpoint if one is required or due."""
         if self._areas.urgent or self._unmarked or not self._notes_wait:
             self.checkpoint()
         elif not self._calls:
@@ -515,12 +530,12 @@ class VersionStore(Forgetting):
             self.checkpoint()
 
     def flush(self) -> None:
-        """A checkpoint, if there is anything to write."""
+        """Write a checkpoint if there is anything to write."""
         if self._dirty or self._buried or self._rested or self._unmarked or self._areas.urgent or not self._notes_wait:
             self.checkpoint()
 
     def checkpoint(self) -> None:
-        """Make everything so far durable, in the rows; the log may begin anew.  Raises StorageError."""
+        """Write all changes so far to the rows durably, so that the log can start over.  Raises StorageError."""
         self._checkpoint([])
 
     def _checkpoint(self, headers: list[Row], is_first: bool = False) -> None:
@@ -548,7 +563,7 @@ class VersionStore(Forgetting):
             others = [*headers, *states, *records]
             self._rows.apply([*others, *self._areas.take_rows(self._rows, len(others))])
         except StorageError:
-            self._known.clear()  # what is held there has not been written, and is not to be believed
+            self._known.clear()  # The cache has changes that were not written, so it can no longer be trusted.
             self._eviction_queue.clear()
             raise
         self._calls = []
@@ -558,7 +573,7 @@ class VersionStore(Forgetting):
 def _new_values(
     differences: Iterator[tuple[bytes, bytes | None, bytes | None]],
 ) -> Iterator[tuple[bytes, bytes | None]]:
-    """Key and value after; no generator expression, which compiled code would work out to the end at once."""
+    """Yield (key, new value) lazily.  Compiled code would evaluate a generator expression eagerly."""
     for key, _, value in differences:
         yield key, value
 
