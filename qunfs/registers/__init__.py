@@ -1,5 +1,12 @@
 """Byzantine quorum registers (Martin, Alvisi and Dahlin, *Small Byzantine Quorum Systems*, DSN 2002).
 
-Pure, like :mod:`qunfs.protocol`: no I/O, no clock, no randomness.  ``variants`` has all that differs between the
-protocols; docs/internals/registers.md derives it.  Programs use :func:`qunfs.open_registers`.
+A register is a named value that can only be read and written, so it needs fewer servers than a Query/Update object.
+Programs use :func:`qunfs.open_registers`.  Like :mod:`qunfs.protocol`, this package uses no I/O, clock or randomness.
+
+* :mod:`.variants`: ``Variant``, the server counts and quorum sizes of the six protocols.  Read this first.
+* :mod:`.client`: ``RegisterClient``, which uses :mod:`.rounds`, :mod:`.choosing` and :mod:`.channels`.
+* :mod:`.server`: ``RegisterServer``, which stores its registers in a :mod:`.table`.
+* :mod:`.records`, :mod:`.messages`, :mod:`.limits`: the data formats and limits.
+
+docs/internals/registers.md derives the quorum sizes.
 """

@@ -1,8 +1,8 @@
-"""Reliable channels over connections that break: a write is kept, and sent again, until every server has it.
+"""Reliable channels over unreliable connections: keep each write and resend it until every server has acknowledged it.
 
-Of each register only the newest write is kept, since a server would drop the others.  A faulty server may never
-acknowledge anything, and cannot be told from a slow one: that is why these channels, unlike the U- protocols, cannot
-promise both finite memory and progress.  They keep to the memory.
+Only the newest write of each register is kept, because a server would discard the older ones.  A faulty server may
+never acknowledge anything, and is indistinguishable from a slow one.  Unlike the U- variants, these channels therefore
+cannot guarantee both bounded memory and progress.  They bound the memory, and refuse writes when the backlog is full.
 """
 
 import math
@@ -18,7 +18,7 @@ from qunfs.registers.table import cost
 
 
 class _Write:
-    """A write that some servers have not acknowledged."""
+    """A write that the servers in the bitmap ``lacking`` have not yet acknowledged."""
 
     def __init__(self, number: int, key: bytes, record: bytes, lacking: int) -> None:
         self.number: Final = number
@@ -28,23 +28,24 @@ class _Write:
 
 
 class _Channel:
-    """The numbers of the writes for one server."""
+    """The queued and in-flight writes for one server, identified by their request numbers."""
 
     def __init__(self) -> None:
         self.queued: Final[OrderedDict[int, None]] = OrderedDict()
         self.sent: Final[dict[int, bytes]] = {}
-        """With the key of each."""
+        """Map from the number of each in-flight write to its register's key."""
         self.owed_from: Final[dict[bytes, int]] = {}
-        """By key the number from which on the server may lack writes."""
+        """Map from register key to the lowest write number that the server may still lack."""
         self.resend_at = math.inf
         self.resend_wait = RESEND_FIRST_S
 
     def is_owed(self, last: int) -> bool:
+        """Return whether the server may lack a write whose number is at most ``last``."""
         return any(number <= last for number in self.owed_from.values())
 
 
 class ReliableChannels:
-    """One channel to each of n servers; what is to be sent is added to ``outgoing``."""
+    """One reliable channel to each of n servers.  Messages to send are appended to ``outgoing``."""
 
     def __init__(self, n: int, outgoing: list[tuple[int, bytes]], backlog_bytes_max: int) -> None:
         self._outgoing, self._backlog_bytes_max = outgoing, backlog_bytes_max
@@ -53,19 +54,19 @@ class ReliableChannels:
         self._by_number: Final[dict[int, _Write]] = {}
         self._backlog_bytes = 0
         self.last = 0
-        """The number of the newest write."""
+        """The request number of the newest write."""
 
     def under_way(self, key: bytes) -> bytes:
-        """The record that is being delivered to a register, if there is one."""
+        """Return the record that is still being delivered for a register, or NEVER_WRITTEN if there is none."""
         write = self._by_key.get(key)
         return NEVER_WRITTEN if write is None else write.record
 
     def lacking(self, last: int) -> list[int]:
-        """The servers that have not acknowledged all writes up to the one with this number."""
+        """Return the servers that have not acknowledged all writes up to the number ``last``."""
         return [server for server, channel in enumerate(self._channels) if channel.is_owed(last)]
 
     def send(self, number: int, key: bytes, record: bytes, now: float) -> None:
-        """Have a record reach all servers.  Raises OperationRefused, and sends nothing, when it cannot be kept."""
+        """Queue a record for all servers.  Raises OperationRefused, and sends nothing, if the backlog is full."""
         older = self._by_key.get(key)
         if older is not None and _is_superseded(record, older.record):
             return
@@ -81,7 +82,7 @@ class ReliableChannels:
             self._fill_window(server, now)
 
     def acknowledged(self, server: int, number: int, now: float) -> None:
-        """A server has a write, or a newer one."""
+        """Handle a server's acknowledgement that it has stored a write, or a newer one."""
         channel, write = self._channels[server], self._by_number.get(number)
         if write is not None:
             channel.queued.pop(number, None)
@@ -97,7 +98,10 @@ class ReliableChannels:
         self._fill_window(server, now)
 
     def resend(self, server: int, now: float) -> None:
-        """Take what is on its way to a server for lost.  It queues last, so that a refused write holds none up."""
+        """Treat a server's in-flight writes as lost and requeue them.
+
+        They go to the back of the queue, so that a write that the server keeps refusing does not block the others.
+        """
         channel = self._channels[server]
         for number in channel.sent:
             if number in self._by_number:
@@ -107,20 +111,21 @@ class ReliableChannels:
         self._fill_window(server, now)
 
     def tick(self, now: float) -> None:
-        """Let time pass."""
+        """Resend the writes of every channel whose timeout has expired, and double that timeout."""
         for server, channel in enumerate(self._channels):
             if now >= channel.resend_at:
                 channel.resend_wait = min(RESEND_MAX_S, 2 * channel.resend_wait)
                 self.resend(server, now)
 
     def next_tick(self) -> float:
-        """When :meth:`tick` has something to do next; infinity for never."""
+        """Return the time at which :meth:`tick` next has work to do, or infinity if it has none."""
         soonest = math.inf
         for channel in self._channels:
             soonest = min(soonest, channel.resend_at)
         return soonest
 
     def _fill_window(self, server: int, now: float) -> None:
+        """Send queued writes to a server until WINDOW writes are in flight."""
         channel = self._channels[server]
         while channel.queued and len(channel.sent) < WINDOW:
             write = self._by_number[channel.queued.popitem(last=False)[0]]
@@ -129,6 +134,7 @@ class ReliableChannels:
             self._outgoing.append((server, pack_store(write.number, write.key, write.record)))
 
     def _require_room(self, more: int) -> None:
+        """Raise OperationRefused if ``more`` bytes would take the backlog over its limit."""
         if self._backlog_bytes + more > self._backlog_bytes_max:
             raise OperationRefused(
                 f"{self._backlog_bytes:,} bytes of writes wait for the servers {self.lacking(self.last)}: "
@@ -144,5 +150,8 @@ class ReliableChannels:
 
 
 def _is_superseded(record: bytes, under_way: bytes) -> bool:
-    """Two writes that one client runs at once may get their timestamps in either order."""
+    """Return whether a record is no newer than the one being delivered.
+
+    Two concurrent writes of one client may get their timestamps in either order.
+    """
     return record <= under_way

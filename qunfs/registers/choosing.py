@@ -1,4 +1,4 @@
-"""What a client believes of a quorum's replies: the value of a read, and the time that a write must exceed."""
+"""Choose, from a quorum's replies, the value that a read returns and the timestamp that a write must exceed."""
 
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.registers.records import NEVER_WRITTEN, Verifier, has_its_value, is_signed, latest_time, time_of
@@ -6,7 +6,10 @@ from qunfs.registers.variants import Variant
 
 
 def record_read(variant: Variant, key: bytes, records: list[bytes], verifier: Verifier, wall_ns: int) -> bytes | None:
-    """The newest record that has enough witnesses; None, the paper's ⊥, when there is none."""
+    """Return the newest record that is validly signed or reported by f+1 servers, as the variant requires.
+
+    Return None, the paper's ⊥, if there is no such record.
+    """
     newest_first = sorted(records, reverse=True)
     if variant.self_verifying:
         for record in _not_outdated(variant, newest_first):
@@ -21,7 +24,7 @@ def record_read(variant: Variant, key: bytes, records: list[bytes], verifier: Ve
 
 
 def time_to_exceed(variant: Variant, key: bytes, heads: list[bytes], verifier: Verifier, wall_ns: int) -> int:
-    """A time that no complete write is later than, and that no server can have made up."""
+    """Return a logical time that is at least that of every complete write, and that no server can have forged."""
     newest_first = sorted(heads, reverse=True)
     reached = min(_time_of_a_correct_server(variant, newest_first), _latest_anywhere(wall_ns))
     if variant.self_verifying:
@@ -32,20 +35,29 @@ def time_to_exceed(variant: Variant, key: bytes, heads: list[bytes], verifier: V
 
 
 def _time_of_a_correct_server(variant: Variant, newest_first: list[bytes]) -> int:
-    """One has reached the (f+1)-th greatest.  That needs no signature, which may be of a key that is not known here."""
+    """Return the (f+1)-th greatest time, which at least one correct server has reached.
+
+    This needs no signature check, which could fail because this client does not know the writer's key.
+    """
     return time_of(newest_first[variant.f]) if len(newest_first) > variant.f else 0
 
 
 def _not_outdated(variant: Variant, newest_first: list[bytes]) -> list[bytes]:
-    """What more than f servers have something newer than is old, even if that was signed with a key that is gone."""
+    """Return the f+1 newest records.
+
+    Any other record is outdated, even if the newer ones were signed with a key that has since been removed.
+    """
     return newest_first[: variant.f + 1]
 
 
 def _is_genuine(key: bytes, record: bytes, verifier: Verifier, wall_ns: int) -> bool:
-    """A malevolent writer can sign any time, and have a malevolent server show what no correct one takes."""
+    """Return whether a record has a valid signature and a time that some correct server would accept.
+
+    A malevolent writer can sign any time, and a malevolent server can report a record that correct servers refuse.
+    """
     return time_of(record) <= _latest_anywhere(wall_ns) and is_signed(key, record, verifier)
 
 
 def _latest_anywhere(wall_ns: int) -> int:
-    """The bound of the correct server whose clock is furthest ahead."""
+    """Return the highest logical time that the correct server with the fastest clock could accept."""
     return latest_time(wall_ns + DEFAULT_LIMITS.client_time_window_ns)

@@ -1,9 +1,11 @@
-"""The client of all variants: operations in, requests out; replies in, values out.
+"""The register client for all variants: a state machine that turns operations into requests and replies into results.
 
-    read    FIRST; a round of READ; the newest value with enough witnesses, or ask again; LAST
-    write   FIRST; a round of TIMESTAMP; a greater one; a round of STORE (U-), or into the reliable channels; LAST
+A read runs a round of READ requests, and returns the newest value that has enough witnesses.  If there is none, it
+retries.  A write runs a round of TIMESTAMP requests and picks a greater timestamp.  It then runs a round of STORE
+requests (U- variants), or hands the record to the reliable channels.
 
-FIRST waits for n of the client's β buffers and locks them, and LAST unlocks them.
+Every operation starts with the paper's step FIRST, which waits for n of the client's β buffers and locks them.  It ends
+with LAST, which unlocks them.
 """
 
 import math
@@ -31,34 +33,38 @@ from qunfs.registers.rounds import Round
 from qunfs.registers.variants import Variant
 
 _NEWS_OF_QU: Final = int(Type.LIVES_REPLY)
-"""What a replica tells every client unasked."""
+"""Type of the Query/Update status notice that replicas send to every client unrequested.  This client ignores it."""
 _NO_WITNESSES: Final = "writes are under way or were left unfinished: read again, or write the register anew"
 _NO_SIGNATURE: Final = "its writer's key is not in this cluster.toml: get the newest one, or write the register anew"
 
 
 class Unsettled(QunfsError):
-    """A read has found no value that it can believe: the paper's ⊥."""
+    """A read found no value with enough witnesses or a valid signature: the paper's ⊥."""
 
 
 class _Operation:
-    """A read, or with a value a write."""
+    """The state of one read or write.  ``value`` is None for a read."""
 
     def __init__(self, ticket: int, key: bytes, value: bytes | None, own: bytes, began: float) -> None:
         self.ticket: Final = ticket
         self.key: Final = key
         self.value: Final = value
         self.own: Final = own
-        """This client's last write of the register, if that may not be complete: the operation comes after it."""
+        """The client's last write to the register, if still being delivered.  The operation is ordered after it."""
         self.began: Final = began
         self.round: Round | None = None
         self.tries = 0
         self.time = 0
-        """Of a write that has got its timestamp."""
+        """The logical time of a write once it has been chosen, and 0 until then."""
         self.again_at = math.inf
 
 
 class RegisterClient:
-    """One client process.  ``buffers`` is β; ``wall_ns`` is set by the driver."""
+    """The register client of one process.
+
+    ``buffers`` is the paper's β, and each running operation uses n of them.  The driver must keep ``wall_ns`` set to
+    the wall clock.
+    """
 
     def __init__(
         self,
@@ -84,35 +90,35 @@ class RegisterClient:
         self._unfinished: Final[dict[bytes, int]] = {}
         self._last_number = 0
         self._slow = (1 << variant.n) - 1
-        """The servers that are not connected, or that a round has ended without: they are asked last."""
+        """Bitmap of the servers that are disconnected or did not answer a round in time.  They are queried last."""
 
-    # ---- the driver's side
+    # ---- Interface for the driver
 
     def submit_read(self, name: bytes, now: float) -> int:
-        """Begin a read; the ticket of its completion, whose result is the value, or None if there never was one."""
+        """Start a read and return its ticket.  The completion's result is the value, or None if never written."""
         return self._submit(name, None, now)
 
     def submit_write(self, name: bytes, value: bytes, now: float) -> int:
-        """Begin a write; the ticket of its completion.  Raises LocalError for what is too long."""
+        """Start a write and return its ticket.  Raises LocalError if the name or the value is too long."""
         if len(value) > VALUE_BYTES_MAX:
             raise LocalError(f"a register holds at most {VALUE_BYTES_MAX:,} bytes, and this value has {len(value):,}")
         return self._submit(name, value, now)
 
     def take_output(self) -> Output:
-        """What is to be sent and what is complete, since the last call."""
+        """Return and clear the messages to send and the completed operations."""
         output = self._outgoing.copy(), self._completions
         self._outgoing.clear()
         self._completions = []
         return output
 
     def cancel(self, ticket: int, now: float) -> None:
-        """Stop waiting for an operation; a write may still take effect."""
+        """Stop waiting for an operation.  A cancelled write may still take effect."""
         self._queued.pop(ticket, None)
         if ticket in self._running:
             self._last(self._running[ticket], now)
 
     def connected(self, server: int, now: float) -> None:
-        """A connection to a server is up; what was sent on the one before may be lost."""
+        """Handle a new connection to a server by resending requests, which the old connection may have lost."""
         self._slow &= ~(1 << server)
         self.channels.resend(server, now)
         for round_ in self.rounds():
@@ -120,11 +126,11 @@ class RegisterClient:
                 self._send(round_, [server])
 
     def disconnected(self, server: int, _now: float) -> None:
-        """The connection to a server is gone."""
+        """Handle the loss of the connection to a server."""
         self._slow |= 1 << server
 
     def receive(self, server: int, payload: bytes, now: float) -> None:
-        """Take in what a server sent.  Raises MalformedMessage; the driver then closes the connection."""
+        """Handle a message from a server.  Raises MalformedMessage, on which the driver closes the connection."""
         if payload and payload[0] == _NEWS_OF_QU:
             return
         number, status, record = parse_reply_untrusted(payload)
@@ -136,7 +142,7 @@ class RegisterClient:
             self.channels.acknowledged(server, number, now)
 
     def tick(self, now: float) -> None:
-        """Let time pass."""
+        """Process the timers that are due: resend requests, finish rounds, and retry reads."""
         self.channels.tick(now)
         for operation in list(self._running.values()):
             round_ = operation.round
@@ -147,21 +153,21 @@ class RegisterClient:
                 self._ask(operation, now)
 
     def next_tick(self) -> float | None:
-        """When :meth:`tick` has something to do next."""
+        """Return the time at which :meth:`tick` next has work to do, or None."""
         soonest = self.channels.next_tick()
         for operation in self._running.values():
             soonest = min(soonest, operation.again_at if operation.round is None else operation.round.next_tick())
         return None if soonest == math.inf else soonest
 
     def overdue(self, since: float) -> list[float]:
-        """When the operations were begun that hold buffers and are older than a time."""
+        """Return the submission times of the running operations that were submitted at or before ``since``."""
         return [operation.began for operation in self._running.values() if operation.began <= since]
 
     def rounds(self) -> list[Round]:
-        """The rounds under way, the oldest first."""
+        """Return the rounds in progress, oldest first."""
         return [operation.round for operation in self._by_number.values() if operation.round is not None]
 
-    # ---- finite buffers
+    # ---- Finite buffers
 
     def _submit(self, name: bytes, value: bytes | None, now: float) -> int:
         key, ticket = key_of(self._variant, name), self._number()
@@ -174,21 +180,24 @@ class RegisterClient:
         return (len(self._running) + 1) * self._variant.n <= self._buffers
 
     def _first(self, now: float) -> None:
+        """Start queued operations while buffers are free (the paper's FIRST)."""
         while self._queued and self._has_buffers():
             operation = self._queued.popitem(last=False)[1]
             self._running[operation.ticket] = operation
             self._ask(operation, now)
 
     def _last(self, operation: _Operation, now: float) -> None:
+        """End an operation and release its buffers to queued operations (the paper's LAST)."""
         if operation.time and operation.round is not None:
             self._remember_unfinished(operation.key, operation.time)
         self._end_round(operation)
         del self._running[operation.ticket]
         self._first(now)
 
-    # ---- reading and writing
+    # ---- Reading and writing
 
     def _ask(self, operation: _Operation, now: float) -> None:
+        """Start an operation's first round: READ for a read, and TIMESTAMP for a write."""
         number, key = self._number(), operation.key
         if operation.value is None:
             payload = pack_question(READ, number, key)
@@ -197,6 +206,7 @@ class RegisterClient:
         self._begin_round(operation, number, payload, now)
 
     def _go_on(self, operation: _Operation, round_: Round, now: float) -> None:
+        """Advance an operation to its next step if its round is complete, or fail it if the round was refused."""
         if round_.is_refused():
             self._complete(operation, None, OperationRefused(round_.reasons()), now)
         elif round_.is_complete():
@@ -209,6 +219,7 @@ class RegisterClient:
                 self._complete(operation, None, None, now)
 
     def _choose_value(self, operation: _Operation, records: list[bytes], now: float) -> None:
+        """Complete a read with the value chosen from the replies, or schedule a retry, or fail with Unsettled."""
         record = record_read(self._variant, operation.key, records, self._signer, self.wall_ns)
         operation.tries += 1
         if record is not None:
@@ -222,6 +233,7 @@ class RegisterClient:
             self._complete(operation, None, Unsettled(f"the register has no value that can be believed; {why}"), now)
 
     def _store(self, operation: _Operation, value: bytes, heads: list[bytes], now: float) -> None:
+        """Choose a write's timestamp from the replies, and send its record to the servers."""
         number, key = self._number(), operation.key
         latest = time_to_exceed(self._variant, key, heads, self._signer, self.wall_ns)
         operation.time = 1 + max(latest, time_of(operation.own), self._unfinished.get(key, 0))
@@ -238,7 +250,10 @@ class RegisterClient:
             self._complete(operation, None, None, now)
 
     def _remember_unfinished(self, key: bytes, time: int) -> None:
-        """Servers that the next write does not hear may have this one, which must not win over it."""
+        """Remember the time of a cancelled or refused write, so that the next write gets a later one.
+
+        Servers that the next write does not hear from may have stored this one.
+        """
         self._unfinished[key] = max(time, self._unfinished.pop(key, 0))
         if len(self._unfinished) > UNFINISHED_KEPT:
             del self._unfinished[next(iter(self._unfinished))]
@@ -247,10 +262,10 @@ class RegisterClient:
         self._completions.append(Completion(operation.ticket, value, error))
         self._last(operation, now)
 
-    # ---- rounds
+    # ---- Rounds
 
     def _number(self) -> int:
-        """Never the same twice: a late reply must not count for another round."""
+        """Return a new request number.  Numbers are never reused, so a late reply cannot count for another round."""
         self._last_number += 1
         return self._last_number
 
@@ -258,10 +273,11 @@ class RegisterClient:
         round_ = Round(self._variant, number, payload, now)
         operation.round, self._by_number[number] = round_, operation
         self.counters["round_trips"] += 1
-        # the most reliable one last: a driver sleeps until the server that was asked last has replied
+        # Send to the most reliable server last, because the driver sleeps until the last server queried has replied.
         self._send(round_, round_.first_to_ask(self._preferred(operation.key))[::-1])
 
     def _end_round(self, operation: _Operation) -> None:
+        """End an operation's round, and mark the servers that were queried but did not answer as slow."""
         round_, operation.round = operation.round, None
         if round_ is not None:
             del self._by_number[round_.number]
@@ -270,7 +286,7 @@ class RegisterClient:
                 self._slow &= ~(1 << server)
 
     def _preferred(self, key: bytes) -> list[int]:
-        """All servers, beginning at one that follows from the name, so that registers share them evenly."""
+        """Return all servers in order of preference, slow ones last.  The order depends on the key, to spread load."""
         n, first = self._variant.n, crc32(key)
         ring = [(first + step) % n for step in range(n)]
         if not self._slow:

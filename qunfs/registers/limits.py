@@ -1,40 +1,46 @@
-"""Every bound of the registers in one place, each with its reason."""
+"""The limits and timeouts of the registers, each with its reason."""
 
 from typing import Final
 
 NAME_BYTES_MAX: Final = 255
-"""As long as a file's name."""
+"""Maximum length of a register's name, the same as for a file name."""
 VALUE_BYTES_MAX: Final = 64 << 10
-"""A read gets the value from a whole quorum."""
+"""Maximum size of a value.  It is small because a read receives the value from every server of a quorum."""
 QUOTA_BYTES: Final = 64 << 20
-"""What a server keeps in the registers that one client wrote last: they share a disk with the file system."""
+"""Maximum storage per server for the registers that one client wrote last.  They share a disk with the file system."""
 ROW_OVERHEAD_BYTES: Final = 64
-"""What the database needs for a register, about; counted so that empty ones are not free."""
+"""Approximate database overhead per register.  It counts against the quota, so that empty registers are not free."""
 
 OPERATIONS_AT_ONCE: Final = 64
-"""β is so many times n by default.  Their largest messages fit into what a connection may have waiting."""
+"""Default number of concurrent operations, so β is n times this.
+
+Even at their largest, that many messages fit into a connection's send queue.
+"""
 OPERATIONS_AT_ONCE_MAX: Final = 1024
-"""The client looks at all their timers whenever it waits."""
+"""Maximum number of concurrent operations.  The client scans the timers of all of them whenever it waits."""
 UNFINISHED_KEPT: Final = 4096
-"""Registers for which a client remembers the time of a write that was cancelled or refused."""
+"""Maximum number of registers for which a client remembers the timestamp of a cancelled or refused write."""
 BACKLOG_BYTES_MAX: Final = 64 << 20
-"""What reliable channels keep for servers that have not acknowledged it: a faulty one never does."""
+"""Maximum size of the unacknowledged writes that reliable channels keep.  A faulty server may never acknowledge."""
 WINDOW: Final = 32
-"""Writes on their way in one reliable channel, so that a server that returns is not sent its whole backlog at once."""
+"""Maximum number of writes in flight per channel, so that a returning server does not get its whole backlog at once."""
 
 PROBE_S: Final = 0.02
-"""How long the preferred servers may take before the others are asked too."""
+"""Time to wait for the preferred servers before the request is sent to the others too."""
 RESEND_FIRST_S: Final = 0.25
 RESEND_MAX_S: Final = 2.0
-"""The wait before a request is sent again doubles from the first to this."""
+"""Maximum wait before a request is resent.  The wait starts at RESEND_FIRST_S and doubles."""
 BOUND_SLICES: Final = 8
-"""The bound of a self-timed variant is counted in so many parts."""
+"""Number of slices in which a self-timed variant measures its time bound.  Slices with a late timer do not count."""
 PUNCTUAL_S: Final = 0.02
-"""A timer that is no later than this, or than a part of the bound, shows that the client was listening."""
+"""Timer delay that still shows that the client was reading replies.  A delay of up to one slice is also tolerated."""
 READ_TRIES: Final = 8
-"""How often a read asks while no value has enough witnesses.  A writer that crashed may have left it so for good."""
+"""Maximum number of attempts at a read while no value has enough witnesses.
+
+A writer that crashed may have left the register in that state permanently.
+"""
 REREAD_FIRST_S: Final = 0.001
-"""The pause before the second try; it doubles."""
+"""Pause before the second attempt at a read.  It doubles with each further attempt."""
 
 SIGNATURES_KEPT: Final = 4096
-"""Signatures that are remembered as good: checking one takes longer than a round trip on one machine."""
+"""Number of verified signatures to cache.  Verifying one takes longer than a round trip on the same machine."""

@@ -1,9 +1,9 @@
-"""The messages, and the checks of their bytes.
+"""Serialization and validation of register messages.
 
     request  type (1) | number (8) | length of the key (2) | length of the record (4) | key | record (STORE only)
-    reply    REPLY (1) | number (8) | status (1) | record (to READ), or its head (to TIMESTAMP)
+    reply    REPLY (1) | number (8) | status (1) | record (to READ), or record without its value (to TIMESTAMP)
 
-They share connections with Q/U's messages, whose types are lower.
+These messages share connections with Query/Update messages, whose type codes are lower.
 """
 
 import struct
@@ -15,20 +15,20 @@ from qunfs.registers.records import SIGNATURE_BYTES, TIMESTAMP_BYTES, VARIANT_BY
 
 READ: Final = 64
 TIMESTAMP: Final = 65
-"""The first round of a write.  It announces the record's length, and learns whether a STORE would be refused."""
+"""The first request of a write.  It announces the record's length, and the reply tells whether a STORE would fail."""
 STORE: Final = 66
 REPLY: Final = 67
 
 OK: Final = 0
 TOO_EARLY: Final = 1
-"""The timestamp is ahead of the server's bound: send it again later."""
+"""Status for a write whose timestamp is too far ahead of the server's clock.  The client resends it later."""
 READ_ONLY: Final = 2
 OVER_QUOTA: Final = 3
 DISK_FULL: Final = 4
 OUT_OF_ORDER: Final = 5
-"""The server cannot get at its registers; the reply says nothing about them."""
+"""Status of a server that cannot access its register storage.  The reply has no information about the register."""
 CANNOT_MOVE: Final = 6
-"""Since protocol 13, a write that a resize would lose is refused."""
+"""Status for a write that a resize in progress would lose (since protocol 13)."""
 
 REFUSALS: Final = {
     READ_ONLY: 'this client may only read: give it rights = "rw" in cluster.toml',
@@ -46,27 +46,27 @@ _RECORD_BYTES_MAX: Final = TIMESTAMP_BYTES + SIGNATURE_BYTES + VALUE_BYTES_MAX
 
 
 def is_about_registers(payload: bytes) -> bool:
-    """Whether a payload is one of these messages, and not one of Q/U's."""
+    """Return whether a payload is a register message, and not a Query/Update message."""
     return len(payload) > 0 and READ <= payload[0] <= REPLY
 
 
 def pack_question(kind: int, number: int, key: bytes, record_bytes: int = 0) -> bytes:
-    """A READ or a TIMESTAMP."""
+    """Serialize a READ or TIMESTAMP request."""
     return _REQUEST.pack(kind, number, len(key), record_bytes) + key
 
 
 def pack_store(number: int, key: bytes, record: bytes) -> bytes:
-    """A STORE."""
+    """Serialize a STORE request."""
     return pack_question(STORE, number, key, len(record)) + record
 
 
 def pack_reply(number: int, status: int, record: bytes = b"") -> bytes:
-    """The reply to any request."""
+    """Serialize the reply to any request."""
     return _REPLY.pack(REPLY, number, status) + record
 
 
 def parse_request_untrusted(payload: bytes) -> tuple[int, int, bytes, int, bytes]:
-    """Type, number, key, length of the record, record.  Raises MalformedMessage."""
+    """Parse a request into (type, number, key, record length, record).  Raises MalformedMessage."""
     if len(payload) < _REQUEST_BYTES or not READ <= payload[0] <= STORE:
         raise MalformedMessage("not a request about a register")
     fields: tuple[int, int, int, int] = _REQUEST.unpack_from(payload)
@@ -85,7 +85,7 @@ def parse_request_untrusted(payload: bytes) -> tuple[int, int, bytes, int, bytes
 
 
 def parse_reply_untrusted(payload: bytes) -> tuple[int, int, bytes]:
-    """Number, status, record.  Raises MalformedMessage."""
+    """Parse a reply into (number, status, record).  Raises MalformedMessage."""
     if len(payload) < _REPLY_BYTES or payload[0] != REPLY:
         raise MalformedMessage("not a reply about a register")
     fields: tuple[int, int, int] = _REPLY.unpack_from(payload)

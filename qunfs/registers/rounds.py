@@ -1,4 +1,4 @@
-"""One round: the paper's step "send, wait, repeat until a quorum has answered"."""
+"""One round of a register operation: the paper's step "send, wait, repeat until a quorum has answered"."""
 
 from typing import Final
 
@@ -8,14 +8,14 @@ from qunfs.registers.variants import Network, Variant
 
 
 class Round:
-    """One request to the servers, and their replies: a buffer for each server."""
+    """One request to the servers, with the replies so far and the resend timer.  It uses one buffer per server."""
 
     def __init__(self, variant: Variant, number: int, payload: bytes, now: float) -> None:
         self.number: Final = number
         self.payload: Final = payload
         self.kind: Final = payload[0]
         self.answers: Final[dict[int, bytes]] = {}
-        """By server the record or head that it holds; empty for an acknowledgement."""
+        """Map from server to the record or record head in its reply.  The value is empty for an acknowledgement."""
         self.asked = 0
         self._variant: Final = variant
         self._refusals: Final[dict[int, int]] = {}
@@ -24,18 +24,21 @@ class Round:
         self._slices_left = BOUND_SLICES
         self._resend_at = now + PROBE_S
         self._resend_wait = 0.0
-        """Zero until the servers outside the preferred quorum have been asked."""
+        """Current resend interval. Zero until the request has been sent to servers outside the preferred quorum."""
 
     def first_to_ask(self, preferred: list[int]) -> list[int]:
-        """A quorum; but all where silence will be held against them, so that each has the whole bound to reply in."""
+        """Return the servers that get the request first: a quorum of the preferred ones, or all if self-timed.
+
+        A self-timed variant counts a silent server as faulty, so every server must get the full time bound to reply.
+        """
         return preferred if self._variant.network is Network.SYNCHRONOUS else preferred[: self.needed()]
 
     def needed(self) -> int:
-        """How many answers end it."""
+        """Return the number of replies that complete the round."""
         return self._variant.write_quorum() if self.kind == STORE else self._variant.read_quorum(self._slices_left == 0)
 
     def note(self, server: int, status: int, record: bytes) -> None:
-        """Take a reply.  A server counts once, however often it replies."""
+        """Record a server's reply.  Each server counts once, however often it replies."""
         if status in REFUSALS:
             self._refusals[server] = status
         elif self._refusals:
@@ -44,30 +47,33 @@ class Round:
             self.answers[server] = record
 
     def _is_answer(self, status: int) -> bool:
-        """A server that would refuse a write still tells its timestamp."""
+        """Return whether a reply counts toward the quorum.
+
+        A server that would refuse a write still reports its timestamp, so that reply counts.
+        """
         return status == OK if self.kind == STORE else status != OUT_OF_ORDER
 
     def is_complete(self) -> bool:
-        """Whether a quorum has answered."""
+        """Return whether a quorum has replied."""
         return len(self.answers) >= self.needed()
 
     def is_refused(self) -> bool:
-        """Whether more servers refuse it than can lie."""
+        """Return whether more than f servers have refused the request, so that at least one of them is correct."""
         return len(self._refusals) > self._variant.f
 
     def reasons(self) -> str:
-        """What those say that refuse it."""
+        """Return an error text that lists the refusing servers and their reasons."""
         by_status: dict[int, list[int]] = {}
         for server, status in sorted(self._refusals.items()):
             by_status.setdefault(status, []).append(server)
         return "; ".join([f"at the servers {servers} {REFUSALS[status]}" for status, servers in by_status.items()])
 
     def silent(self) -> list[int]:
-        """The servers that have not answered."""
+        """Return the servers that have not yet sent a reply that counts toward the quorum."""
         return [server for server in range(self._variant.n) if server not in self.answers]
 
     def tick(self, now: float) -> list[int]:
-        """Let time pass; the servers that the request is to be sent to now."""
+        """Advance the round's timers, and return the servers to which the request must be sent now."""
         if self._slices_left and now >= self._slice_ends:
             if self._was_listening(now):
                 self._slices_left -= 1
@@ -80,9 +86,12 @@ class Round:
         return servers
 
     def _was_listening(self, now: float) -> bool:
-        """Time in which the program did other things does not count against servers whose replies wait to be read."""
+        """Return whether the timer fired on time, which shows that the client was reading replies during the slice.
+
+        Time in which the program was busy must not count against servers whose replies were waiting to be read.
+        """
         return now - self._slice_ends <= max(PUNCTUAL_S, self._slice_s)
 
     def next_tick(self) -> float:
-        """When :meth:`tick` has something to do next."""
+        """Return the time at which :meth:`tick` next has work to do."""
         return min(self._resend_at, self._slice_ends) if self._slices_left else self._resend_at

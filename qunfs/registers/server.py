@@ -1,6 +1,6 @@
-"""The server, which is the same in all variants: it keeps the record with the greatest timestamp.
+"""The register server, the same for all variants.  For each register it keeps the record with the greatest timestamp.
 
-Whoever drives it commits the table before any reply is sent.  Servers never talk to each other.
+The caller must commit the table before it sends any reply.  Servers never communicate with each other.
 """
 
 from collections.abc import Container
@@ -24,16 +24,16 @@ from qunfs.registers.table import Table, cost
 
 
 class RegisterServer:
-    """The registers of one server.  ``writers``: the clients that may write."""
+    """The request handler for one server's registers.  ``writers`` has the clients that may write."""
 
     def __init__(self, table: Table, writers: Container[int], verifier: Verifier, quota: int = QUOTA_BYTES) -> None:
         self.table: Final = table
         self.is_full = False
-        """Set by the driver: whether the disk has no room for more."""
+        """True while the disk is too full for registers to grow.  The driver sets it."""
         self._writers, self._verifier, self._quota = writers, verifier, quota
 
     def step(self, client: int, payload: bytes, wall_ns: int) -> bytes:
-        """The reply to a request.  Raises MalformedMessage and StorageError."""
+        """Handle a request and return the reply.  Raises MalformedMessage or StorageError."""
         kind, number, key, record_bytes, record = parse_request_untrusted(payload)
         held = self.table.record(key)
         if kind == READ:
@@ -52,17 +52,18 @@ class RegisterServer:
         return pack_reply(number, status)
 
     def _supersedes(self, key: bytes, record: bytes, held: bytes) -> bool:
-        """Whether a record takes the place of the one held.
+        """Return whether ``record`` should replace the stored record ``held``.
 
-        Writers pass over a timestamp whose signature fails, so such a record must not keep theirs out.  Checking only
-        here spares the usual write the check.
+        A newer record always does.  An older one does if the stored record's signature is invalid: writers ignore the
+        timestamp of such a record, so it must not block their writes.  Verifying only in this case spares normal writes
+        the cost.
         """
         if record >= held:
             return record != held
         return is_self_verifying(key) and not is_signed(key, held, self._verifier)
 
     def _admission(self, client: int, key: bytes, held: bytes, record_bytes: int) -> int:
-        """Whether a client may have a record of this length stored, as a status."""
+        """Return OK if the client may store a record of this length, and otherwise the status of the refusal."""
         if client not in self._writers:
             return READ_ONLY
         if self.is_full and record_bytes > len(held):

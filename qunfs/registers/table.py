@@ -1,4 +1,4 @@
-"""The registers of one server, as rows with a log in front, and how many bytes of them each client has written."""
+"""Durable storage for one server's registers, with each client's quota usage.  It uses rows with a write-ahead log."""
 
 from typing import Final
 
@@ -17,12 +17,15 @@ _USAGE_ROW: Final = b"u%d"
 
 
 def cost(key: bytes, record_bytes: int) -> int:
-    """What a register counts against its last writer's quota."""
+    """Return the bytes that a register counts against the quota of its last writer."""
     return ROW_OVERHEAD_BYTES + len(key) + record_bytes
 
 
 class Table:
-    """What is put here is seen at once, and is durable after :meth:`commit`.  All methods raise StorageError."""
+    """One server's stored registers.
+
+    Writes are visible at once, and durable after :meth:`commit`.  All methods may raise StorageError.
+    """
 
     def __init__(self, rows: Rows) -> None:
         self._rows: Final = rows
@@ -38,13 +41,13 @@ class Table:
             self._unapplied.update(msgpack.unpackb(logged))
 
     def record(self, key: bytes) -> bytes:
-        """What a register holds."""
+        """Return a register's record, or empty bytes if it was never written."""
         return self._get(_RECORD_ROW + key)
 
     def has_other_than(self, prefixes: tuple[bytes, ...]) -> bool:
-        """Return whether there is a register whose name begins with none of these.
+        """Return whether any register has a name that starts with none of the ``prefixes``.
 
-        Only the first call scans the table.  Registers are never deleted, so :meth:`put` keeps the answer current.
+        Only the first call scans the table.  Registers are never deleted, so :meth:`put` can keep the result current.
         """
         if prefixes not in self._has_other:
             self._has_other[prefixes] = self._scan_for_other_than(prefixes)
@@ -57,11 +60,11 @@ class Table:
         return any(not row[start:].startswith(prefixes) for row, _ in self._rows.scan(_RECORD_ROW, end_of(_RECORD_ROW)))
 
     def usage(self, client: int) -> int:
-        """The cost of all registers that a client wrote last."""
+        """Return a client's quota usage: the total :func:`cost` of the registers that it wrote last."""
         return int(self._get(_USAGE_ROW % client) or b"0")
 
     def put(self, key: bytes, record: bytes) -> None:
-        """Have a register hold another record."""
+        """Replace a register's record, and update the quota usage of its old and new writer."""
         old = self.record(key)
         if len(old) != len(record) or writer_of(old) != writer_of(record):
             if old:
@@ -73,7 +76,7 @@ class Table:
                 self._has_other[prefixes] = True
 
     def commit(self) -> None:
-        """Make everything so far durable."""
+        """Make all writes so far durable."""
         if not self._unlogged:
             return
         if not self._rows.append(pack(self._unlogged), len(self._unapplied)):
