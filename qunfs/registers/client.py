@@ -32,7 +32,7 @@ from qunfs.registers.records import Signer, head_bytes, key_of, new_record, time
 from qunfs.registers.rounds import Round
 from qunfs.registers.variants import Variant
 
-_NEWS_OF_QU: Final = int(Type.LIVES_REPLY)
+_STATUS_NOTICE: Final = int(Type.LIVES_REPLY)
 """Type of the Query/Update status notice that replicas send to every client unrequested.  This client ignores it."""
 _NO_WITNESSES: Final = "writes are under way or were left unfinished: read again, or write the register anew"
 _NO_SIGNATURE: Final = "its writer's key is not in this cluster.toml: get the newest one, or write the register anew"
@@ -56,7 +56,7 @@ class _Operation:
         self.tries = 0
         self.time = 0
         """The logical time of a write once it has been chosen, and 0 until then."""
-        self.again_at = math.inf
+        self.retry_at = math.inf
 
 
 class RegisterClient:
@@ -131,13 +131,13 @@ class RegisterClient:
 
     def receive(self, server: int, payload: bytes, now: float) -> None:
         """Handle a message from a server.  Raises MalformedMessage, on which the driver closes the connection."""
-        if payload and payload[0] == _NEWS_OF_QU:
+        if payload and payload[0] == _STATUS_NOTICE:
             return
         number, status, record = parse_reply_untrusted(payload)
         operation = self._by_number.get(number)
         if operation is not None and operation.round is not None:
             operation.round.note(server, status, record)
-            self._go_on(operation, operation.round, now)
+            self._advance(operation, operation.round, now)
         elif status == OK:
             self.channels.acknowledged(server, number, now)
 
@@ -148,15 +148,15 @@ class RegisterClient:
             round_ = operation.round
             if round_ is not None:
                 self._send(round_, round_.tick(now))
-                self._go_on(operation, round_, now)
-            elif now >= operation.again_at:
-                self._ask(operation, now)
+                self._advance(operation, round_, now)
+            elif now >= operation.retry_at:
+                self._query_servers(operation, now)
 
     def next_tick(self) -> float | None:
         """Return the time at which :meth:`tick` next has work to do, or None."""
         soonest = self.channels.next_tick()
         for operation in self._running.values():
-            soonest = min(soonest, operation.again_at if operation.round is None else operation.round.next_tick())
+            soonest = min(soonest, operation.retry_at if operation.round is None else operation.round.next_tick())
         return None if soonest == math.inf else soonest
 
     def overdue(self, since: float) -> list[float]:
@@ -184,7 +184,7 @@ class RegisterClient:
         while self._queued and self._has_buffers():
             operation = self._queued.popitem(last=False)[1]
             self._running[operation.ticket] = operation
-            self._ask(operation, now)
+            self._query_servers(operation, now)
 
     def _last(self, operation: _Operation, now: float) -> None:
         """End an operation and release its buffers to queued operations (the paper's LAST)."""
@@ -196,7 +196,7 @@ class RegisterClient:
 
     # ---- Reading and writing
 
-    def _ask(self, operation: _Operation, now: float) -> None:
+    def _query_servers(self, operation: _Operation, now: float) -> None:
         """Start an operation's first round: READ for a read, and TIMESTAMP for a write."""
         number, key = self._number(), operation.key
         if operation.value is None:
@@ -205,7 +205,7 @@ class RegisterClient:
             payload = pack_question(TIMESTAMP, number, key, head_bytes(key) + len(operation.value))
         self._begin_round(operation, number, payload, now)
 
-    def _go_on(self, operation: _Operation, round_: Round, now: float) -> None:
+    def _advance(self, operation: _Operation, round_: Round, now: float) -> None:
         """Advance an operation to its next step if its round is complete, or fail it if the round was refused."""
         if round_.is_refused():
             self._complete(operation, None, OperationRefused(round_.reasons()), now)
@@ -227,7 +227,7 @@ class RegisterClient:
             self._complete(operation, record[head_bytes(operation.key) :] if record else None, None, now)
         elif _asks_again(operation.tries):
             self.counters["retries"] += 1
-            operation.again_at = now + REREAD_FIRST_S * (1 << (operation.tries - 1))
+            operation.retry_at = now + REREAD_FIRST_S * (1 << (operation.tries - 1))
         else:
             why = _NO_SIGNATURE if self._variant.self_verifying else _NO_WITNESSES
             self._complete(operation, None, Unsettled(f"the register has no value that can be believed; {why}"), now)

@@ -38,7 +38,7 @@ _ID_BYTES: Final = 8
 _RECORDS_CACHED: Final = 4_096
 _pack_lt: Final = _LT.pack
 _lt_at: Final = _LT.unpack_from
-_UNFED: Final = blake2b(digest_size=DIGEST_BYTES)
+_EMPTY_HASH: Final = blake2b(digest_size=DIGEST_BYTES)
 """An empty hash state.  Copying it is faster than calling the constructor, which has to parse its arguments."""
 _copy: Final = blake2b.copy
 _update: Final = blake2b.update
@@ -47,7 +47,7 @@ _digest: Final = blake2b.digest
 
 def digest_of(data: bytes) -> bytes:
     """Return the 32-byte BLAKE2b digest that is used in timestamps and for histories."""
-    state = _copy(_UNFED)
+    state = _copy(_EMPTY_HASH)
     _update(state, data)
     return _digest(state)
 

@@ -89,17 +89,17 @@ class ChangeLog:
         """
         if not self.is_on:
             self.is_on, self._began_ns = True, max(now_ns, self._began_ns + 1)
-        began_ns, told, is_listing, after = _CURSOR.unpack(cursor)
+        began_ns, reported, is_listing, after = _CURSOR.unpack(cursor)
         width = self._key_bytes
         end = self._first + len(self._keys) // width
-        if began_ns != self._began_ns or not self._first <= told <= end:
-            told, is_listing, after = end, True, bytes(self._key_bytes)
+        if began_ns != self._began_ns or not self._first <= reported <= end:
+            reported, is_listing, after = end, True, bytes(self._key_bytes)
         rows = listing(after[: self._key_bytes]) if is_listing else []
         if rows:
-            return News(b"".join(rows), _CURSOR.pack(self._began_ns, told, True, rows[-1][: self._key_bytes]), True)
-        start = (told - self._first) * width
+            return News(b"".join(rows), _CURSOR.pack(self._began_ns, reported, True, rows[-1][: self._key_bytes]), True)
+        start = (reported - self._first) * width
         page = bytes(self._keys[start : start + ROWS_MAX * width])
         keys = [page[at : at + width] for at in range(0, len(page), width)]
-        told += len(keys)
+        reported += len(keys)
         rows = [row_of(key) for key in sorted(set(keys))]
-        return News(b"".join(rows), _CURSOR.pack(self._began_ns, told, False, b""), told < end)
+        return News(b"".join(rows), _CURSOR.pack(self._began_ns, reported, False, b""), reported < end)

@@ -170,16 +170,16 @@ def _update_untrusted(payload: bytes, client: int, known: Known | None) -> tuple
     length: int
     code: int
     session: bytes
-    told: int
+    operation_bytes: int
     views_shown: int
     evidence_shown: int
     try:
-        _, number, length, code, session, told, views_shown, evidence_shown = _update_head_at(payload)
+        _, number, length, code, session, operation_bytes, views_shown, evidence_shown = _update_head_at(payload)
     except struct.error as error:
         raise MalformedMessage("truncated update") from error
     end = _BODY + length
-    named = _UPDATE_FIXED + told
-    views_end = named + _SHOWN * views_shown
+    shown_start = _UPDATE_FIXED + operation_bytes
+    views_end = shown_start + _SHOWN * views_shown
     outline_end = views_end + _SHOWN * evidence_shown
     if not outline_end <= end <= len(payload):
         raise MalformedMessage("truncated update")
@@ -187,11 +187,11 @@ def _update_untrusted(payload: bytes, client: int, known: Known | None) -> tuple
     if kind is None:
         raise MalformedMessage("unknown kind of update")
     operation: Operation | None = None
-    if (kind is _METHOD) != (told > 0):
+    if (kind is _METHOD) != (operation_bytes > 0):
         raise MalformedMessage("only a METHOD has an operation")
-    if told:
-        operation = parse_operation_untrusted(payload[_UPDATE_FIXED:named])
-    views, at = _sets_untrusted(payload, named, views_end, outline_end, _OBJECTS_MAX, known)
+    if operation_bytes:
+        operation = parse_operation_untrusted(payload[_UPDATE_FIXED:shown_start])
+    views, at = _sets_untrusted(payload, shown_start, views_end, outline_end, _OBJECTS_MAX, known)
     evidence: tuple[ObjectHistorySet, ...] = ()
     if evidence_shown:
         evidence, at = _sets_untrusted(payload, views_end, outline_end, at, _EVIDENCE_MAX, known)
@@ -240,7 +240,7 @@ def _sets_untrusted(
         wire = payload[wires : wires + length]
         at, wires = at + _SHOWN, wires + length
         if obj == below and sets:
-            sets[-1] = _another_untrusted(sets[-1], wire, mask, known)
+            sets[-1] = _add_history_untrusted(sets[-1], wire, mask, known)
             continue
         if obj <= below:
             raise MalformedMessage("history sets not in ascending order of object ids")
@@ -248,7 +248,7 @@ def _sets_untrusted(
             raise MalformedMessage("list too long")
         below = obj
         if mask:
-            sets.append(ObjectHistorySet(obj, ((_likely_untrusted(wire, obj, known), mask),), mask))
+            sets.append(ObjectHistorySet(obj, ((_history_untrusted(wire, obj, known), mask),), mask))
         elif wire:
             raise MalformedMessage("history that no server has")
         else:
@@ -256,7 +256,9 @@ def _sets_untrusted(
     return tuple(sets), wires
 
 
-def _another_untrusted(histories: ObjectHistorySet, wire: bytes, mask: int, known: Known | None) -> ObjectHistorySet:
+def _add_history_untrusted(
+    histories: ObjectHistorySet, wire: bytes, mask: int, known: Known | None
+) -> ObjectHistorySet:
     """Parse one more history of the same object, and return the set with that history added."""
     if not histories.groups:
         raise MalformedMessage("one more history of a view of nothing")
@@ -265,11 +267,11 @@ def _another_untrusted(histories: ObjectHistorySet, wire: bytes, mask: int, know
         raise MalformedMessage("server bitmaps not in canonical form")
     if any(history.wire == wire for history, _ in histories.groups):
         raise MalformedMessage("the same history twice")
-    history = _likely_untrusted(wire, histories.obj, known)
+    history = _history_untrusted(wire, histories.obj, known)
     return ObjectHistorySet(histories.obj, (*histories.groups, (history, mask)), histories.mask | mask)
 
 
-def _likely_untrusted(wire: bytes, obj: int, known: Known | None) -> ReplicaHistory:
+def _history_untrusted(wire: bytes, obj: int, known: Known | None) -> ReplicaHistory:
     """Parse a history, reusing this replica's own history or records where the bytes match."""
     if known is None:
         return _parse_history_untrusted(wire, obj)
@@ -561,12 +563,12 @@ def _update_reply_untrusted(
         raise MalformedMessage("field of a wrong shape")
     if type(status) is not int or not 0 <= status < len(_STATUSES):
         raise MalformedMessage("unknown status")
-    named: tuple[Culled, ...] = ()
+    rejected: tuple[Culled, ...] = ()
     if culled:
         listed = _list_untrusted(culled, _CULLED_MAX)
-        named = tuple([Culled(*_fields_untrusted(one, int, int, bool)) for one in listed])
+        rejected = tuple([Culled(*_fields_untrusted(one, int, int, bool)) for one in listed])
     histories = _histories_untrusted(shown, objects, expected)
-    return new_tuple(UpdateReply, (_STATUSES[status], _code_untrusted(code), answer, histories, named))
+    return new_tuple(UpdateReply, (_STATUSES[status], _code_untrusted(code), answer, histories, rejected))
 
 
 def _sync_reply_untrusted(value: object) -> SyncReply:

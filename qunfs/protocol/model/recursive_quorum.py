@@ -39,10 +39,10 @@ class RecursiveThresholdQuorums(QuorumSystem):
         self.outer: Final = outer
         self.groups: Final = tuple(groups)
         self.n = sum([group.n for group in groups])
-        self.q = _least([group.q for group in groups], outer.q)
-        self.r = _least([group.r for group in groups], outer.r)
-        self.b = _least([group.b + 1 for group in groups], outer.b + 1) - 1
-        self.t = _least([group.t + 1 for group in groups], outer.t + 1) - 1
+        self.q = _sum_of_smallest([group.q for group in groups], outer.q)
+        self.r = _sum_of_smallest([group.r for group in groups], outer.r)
+        self.b = _sum_of_smallest([group.b + 1 for group in groups], outer.b + 1) - 1
+        self.t = _sum_of_smallest([group.t + 1 for group in groups], outer.t + 1) - 1
         parts: list[tuple[int, int, int, QuorumSystem]] = []
         first = 0
         for index, group in enumerate(groups):
@@ -64,36 +64,36 @@ class RecursiveThresholdQuorums(QuorumSystem):
 
     def contains_quorum(self, mask: int) -> bool:
         groups = 0
-        for bit, first, everyone, group in self._parts:
-            if group.contains_quorum(mask >> first & everyone):
+        for bit, first, group_mask, group in self._parts:
+            if group.contains_quorum(mask >> first & group_mask):
                 groups |= bit
         return self.outer.contains_quorum(groups)
 
     def contains_repairable(self, mask: int) -> bool:
         groups = 0
-        for bit, first, everyone, group in self._parts:
-            if group.contains_repairable(mask >> first & everyone):
+        for bit, first, group_mask, group in self._parts:
+            if group.contains_repairable(mask >> first & group_mask):
                 groups |= bit
         return self.outer.contains_repairable(groups)
 
     def exceeds_malevolent(self, mask: int) -> bool:
         groups = 0
-        for bit, first, everyone, group in self._parts:
-            if group.exceeds_malevolent(mask >> first & everyone):
+        for bit, first, group_mask, group in self._parts:
+            if group.exceeds_malevolent(mask >> first & group_mask):
                 groups |= bit
         return self.outer.exceeds_malevolent(groups)
 
     def exceeds_faulty(self, mask: int) -> bool:
         groups = 0
-        for bit, first, everyone, group in self._parts:
-            if group.exceeds_faulty(mask >> first & everyone):
+        for bit, first, group_mask, group in self._parts:
+            if group.exceeds_faulty(mask >> first & group_mask):
                 groups |= bit
         return self.outer.exceeds_faulty(groups)
 
     def is_view(self, mask: int) -> bool:
         groups = 0
-        for bit, first, everyone, group in self._parts:
-            part = mask >> first & everyone
+        for bit, first, group_mask, group in self._parts:
+            part = mask >> first & group_mask
             if part:
                 if not group.is_view(part):
                     return False
@@ -162,16 +162,16 @@ class RecursiveThresholdQuorums(QuorumSystem):
 
     def _apart(self, held: int, server: int) -> int:
         """Return how many of the nested groups that contain ``server`` have no server in ``held``."""
-        for _, first, everyone, group in self._parts:
+        for _, first, group_mask, group in self._parts:
             if first <= server < first + group.n:
-                part = held >> first & everyone
+                part = held >> first & group_mask
                 within = group._apart(part, server - first) if isinstance(group, RecursiveThresholdQuorums) else 0
                 return within + (part == 0)
         return 0
 
     def lacking(self, mask: int) -> int:
-        return _least(
-            [group.lacking(mask >> first & everyone) for _, first, everyone, group in self._parts], self.outer.q
+        return _sum_of_smallest(
+            [group.lacking(mask >> first & group_mask) for _, first, group_mask, group in self._parts], self.outer.q
         )
 
 
@@ -201,7 +201,7 @@ def recursive_threshold(levels: Sequence[tuple[int, int]], n: int | None = None)
     return RecursiveThresholdQuorums(outer, [group] * outer.n)
 
 
-def _least(sizes: Sequence[int], count: int) -> int:
+def _sum_of_smallest(sizes: Sequence[int], count: int) -> int:
     """Return the sum of the ``count`` smallest sizes."""
     return sum(sorted(sizes)[:count])
 

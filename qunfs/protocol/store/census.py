@@ -32,9 +32,9 @@ class Census:
                 objects += 1
             elif known.lies != AWAKE:
                 resting -= 1
-            if _may_have_ended(known):
+            if _index_may_be_stale(known):
                 key = key_of(ENDED, known.obj)
-                before, now = rows.get(key), _final(rows, known)
+                before, now = rows.get(key), _removal_time(rows, known)
                 if before != now:
                     index.append((key, now))
                     dead += int(before is None) - int(now is None)
@@ -73,7 +73,9 @@ def page_of_ended(
     rows: Rows, waiting: Mapping[int, HeldObject], unusable: Container[int], after: int, most: int
 ) -> tuple[list[tuple[int, int]], bool]:
     """Return up to ``most`` (id, removal time) pairs of removed objects above id ``after``, and whether more follow."""
-    changed = {obj: _final(rows, known) for obj, known in waiting.items() if obj > after and _may_have_ended(known)}
+    changed = {
+        obj: _removal_time(rows, known) for obj, known in waiting.items() if obj > after and _index_may_be_stale(known)
+    }
     found = {obj: time for obj, time in changed.items() if time is not None}
     stored = 0
     for obj, time in rows_after(rows, ENDED, after, 1 << 62):
@@ -85,12 +87,12 @@ def page_of_ended(
     return [(obj, int.from_bytes(found[obj], "big")) for obj in sorted(found)[:most]], len(found) > most
 
 
-def _may_have_ended(known: HeldObject) -> bool:
+def _index_may_be_stale(known: HeldObject) -> bool:
     """Return whether the object's entry in the index of removed objects may be out of date."""
     return known.moved or FINAL_KEY in known.rows
 
 
-def _final(rows: Rows, known: HeldObject) -> bytes | None:
+def _removal_time(rows: Rows, known: HeldObject) -> bytes | None:
     """Return the packed removal time in the object's head version, or None if the object is not removed."""
     time = known.rows[FINAL_KEY] if FINAL_KEY in known.rows else rows.get(known.prefix + FINAL_KEY)
     return None if time is None else time[:_TIME_BYTES]

@@ -55,7 +55,7 @@ from qunfs.protocol.store.version_tree import (
 NO_CHANGES: Final[FlatChanges] = []
 BYTES_PER_KEPT: Final = 32 * 1024
 """Byte budget for versions older than the base, per version that may be kept.  Log replay depends on this value."""
-_OLD_BYTES_AT_REST: Final = 64 * 1024
+_OLD_BYTES_WHEN_IDLE: Final = 64 * 1024
 """Bytes of old versions that a large idle object keeps, so that a slightly lagging replica need not fetch all of it."""
 _REMOVED_AT_ONCE: Final = 64
 """Number of state or version rows from which a reaped object's rows are deleted gradually, over several checkpoints."""
@@ -105,20 +105,20 @@ class Forgetting(Holdings):
         if parent is None and len(children) == 1:  # Usual case: a root with one child.
             heir = children[0]
             tree.shift_root(heir)
-            self._lighten(known, heir)
+            self._strip_changes(known, heir)
         else:
-            way: Changes = {}
+            path_changes: Changes = {}
             if parent is None:
                 parent = next(heir for heir in known.head.ancestry() if heir.parent is version)
                 children = tuple(child for child in children if child is not parent)
-                way = inverse(self._changes_of(known, parent))
+                path_changes = inverse(self._changes_of(known, parent))
                 tree.move(parent, None)
-                self._lighten(known, parent)
+                self._strip_changes(known, parent)
             elif children:
-                way = self._changes_of(known, version)
+                path_changes = self._changes_of(known, version)
             known.added = None  # The last added version may get another parent, which invalidates ``redo``.
             for child in children:
-                answer, changes = self._answer_of(known, child), compose(way, self._changes_of(known, child))
+                answer, changes = self._answer_of(known, child), compose(path_changes, self._changes_of(known, child))
                 tree.move(child, parent)
                 self._waiting += known.record(child, parent.wire, answer, flattened(changes))
                 self._waiting += (size_of(changes) + len(answer)) // UNLOGGED_BYTES
@@ -126,7 +126,7 @@ class Forgetting(Holdings):
         self._cached -= 1
         self._waiting += known.forget(version)
 
-    def _lighten(self, known: HeldObject, root: Version) -> None:
+    def _strip_changes(self, known: HeldObject, root: Version) -> None:
         """Strip large changes from the record of a version that has become the root, since it has no parent now."""
         if root.heavy:
             answer = self._answer_of(known, root)
@@ -168,14 +168,14 @@ class Forgetting(Holdings):
         for ground in known.apart:
             if not self._is_needed(known, ground):
                 self._leave(known, ground)
-        state, size = self._beginning_of(known, max(PLAIN_BYTES_MAX, self._limits.sync_chunk_bytes))
+        state, size = self._read_state(known, max(PLAIN_BYTES_MAX, self._limits.sync_chunk_bytes))
         is_large = size > max(PLAIN_BYTES_MAX, self._limits.sync_chunk_bytes)
         row = None
         if size <= PLAIN_BYTES_MAX and not (known.apart or known.moved or known.obj in self._genesis_objects):
-            row = self._in_one_row(known, state)
+            row = self._compress(known, state)
         rows: list[Row] = []
         if row is None:
-            self._trim(known, _OLD_BYTES_AT_REST if is_large else 0)
+            self._trim(known, _OLD_BYTES_WHEN_IDLE if is_large else 0)
             root = known.tree.root
             if root.size:
                 known.record(root, root.wire, self._answer_of(known, root), NO_CHANGES)
@@ -188,7 +188,7 @@ class Forgetting(Holdings):
         self._waiting = waiting + len(rows)
         return rows
 
-    def _beginning_of(self, known: HeldObject, most: int) -> tuple[dict[bytes, bytes], int]:
+    def _read_state(self, known: HeldObject, most: int) -> tuple[dict[bytes, bytes], int]:
         """Return the stored state of the head and its size, stopping early once the size exceeds ``most``."""
         state: dict[bytes, bytes] = {}
         size = 0
@@ -208,7 +208,7 @@ class Forgetting(Holdings):
         if size:
             self._collect_old(known, size)
 
-    def _in_one_row(self, known: HeldObject, state: dict[bytes, bytes]) -> bytes | None:
+    def _compress(self, known: HeldObject, state: dict[bytes, bytes]) -> bytes | None:
         """Return the object compressed into a single row, or None if it does not fit."""
         head, base = known.head, self._find(known, known.history.base.src)
         back: dict[bytes, bytes | None] = {}
@@ -232,11 +232,11 @@ class Forgetting(Holdings):
         self.damaged.discard(obj)
         self._unmarked = [other for other in self._unmarked if other != obj]
         rows: list[Row] = [(key_of(BURIED, obj), b"")]
-        rows += [(key, None) for key in self._keys_of(obj)]
+        rows += [(key, None) for key in self._keys_to_delete(obj)]
         self._buried[obj] = rows
         self._waiting += len(rows)
 
-    def _keys_of(self, obj: int) -> list[bytes]:
+    def _keys_to_delete(self, obj: int) -> list[bytes]:
         """Return the keys to delete with an object, and count it as a tombstone from now on.
 
         If the object has many state or version rows, these are scheduled for gradual deletion instead.
@@ -251,9 +251,9 @@ class Forgetting(Holdings):
         census.dead -= int(ended is not None)
         keys = [key for key, value in zip(singles, values, strict=True) if value is not None]
         for prefix in (key_of(STATE, obj), key_of(RECORDS, obj)) if packed is None else ():
-            there = [key for key, _ in islice(self._rows.scan(prefix, end_of(prefix)), _REMOVED_AT_ONCE)]
-            if len(there) < _REMOVED_AT_ONCE:
-                keys += there
+            stored_keys = [key for key, _ in islice(self._rows.scan(prefix, end_of(prefix)), _REMOVED_AT_ONCE)]
+            if len(stored_keys) < _REMOVED_AT_ONCE:
+                keys += stored_keys
             else:
                 self._areas.give_up(prefix)
         return keys

@@ -59,7 +59,7 @@ CACHED_OBJECTS: Final = 20_000
 """Maximum number of cached objects.  They take about 40 MB, not counting their versions."""
 UNLOGGED_BYTES: Final = 1024
 """Number of unlogged bytes in memory that count as one unwritten row when deciding on a checkpoint."""
-_UNMADE_MAX: Final = 64
+_NONEXISTENT_MAX: Final = 64
 """Maximum number of cached objects that do not exist yet.  An object is looked up several times during its creation."""
 _NOTHING: Final[Difference] = {}
 
@@ -106,7 +106,7 @@ class Holdings:
         known = self._dirty.get(obj) or self._unmade.pop(obj, None) or self._read(obj)
         # Any client can query any number of nonexistent ids, so these stay out of the main cache.
         if not (making or known.stored or known.dirty or known.lies != NOWHERE):
-            if len(self._unmade) >= _UNMADE_MAX:
+            if len(self._unmade) >= _NONEXISTENT_MAX:
                 self._unmade.clear()
             self._unmade[obj] = known
             return known

@@ -31,7 +31,7 @@ AREA_BYTES: Final = 9
 _AREA: Final = struct.Struct(">cQ")
 _BUILT: Final = b"s"
 _GROUNDS: Final = b"g"
-_USELESS: Final = b"d"
+_UNUSED: Final = b"d"
 _GROUND_BYTES: Final = AREA_BYTES + 2 * LT_BYTES
 _PENDING_BYTES: Final = 4 << 20
 """Number of buffered bytes of states under construction that forces a checkpoint."""
@@ -59,9 +59,9 @@ class Areas:
 
     def __init__(self, rows: Rows) -> None:
         self._building: dict[bytes, Building] = {}
-        self._useless = {key[1:]: True for key, _ in rows.scan(_USELESS, end_of(_USELESS))}
+        self._abandoned = {key[1:]: True for key, _ in rows.scan(_UNUSED, end_of(_UNUSED))}
         """Map from each area that awaits deletion to whether its "d" marker row has been written."""
-        used = [*self._useless]
+        used = [*self._abandoned]
         for _, packed in rows.scan(_GROUNDS, end_of(_GROUNDS)):
             used += _areas_in(packed)
         self._last = max([_AREA.unpack(area)[1] for area in used if area[:1] == _BUILT], default=0)
@@ -96,7 +96,7 @@ class Areas:
         self._building.pop(prefix, None)
         if prefix in self._finished:
             self._finished.remove(prefix)
-        self._useless.setdefault(prefix, False)
+        self._abandoned.setdefault(prefix, False)
 
     def give_up_all(self, obj: int, grounds: bytes | None) -> None:
         """Schedule for deletion the areas being built for an object, and the built areas listed in its ``grounds``."""
@@ -109,29 +109,29 @@ class Areas:
 
     def has_useless(self) -> bool:
         """Return whether any area still awaits deletion."""
-        return len(self._useless) > 0
+        return len(self._abandoned) > 0
 
     def take_rows(self, rows: Rows, others: int) -> list[Row]:
         """Return the area rows for a checkpoint: new rows, marker rows, and a batch of deletions.
 
         ``others`` is the number of other rows in the checkpoint.  The batch of deletions grows with it.
         """
-        taken: list[Row] = [(_USELESS + prefix, None) for prefix in self._finished]
+        taken: list[Row] = [(_UNUSED + prefix, None) for prefix in self._finished]
         for building in self._building.values():
-            taken.append((_USELESS + building.prefix, b""))
+            taken.append((_UNUSED + building.prefix, b""))
             taken += [(building.prefix + key, value) for key, value in building.rows.items()]
             building.rows.clear()
         most = max(_CLEARED_ROWS, 2 * (len(taken) + others))
-        for prefix, is_said in list(self._useless.items()):
-            there = [key for key, _ in islice(rows.scan(prefix, end_of(prefix)), most)]
-            taken += [(key, None) for key in there]
-            most -= len(there)
+        for prefix, is_marked in list(self._abandoned.items()):
+            stored_keys = [key for key, _ in islice(rows.scan(prefix, end_of(prefix)), most)]
+            taken += [(key, None) for key in stored_keys]
+            most -= len(stored_keys)
             if most > 0:
-                del self._useless[prefix]
-                taken.append((_USELESS + prefix, None))
-            elif not is_said:
-                self._useless[prefix] = True
-                taken.append((_USELESS + prefix, b""))
+                del self._abandoned[prefix]
+                taken.append((_UNUSED + prefix, None))
+            elif not is_marked:
+                self._abandoned[prefix] = True
+                taken.append((_UNUSED + prefix, b""))
         self._finished.clear()
         self.pending, self.urgent = 0, False
         return taken
@@ -157,13 +157,13 @@ def unpack_grounds(packed: bytes) -> list[tuple[bytes, LogicalTimestamp, Logical
             unpack_timestamp(packed, at + AREA_BYTES),
             unpack_timestamp(packed, at + AREA_BYTES + LT_BYTES),
         )
-        for at in _places(packed)
+        for at in _ground_offsets(packed)
     ]
 
 
 def _areas_in(packed: bytes) -> list[bytes]:
-    return [packed[:AREA_BYTES], *[packed[at : at + AREA_BYTES] for at in _places(packed)]]
+    return [packed[:AREA_BYTES], *[packed[at : at + AREA_BYTES] for at in _ground_offsets(packed)]]
 
 
-def _places(packed: bytes) -> range:
+def _ground_offsets(packed: bytes) -> range:
     return range(AREA_BYTES, len(packed), _GROUND_BYTES)

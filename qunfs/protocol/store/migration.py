@@ -39,7 +39,7 @@ class ReleasedRows:
         self._rows = rows
         self._converted = {mark_key: mark}
         for key, header in rows.scan(b"o", b"p"):
-            if not _is_usual(header):
+            if not _needs_no_conversion(header):
                 self._convert(key, header)
         self._keys = sorted(self._converted)
 
@@ -78,7 +78,7 @@ class ReleasedRows:
         return [_converted_record(record) for record in self._rows.recovered()]
 
 
-def _is_usual(header: bytes) -> bool:
+def _needs_no_conversion(header: bytes) -> bool:
     """Return whether a header's history is just one METHOD on top of its base, and so needs no conversion.
 
     Nearly all histories are like that.

@@ -38,7 +38,9 @@ def page(
             if known is not None:
                 listed.append(Listed(obj, known.history.head.src, _is_present(rows, known.prefix, known.rows)))
             else:
-                listed.append(_plain(rows, obj, headers[obj]) if obj in headers else _resting(obj, packed[obj]))
+                listed.append(
+                    _list_plain(rows, obj, headers[obj]) if obj in headers else _list_compressed(obj, packed[obj])
+                )
         except MalformedMessage as error:
             raise ObjectDamaged(obj) from error
     return listed, len(ids) > most
@@ -85,13 +87,13 @@ def _history_in(row: bytes) -> bytes:
         return b""
 
 
-def _plain(rows: Rows, obj: int, header: bytes) -> Listed:
+def _list_plain(rows: Rows, obj: int, header: bytes) -> Listed:
     head, grounds = parse_history_untrusted(bare(header)[LT_BYTES:], obj).head, rows.get(grounds_key(obj))
     prefix = key_of(STATE, obj) if grounds is None else grounds[:AREA_BYTES]
     return Listed(obj, head.src, _is_present(rows, prefix, _NOTHING))
 
 
-def _resting(obj: int, row: bytes) -> Listed:
+def _list_compressed(obj: int, row: bytes) -> Listed:
     history, state, _, _ = unpack_resting(row)
     return Listed(obj, parse_history_untrusted(history, obj).head.src, max(state, default=b"") >= _VISIBLE)
 

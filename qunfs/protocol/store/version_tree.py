@@ -20,7 +20,7 @@ from qunfs.protocol.store.interface import Changes, FlatChanges
 
 _LENGTH: Final = Struct(">I")
 _ANSWER: Final = LT_BYTES + _LENGTH.size
-_ELSEWHERE: Final = 1 << 31
+_IS_REFERENCE: Final = 1 << 31
 """Flag in a record's answer length, set if the record has a reference into its changes in place of the answer."""
 _REFERENCE: Final = Struct(">II")
 _REFERENCE_BYTES: Final = _REFERENCE.size
@@ -63,7 +63,7 @@ def pack_record(parent: bytes, answer: bytes, changes: FlatChanges) -> bytes:
         for at in range(len(changes) - 1, 0, -3):
             value = changes[at]
             if value is not None and len(value) >= length and value.endswith(answer):
-                return b"".join((parent, _pack_reference(_ELSEWHERE + length, at), _pack(changes)))
+                return b"".join((parent, _pack_reference(_IS_REFERENCE + length, at), _pack(changes)))
     return b"".join((parent, _pack_length(length), answer, _pack(changes)))
 
 
@@ -75,10 +75,10 @@ def record_parent(record: bytes) -> LogicalTimestamp:
 def record_answer(record: bytes) -> bytes:
     """Return the update's answer from a version's record."""
     length: int = _LENGTH.unpack_from(record, LT_BYTES)[0]
-    if length < _ELSEWHERE:
+    if length < _IS_REFERENCE:
         return record[_ANSWER : _ANSWER + length]
     value: bytes = msgpack.unpackb(record[_changes_start(record) :])[_LENGTH.unpack_from(record, _ANSWER)[0]]
-    return value[_ELSEWHERE - length :]
+    return value[_IS_REFERENCE - length :]
 
 
 def record_changes(record: bytes) -> Changes:
@@ -89,7 +89,7 @@ def record_changes(record: bytes) -> Changes:
 
 def _changes_start(record: bytes) -> int:
     length: int = _LENGTH.unpack_from(record, LT_BYTES)[0]
-    return _ANSWER + length if length < _ELSEWHERE else LT_BYTES + _REFERENCE_BYTES
+    return _ANSWER + length if length < _IS_REFERENCE else LT_BYTES + _REFERENCE_BYTES
 
 
 class Version:

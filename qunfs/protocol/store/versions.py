@@ -163,14 +163,14 @@ class VersionStore(Forgetting):
         kept_max = self._kept_max
         try:
             for record in self._rows.recovered():
-                self._calls_again(record)
+                self._replay_record(record)
         except (MalformedMessage, VersionMissing, LocalError, ValueError, TypeError, struct.error) as error:
             raise DataLost(
                 f"the log does not fit the stored data ({error}): rebuild this server from the others"
             ) from error
         self._kept_max = kept_max
 
-    def _calls_again(self, record: bytes) -> None:
+    def _replay_record(self, record: bytes) -> None:
         """Replay the calls in one log record."""
         self._kept_max = KEPT.unpack_from(record)[0]
         for obj, lt, entry, buries in calls_in(record):
@@ -181,7 +181,7 @@ class VersionStore(Forgetting):
                 continue
             try:
                 if lt:
-                    self._add_again(obj, unpack_timestamp(lt), entry)
+                    self._replay_add(obj, unpack_timestamp(lt), entry)
                 else:
                     VersionStore.set_history(self, obj, parse_history_untrusted(entry, obj))
             except VersionMissing:  # The version existed when the log was written, so data has been lost.
@@ -189,7 +189,7 @@ class VersionStore(Forgetting):
             except ObjectDamaged:
                 pass
 
-    def _add_again(self, obj: int, lt: LogicalTimestamp, record: bytes) -> None:
+    def _replay_add(self, obj: int, lt: LogicalTimestamp, record: bytes) -> None:
         """Replay an ``add_version`` call from the version's logged record."""
         known = self._known.get(obj) or self._load(obj, making=True)
         if lt not in known.tree.versions:
@@ -244,12 +244,12 @@ class VersionStore(Forgetting):
             return
         origin = versions.get(parent)
         if not isinstance(redo, Overlay):
-            origin, net = self._against_held(known, parent, redo)
+            origin, net = self._rebase_changes(known, parent, redo)
         elif origin is not None and redo.version is origin:
             self._add(known, lt, origin, redo.settle(), redo.writes, answer)
             return
         else:
-            origin, net = self._against_held(known, parent, redo.changes())
+            origin, net = self._rebase_changes(known, parent, redo.changes())
         self._add(known, lt, origin, flattened(net), {key: after for key, (_, after) in net.items()}, answer)
 
     def outgrows(self, obj: int, size: int) -> bool:
@@ -286,7 +286,7 @@ class VersionStore(Forgetting):
         version = known.tree.add_root(lt)
         self._waiting += known.record(version, version.wire, answer, NO_CHANGES)
         known.apart += (Ground(building.prefix, version, version, building.rows, []),)
-        self._count_in(known, version)
+        self._account_for(known, version)
         self._areas.finish(building)
 
     def _add(
@@ -306,11 +306,11 @@ class VersionStore(Forgetting):
         record = version.record
         assert record is not None
         self._calls += (known.record_prefix, version.wire, _pack_length(len(record)), record)
-        self._count_in(known, version)
+        self._account_for(known, version)
         if len(tree.held) - known.recorded > self._kept_max + 1:  # The version just added does not count.
             self._collect(known, version)
 
-    def _count_in(self, known: HeldObject, version: Version) -> None:
+    def _account_for(self, known: HeldObject, version: Version) -> None:
         """Account for a newly added version, whose record is not yet written."""
         if known.gone and version.wire in known.gone:
             known.gone.remove(version.wire)
@@ -320,7 +320,7 @@ class VersionStore(Forgetting):
         if not known.dirty:
             self._mark_dirty(known)
 
-    def _against_held(self, known: HeldObject, parent: LogicalTimestamp, redo: Difference) -> tuple[Version, Changes]:
+    def _rebase_changes(self, known: HeldObject, parent: LogicalTimestamp, redo: Difference) -> tuple[Version, Changes]:
         """Return a version in the tree, and the changes against it that yield ``parent`` changed by ``redo``.
 
         That version is the parent itself, or the head if the parent is the initial version and has left the tree.
