@@ -138,7 +138,7 @@ class ReliableChannels:
         if self._backlog_bytes + more > self._backlog_bytes_max:
             raise OperationRefused(
                 f"{self._backlog_bytes:,} bytes of writes wait for the servers {self.lacking(self.last)}: "
-                "bring those back, or use a U- variant, which keeps nothing for absent servers"
+                "bring them back up, or use a U- variant, which queues nothing for servers that are down"
             )
 
     def _drop(self, write: _Write) -> None:

@@ -34,7 +34,7 @@ from qunfs.registers.variants import Variant
 
 _STATUS_NOTICE: Final = int(Type.LIVES_REPLY)
 """Type of the Query/Update status notice that replicas send to every client unrequested.  This client ignores it."""
-_NO_WITNESSES: Final = "writes are under way or were left unfinished: read again, or write the register anew"
+_NO_WITNESSES: Final = "writes are in progress or were left unfinished: read again, or write the register anew"
 _NO_SIGNATURE: Final = "its writer's key is not in this cluster.toml: get the newest one, or write the register anew"
 
 
@@ -230,7 +230,7 @@ class RegisterClient:
             operation.retry_at = now + REREAD_FIRST_S * (1 << (operation.tries - 1))
         else:
             why = _NO_SIGNATURE if self._variant.self_verifying else _NO_WITNESSES
-            self._complete(operation, None, Unsettled(f"the register has no value that can be believed; {why}"), now)
+            self._complete(operation, None, Unsettled(f"the register has no value that can be verified; {why}"), now)
 
     def _store(self, operation: _Operation, value: bytes, heads: list[bytes], now: float) -> None:
         """Choose a write's timestamp from the replies, and send its record to the servers."""

@@ -73,14 +73,14 @@ def parse_request_untrusted(payload: bytes) -> tuple[int, int, bytes, int, bytes
     kind, number, key_bytes, record_bytes = fields
     end = _REQUEST_BYTES + key_bytes
     if len(payload) != end + (record_bytes if kind == STORE else 0):
-        raise MalformedMessage("a request of another length than it says")
+        raise MalformedMessage("request length does not match its header")
     if not 0 < key_bytes - VARIANT_BYTES <= NAME_BYTES_MAX:
         raise MalformedMessage("not a register's name")
     key, record = payload[_REQUEST_BYTES:end], payload[end:]
     if kind != READ and not 0 <= record_bytes - head_bytes(key) <= VALUE_BYTES_MAX:
         raise MalformedMessage("a record that is too short or too long")
     if kind == STORE and not has_its_value(key, record):
-        raise MalformedMessage("another value than its timestamp stands for")
+        raise MalformedMessage("value does not match the digest in its timestamp")
     return kind, number, key, record_bytes, record
 
 

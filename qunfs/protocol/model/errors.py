@@ -64,7 +64,7 @@ class NotThoughtOf(QunfsError):
     """
 
     def __init__(self, is_server: bool, principal: int) -> None:
-        super().__init__("a request was not thought of")
+        super().__init__("unexpected error while handling a request")
         self.is_server, self.principal = is_server, principal
 
 
@@ -106,7 +106,7 @@ class WrongClock(OperationRefused):
 
     def __init__(self, ahead_s: float) -> None:
         wrong = f"this machine's clock is {ahead_or_behind(ahead_s)} those of the replicas: set it"
-        slow = "a write took more than half of gc_grace, or clocks differ by that: make it longer in cluster.toml"
+        slow = "a write took more than half of gc_grace, or clocks differ that much: raise gc_grace in cluster.toml"
         self.is_right_now = abs(ahead_s) < _ADMITTED_S  # Replicas admit such a clock, so it was not the cause.
         super().__init__(slow if abs(ahead_s) < _MINUTE_S else wrong)
 

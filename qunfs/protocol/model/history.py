@@ -440,7 +440,7 @@ def _parse_alone_untrusted(lt: LogicalTimestamp, count: int, data: bytes, at: in
 
 def _check_renewed(src: LogicalTimestamp, lt: LogicalTimestamp) -> None:
     if src.barrier or not 0 < src.time < lt.time:
-        raise MalformedMessage("renewal of what is no earlier version")
+        raise MalformedMessage("renewal does not refer to an earlier version")
 
 
 def parse_history_untrusted(data: bytes, obj: int, likely: Sequence[Candidate] = ()) -> ReplicaHistory:
@@ -469,7 +469,7 @@ def parse_history_untrusted(data: bytes, obj: int, likely: Sequence[Candidate] =
             raise MalformedMessage("history not in ascending order")
         records.append(record)
     if at != len(data):
-        raise MalformedMessage("bytes behind a history")
+        raise MalformedMessage("trailing bytes after a history")
     if records[0].kind is _BARRIER:
         raise MalformedMessage("history based on a barrier")
     if count > 2 and (records[1].kind is _BARRIER) == (records[2].kind is _BARRIER):

@@ -45,7 +45,7 @@ class News(NamedTuple):
 def news_untrusted(rows: bytes, cursor: bytes, more: bool, row_bytes: int) -> News:
     """Check the lengths of a received page and return it.  Raises MalformedMessage."""
     if len(cursor) != CURSOR_BYTES or len(rows) % row_bytes or len(rows) > ROWS_MAX * row_bytes:
-        raise MalformedMessage("news of a wrong length")
+        raise MalformedMessage("change feed page has the wrong length")
     return News(rows, cursor, more)
 
 

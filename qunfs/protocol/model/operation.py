@@ -544,7 +544,7 @@ def _members_untrusted(argument: bytes, objects: tuple[int, ...], home: int, gro
         raise MalformedMessage("group's members of a wrong shape")
     members = tuple([_operation_untrusted(wire, group_time) for wire in wires])
     if {obj for member in members for obj in member.objects} not in (set(objects), set(objects) - {home}):
-        raise MalformedMessage("group on other objects than its members and its home")
+        raise MalformedMessage("group's objects differ from its members' objects and its session object")
     return members
 
 
@@ -552,9 +552,9 @@ def _header_untrusted(packed: bytes) -> _CallHeader:
     try:
         fields = _unpack(packed, use_list=False)
     except Exception as error:  # On bad input, msgpack raises half a dozen unrelated exception types.
-        raise MalformedMessage("operation's calling is not msgpack") from error
+        raise MalformedMessage("operation's header is not msgpack") from error
     if type(fields) is not tuple or tuple(map(type, fields)) not in (_SHAPE, _SHAPE_WITH_LEASES):
-        raise MalformedMessage("operation's calling of a wrong shape")
+        raise MalformedMessage("operation's header has the wrong shape")
     types: tuple[Any, ...]
     groups: tuple[Any, ...]
     types, name, version, uid, gid, groups = fields[: len(_SHAPE)]
@@ -572,7 +572,7 @@ def _header_untrusted(packed: bytes) -> _CallHeader:
         and len(passes) <= PASSES_MAX * LEASE_BYTES
     )
     if not sound:
-        raise MalformedMessage("operation's calling out of bounds")
+        raise MalformedMessage("operation's header out of bounds")
     header = _CallHeader(types, name, version, Credentials(uid, gid, groups), lease, passes)
     if len(packed) <= _SHORT_HEADER_BYTES:
         if len(_headers) >= _HEADERS_KEPT:

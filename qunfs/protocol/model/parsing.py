@@ -196,7 +196,7 @@ def _update_untrusted(payload: bytes, client: int, known: Known | None) -> tuple
     if evidence_shown:
         evidence, at = _sets_untrusted(payload, views_end, outline_end, at, _EVIDENCE_MAX, known)
     if at != end:
-        raise MalformedMessage("histories of other lengths than the outline says")
+        raise MalformedMessage("history lengths do not match the request's header")
     objects = tuple([v.obj for v in views])
     if not objects or (operation is not None and not _fit(operation, objects, session)):
         raise MalformedMessage("views do not fit the operation")
@@ -261,7 +261,7 @@ def _add_history_untrusted(
 ) -> ObjectHistorySet:
     """Parse one more history of the same object, and return the set with that history added."""
     if not histories.groups:
-        raise MalformedMessage("one more history of a view of nothing")
+        raise MalformedMessage("history added to an empty view")
     _, before = histories.groups[-1]
     if mask & histories.mask or mask & -mask <= before & -before:
         raise MalformedMessage("server bitmaps not in canonical form")
@@ -287,7 +287,7 @@ def _query_untrusted(body: object) -> Query:
     for item in _list_untrusted(body, DEFAULT_LIMITS.queries_per_message_max):
         ids, held, _, at, _, _ = _fields_untrusted(item, tuple, tuple, bytes, bytes, bool, bool)
         if not 0 < len(ids) <= _OBJECTS_MAX or len(held) != len(ids):
-            raise MalformedMessage("query of too many objects, or without what is held of each")
+            raise MalformedMessage("query has a wrong number of objects or of history digests")
         for place, obj in enumerate(ids):
             digest = held[place]
             if type(obj) is not int or not 0 < obj < _OBJECT_END:
@@ -313,7 +313,7 @@ def _status_untrusted(body: object) -> StatusQuery:
         return StatusQuery()
     (chore,) = _fields_untrusted(body, int)
     if not 0 < chore < len(Chore):
-        raise MalformedMessage("no such chore")
+        raise MalformedMessage("unknown maintenance task")
     return StatusQuery(Chore(chore))
 
 
@@ -342,7 +342,7 @@ def _hold_untrusted(body: object) -> Hold:
 def _roll_untrusted(body: object) -> Roll:
     after, most = _fields_untrusted(body, int, int)
     if not 0 <= after < _OBJECT_END - 1 or not 0 < most <= DEFAULT_LIMITS.roll_entries_max:
-        raise MalformedMessage("roll out of bounds")
+        raise MalformedMessage("object list request out of bounds")
     return Roll(after, most)
 
 
@@ -359,7 +359,7 @@ def _clock_untrusted(body: object) -> ClockQuestion:
 def _begin_untrusted(body: object) -> Begin:
     life, start, settled = _fields_untrusted(body, int, int, bool)
     if not (0 <= life < _CLOCK_END and 0 <= start < _CLOCK_END):
-        raise MalformedMessage("no life of a server")
+        raise MalformedMessage("incarnation or start number out of range")
     return Begin(life, start, settled)
 
 
@@ -367,7 +367,7 @@ def _recall_untrusted(body: object) -> Recall:
     after, most, objects = _fields_untrusted(body, int, int, tuple)
     last = _OBJECT_END - 1 if objects else _OBJECT_END - 2  # A listing needs at least one possible id above ``after``.
     if not 0 <= after <= last or not 0 < most <= DEFAULT_LIMITS.roll_entries_max:
-        raise MalformedMessage("recall out of bounds")
+        raise MalformedMessage("history request out of bounds")
     return Recall(after, most, tuple([_object_untrusted(obj) for obj in _list_untrusted(objects, most)]))
 
 
@@ -587,13 +587,13 @@ def _sync_reply_untrusted(value: object) -> SyncReply:
 def _clock_reply_untrusted(value: object) -> ClockReply:
     (time_us,) = _fields_untrusted(value, int)
     if not 0 <= time_us < _CLOCK_END:
-        raise MalformedMessage("no time of a clock")
+        raise MalformedMessage("clock time out of range")
     return ClockReply(time_us)
 
 
 def _life_untrusted(value: object) -> int:
     if type(value) is not int or not 0 <= value < _CLOCK_END:
-        raise MalformedMessage("no life of a server")
+        raise MalformedMessage("incarnation or start number out of range")
     return value
 
 
@@ -620,7 +620,7 @@ def _recall_reply_untrusted(value: object) -> RecallReply:
         below = obj
         histories.append((obj, wire))
     if more and not histories:
-        raise MalformedMessage("a page of nothing with more to come")
+        raise MalformedMessage("empty page that announces more pages")
     ids = tuple([_object_untrusted(obj) for obj in _list_untrusted(closed, len(histories))])
     return RecallReply(known, tuple(histories), more, ids, _lives_untrusted(lives))
 

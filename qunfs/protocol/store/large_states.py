@@ -150,7 +150,7 @@ def pack_grounds(prefix: bytes, apart: Iterable[Ground]) -> bytes:
 def unpack_grounds(packed: bytes) -> list[tuple[bytes, LogicalTimestamp, LogicalTimestamp]]:
     """Return (prefix, root version, stored version) for each of an object's other areas.  Raises MalformedMessage."""
     if len(packed) < AREA_BYTES or (len(packed) - AREA_BYTES) % _GROUND_BYTES:
-        raise MalformedMessage("no whole list of grounds")
+        raise MalformedMessage("truncated list of state areas")
     return [
         (
             packed[at : at + AREA_BYTES],

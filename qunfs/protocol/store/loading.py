@@ -39,7 +39,7 @@ def load(rows: Rows, obj: int, in_genesis: bool, all_plain: bool) -> HeldObject:
         if packed is not None:
             return _from_one_row(obj, prefix, packed)
     except (VersionMissing, LocalError, KeyError, struct.error) as error:
-        raise MalformedMessage("its rows do not fit together") from error
+        raise MalformedMessage("the object's stored rows are inconsistent") from error
     if not all_plain and rows.get(BURIED + name) is not None:
         raise ObjectBuried(obj)
     return HeldObject(obj, prefix, ZERO_HISTORY, VersionTree(ZERO_TIMESTAMP), in_genesis)

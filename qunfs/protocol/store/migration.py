@@ -116,7 +116,7 @@ def _shortened(wire: bytes) -> ReplicaHistory:
         else:
             base, head = base or record, record
     if base is None or head is None or at != len(wire):
-        raise MalformedMessage("no whole history")
+        raise MalformedMessage("malformed stored history")
     records = [base] if head is base else [base, head]
     if barrier is not None and barrier.lt > base.lt:
         records.append(barrier)

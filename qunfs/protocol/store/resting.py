@@ -77,7 +77,7 @@ def unpack_resting(row: bytes) -> Resting:
         head_answer = values[head_at][-head_length:] if head_length else b""
         return Resting(history, state, back, [head_answer, values[base_at][-base_length:] if base_length else b""])
     except (zlib.error, ValueError, TypeError, IndexError, AttributeError, msgpack.UnpackException) as error:
-        raise MalformedMessage("damaged row of an object at rest") from error
+        raise MalformedMessage("damaged compressed row of an idle object") from error
 
 
 def _place_of(answer: bytes, values: list[bytes | None]) -> list[int]:
