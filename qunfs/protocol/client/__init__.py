@@ -1,4 +1,16 @@
-"""The client: queries, updates and repairs.  Begin reading at ``state_machine``."""
+"""The client side of the Query/Update protocol: queries, updates and repairs, without any I/O.
+
+Read ``state_machine`` first.  Its ``Client`` runs each operation as a generator that yields what it waits for.
+
+* ``query``, ``update`` and ``repair`` implement the operations, and share a ``context.ClientContext``.
+* ``quorum_rpc`` runs a ``Phase``, which is one round trip to a quorum.
+* ``history_cache`` keeps the object histories that servers have sent, and ``repair_plan`` builds requests from them.
+* ``server_choice`` tracks which servers may be lying, and so which ones to contact first.
+* ``recall``, ``flushes`` and ``passes`` deal with the leases of other clients.
+
+A set of servers is usually an ``int`` bitmap.  A *liar* is a malevolent (Byzantine) server, and "b+1 servers" means
+more servers than can lie. docs/internals/protocol.md gives the rules and their reasons.
+"""
 
 from qunfs.compat.old_names import attributes_of
 

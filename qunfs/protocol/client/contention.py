@@ -1,4 +1,4 @@
-"""What a client does when others are in its way again and again."""
+"""Count steps that fail under contention, and ask the replicas to schedule the clients in turns."""
 
 from collections.abc import Collection, Iterable
 from typing import Final
@@ -7,14 +7,14 @@ from qunfs.protocol.client.context import ClientContext
 from qunfs.protocol.model.messages import AskTurns
 
 _LOSSES: Final = 8
-"""Losses before a client asks for turns.  Clients that rarely meet stay below it: turns would only slow them down."""
+"""Failed steps before a client asks for turns.  Rare collisions stay below it; turns would only slow those down."""
 _REGAINED: Final = 3
-"""Losses that a finished update cancels.  Not all of them, or rivals could starve a client by yielding rarely."""
+"""Failures that a completed update cancels.  If it cancelled all, others could starve a client by yielding rarely."""
 _OBJECTS_KEPT: Final = 4_096
 
 
 def lost(context: ClientContext, objects: Collection[int]) -> None:
-    """A step came to nothing; when that was one too many, ask all servers to have the objects go by turns."""
+    """Count a failed step on the objects.  After too many, ask all servers to make clients take turns on them."""
     losses = context.losses
     if len(losses) > _OBJECTS_KEPT:
         losses.clear()
@@ -28,7 +28,7 @@ def lost(context: ClientContext, objects: Collection[int]) -> None:
 
 
 def got_on(context: ClientContext, objects: Iterable[int]) -> None:
-    """An update is done."""
+    """Reduce the objects' failure counts after a completed update."""
     for obj in objects:
         left = context.losses.pop(obj, 0) - _REGAINED
         if left > 0:
@@ -36,7 +36,7 @@ def got_on(context: ClientContext, objects: Iterable[int]) -> None:
 
 
 def take_turn(context: ClientContext, objects: Iterable[int]) -> None:
-    """If it is this client's turn, claim it, so that nobody else changes the objects while it reads them."""
+    """Claim the objects if it is this client's turn, so that no other client changes them while it reads them."""
     _tell(context, AskTurns(tuple(objects), False))
 
 

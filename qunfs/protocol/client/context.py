@@ -1,4 +1,4 @@
-"""Operations of a client as generators: what they may wait for, and the state that they share."""
+"""The steps that an operation's generator can yield, and the state that a client's operations share."""
 
 import math
 from collections import defaultdict
@@ -31,14 +31,14 @@ from qunfs.protocol.model.operation import Call, Registry
 from qunfs.protocol.model.quorum import QuorumSystem
 
 BACKOFF_FIRST_S: Final = 0.001
-"""The paper's first back-off period (section 4.3, contention); it doubles at each back-off."""
+"""First backoff period, from the paper (section 4.3, contention).  It doubles with each backoff."""
 BACKOFF_MAX_S: Final = 0.128
 _DOUBLINGS_MAX: Final = 20
-"""Far beyond BACKOFF_MAX_S; it only keeps the shift small."""
+"""Cap on the backoff exponent.  BACKOFF_MAX_S is reached long before; the cap only keeps the shift small."""
 
 
 class Pause:
-    """Wait so long."""
+    """A step that suspends the operation for ``seconds``."""
 
     __slots__ = ("seconds",)
 
@@ -47,7 +47,7 @@ class Pause:
 
 
 class Queue:
-    """Join the queues of some objects, ascending, and wait to be first in all of them."""
+    """A step that joins the client's queue for each of ``objects`` (ascending) and waits to be first in all."""
 
     __slots__ = ("objects",)
 
@@ -56,7 +56,7 @@ class Queue:
 
 
 class Leave:
-    """Leave the queue of one object; without one, all queues."""
+    """A step that leaves the client's queue for ``obj``, or all queues if ``obj`` is 0."""
 
     __slots__ = ("obj",)
 
@@ -65,7 +65,7 @@ class Leave:
 
 
 def ids_and_types(call: Call) -> tuple[tuple[int, ...], tuple[str, ...]]:
-    """The objects of a call in ascending order, and the type of each."""
+    """Return the ids of a call's objects in ascending order, and the type of each."""
     if len(call.objects) == 1:
         obj, kind = call.objects[0]
         return (obj,), (kind,)
@@ -83,13 +83,13 @@ def _ignore_overtaking(_holder: int, _why: str) -> None:
 
 @dataclass(slots=True)
 class ClientContext:
-    """What the operations of one client work with."""
+    """The state that all operations of one client share."""
 
     identity: Identity
     quorums: QuorumSystem
     registry: Registry
     uniform: Callable[[], float]
-    """A random number in [0, 1)."""
+    """Function that returns a random number in [0, 1)."""
     wall_ns: Callable[[], int]
     limits: Limits
     rpc: QuorumRpc
@@ -99,29 +99,35 @@ class ClientContext:
     shortage: Shortage
     counters: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))
     sequence: int = 0
-    """That of the last update."""
+    """Sequence number of the latest update."""
     losses: dict[int, int] = field(default_factory=dict)
-    """By object, roughly how often other clients were in the way; see :mod:`qunfs.protocol.client.contention`."""
+    """Map from object to its rough count of steps that failed under contention; see the ``contention`` module."""
 
     efforts: dict[int, int] = field(default_factory=dict)
-    """By object, the requests since an operation that needed any was done, or one met another client."""
+    """Map from object to the number of update or repair requests since the last success or contention."""
     passes: Passes = field(default_factory=Passes)
     now: Callable[[], float] = float
     """The monotonic clock."""
     moved_at: float = -math.inf
-    """This is when the client last went to other servers.  Holders could not answer before, so waits begin anew."""
+    """Time at which the client last moved to new servers in a resize.
+
+    Waits for lease holders restart then, because the holders could not respond during the resize.
+    """
     polled_lease_at: float = -math.inf
     on_overtaking: Callable[[int, str], None] = _ignore_overtaking
     """Called with the holder's client number and the reason when an operation goes ahead without a holder's queue."""
 
     def backoff(self, attempt: int, stretch: int = 1) -> Pause:
-        """Randomised exponential back-off (paper section 3.5, "retry and backoff policies"), times ``stretch``."""
+        """Return a pause of randomised exponential length, multiplied by ``stretch``.
+
+        See paper section 3.5, "retry and backoff policies".
+        """
         self.counters["backoffs"] += 1
         period = min(BACKOFF_MAX_S, BACKOFF_FIRST_S * (1 << min(attempt, _DOUBLINGS_MAX)))
         return Pause(stretch * period * (0.5 + self.uniform()))
 
 
-# ---- asking one server something for which no quorum is needed: how it is, what it holds
+# ---- requests to a single server that need no quorum, such as for its status or its list of objects
 
 Question = Query | Roll | StatusQuery | AskNews | Hold | Sync
 
@@ -136,7 +142,7 @@ _REPLIES: Final[dict[type[Any], type[Any]]] = {
 
 
 class _Ask(Phase):
-    """One question to one server; ends with its reply, whatever that says."""
+    """A phase that sends one request to one server and ends with its reply, which is not verified."""
 
     __slots__ = ("_question", "_wanted")
 
@@ -151,7 +157,7 @@ class _Ask(Phase):
         return self._question.pack(self.number)
 
     def note(self, _alike: MatchingReplies, _servers: int) -> None:
-        """Nothing to remember."""
+        """Do nothing, since this phase caches no histories."""
 
     def judge(self, _final: bool) -> Reply | None:
         for matching in self.alike:
@@ -161,5 +167,5 @@ class _Ask(Phase):
 
 
 def ask(server: int, question: Question) -> Running:
-    """The reply of a server, which may lie; never ends when there is none."""
+    """Send a request to one server and return its reply, which may be a lie.  There is no timeout."""
     return (yield _Ask(server, question))

@@ -1,4 +1,4 @@
-"""Several calls as one update (docs/internals/protocol.md, "Groups")."""
+"""Batch several calls into one update (docs/internals/protocol.md, "Groups")."""
 
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -14,15 +14,18 @@ from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocols import FIRST, protocol_of, version_in
 
 _OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max - 1
-"""A chain has its home besides."""
+"""Maximum number of objects in a group.  One slot is left for the session object that a chain adds."""
 _FRAMING_BYTES: Final = 3
-"""What msgpack puts before each member, and before all of them."""
+"""Bytes of msgpack framing before each member, and before the list of members."""
 BYTES_MAX: Final = DEFAULT_LIMITS.argument_bytes_max - _FRAMING_BYTES * (MEMBERS_MAX + 1)
 _LAST_ANSWERING: Final = int(Code.FAILED)
 
 
 def as_member(call: Call, wall_ns: int, lease: bytes = b"", protocol: int = FIRST) -> Operation:
-    """A call as it travels in a group, which has the session and sequence number for all.  ``lease``: not its own."""
+    """Convert a call to an operation that can be a member of a group.
+
+    A member has no session or sequence number, because the group has them.  ``lease`` overrides the call's own lease.
+    """
     ids, types = ids_and_types(call)
     time, lease = time_within(call.time, wall_ns), lease or call.lease
     called = (call.method, version_in(protocol, call.version), call.argument, call.credentials)
@@ -30,18 +33,18 @@ def as_member(call: Call, wall_ns: int, lease: bytes = b"", protocol: int = FIRS
 
 
 class Group:
-    """The members of an update that is being put together."""
+    """A batch of operations that is being assembled into one update."""
 
     def __init__(self) -> None:
         self.members: Final[list[Operation]] = []
         self.types: Final[dict[int, str]] = {}
         self.fresh: Final[set[int]] = set()
         self.conditions: Final[list[Callable[[], bool]]] = []
-        """Of its members: see ``Call.only_if``."""
+        """The ``Call.only_if`` conditions of the members."""
         self._bytes = 0
 
     def add(self, member: Operation, fresh: frozenset[int]) -> bool:
-        """Take another member if it fits; whether it did."""
+        """Add a member if it fits the group's limits, and return whether it was added."""
         new = [obj for obj in member.objects if obj not in self.types]
         size = self._bytes + len(member.wire)
         if len(self.members) >= MEMBERS_MAX or len(self.types) + len(new) > _OBJECTS_MAX or size > BYTES_MAX:
@@ -55,7 +58,10 @@ class Group:
         return True
 
     def call(self, method: str, session: bytes = NO_SESSION, sequence: int = 0) -> Call:
-        """The update, a GROUP or a CHAIN; its home is that of the first member, and its protocol the latest."""
+        """Return the group as one call.  ``method`` is GROUP or CHAIN.
+
+        The call has the first member's session object (``home``) and the latest protocol of any member.
+        """
         first = self.members[0]
         return Call(
             method,
@@ -77,7 +83,10 @@ class Group:
 
 
 def update_together(context: ClientContext, group: Group) -> Running:
-    """For each member its answer or its error.  The caller is first in the queues of all objects."""
+    """Run a group as one update, and return each member's answer or error.
+
+    The caller must be first in the queues of all the group's objects.
+    """
     context.counters["groups"] += 1
     context.counters["grouped updates"] += len(group.members)
     try:
@@ -95,7 +104,10 @@ def update_together(context: ClientContext, group: Group) -> Running:
 
 
 def _needing_no_room(registry: Registry, members: Sequence[Operation]) -> Group:
-    """Full disks must not stop a removal because it was queued beside a creation."""
+    """Return a group of only those members that need no free space.
+
+    Full disks must not block a removal just because it was batched with a creation.
+    """
     rest = Group()
     for member in members:
         if not registry.grows(member):

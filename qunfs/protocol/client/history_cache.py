@@ -1,4 +1,4 @@
-"""The object history sets a client holds (paper section 3.5, "cached object history set")."""
+"""The client's cache of object histories (paper section 3.5, "cached object history set")."""
 
 from collections import OrderedDict, deque
 from collections.abc import Container, Iterable, Mapping, Sequence
@@ -12,17 +12,17 @@ from qunfs.protocol.model.messages import Shown
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
 OBJECTS_KEPT: Final = 65_536
-"""Objects remembered per client, those last shown; forgetting one costs a round trip at its next update."""
+"""Maximum number of objects in this LRU cache.  An eviction costs one round trip at the object's next update."""
 REMOVED_KEPT: Final = 256
-"""Removed objects among them: the update that removed one may still have to be shown for its directory."""
+"""Number of removed objects that stay cached.  A request on the directory may still need them as evidence."""
 
 Vectors = Mapping[int, bytes]
-"""By server, what came behind the body of its reply: the MACs for all servers of one history after the other."""
+"""Map from server to the MACs that followed its reply body: for each history in turn, one MAC per server."""
 _NO_VECTORS: Final[Vectors] = {}
 
 
 class Held:
-    """One history and the servers that showed it, each with its MACs for all servers or none of them with any."""
+    """A cached history and the bitmap of the servers that sent it.  Either all of them sent MACs or none did."""
 
     __slots__ = ("at", "history", "servers", "vectors")
 
@@ -30,13 +30,16 @@ class Held:
         self.history: Final = history
         self.servers = servers
         self.vectors: Final = vectors
-        """Without MACs: empty."""
+        """The MACs by issuing server, or an empty map if the history came without MACs."""
         self.at: Final = at
-        """Where the MACs of this history begin in the vectors."""
+        """Offset of this history's MACs within each of ``vectors``."""
 
 
 def to_claim(held: Sequence[Held], server: int, want_auth: bool) -> ReplicaHistory | None:
-    """What a server may be told that the client holds of it, so that it need not send it again."""
+    """Return the cached history that ``server`` need not send again, or None.
+
+    With ``want_auth``, a history that is cached without MACs does not count.
+    """
     for one in held:
         if one.servers >> server & 1:
             return None if want_auth and not one.vectors else one.history
@@ -44,7 +47,7 @@ def to_claim(held: Sequence[Held], server: int, want_auth: bool) -> ReplicaHisto
 
 
 def likes_of(held: Sequence[Held], server: int) -> int:
-    """The bitmap of the servers of which the client holds the same as of this one."""
+    """Return the bitmap of the servers that share ``server``'s cache entry, or that likewise have none."""
     others = 0
     for one in held:
         if one.servers >> server & 1:
@@ -54,42 +57,43 @@ def likes_of(held: Sequence[Held], server: int) -> int:
 
 
 class HistoryCache:
-    """Per object and server the last history shown."""
+    """An LRU cache of the latest history that each server has sent for each object."""
 
     def __init__(self, quorums: QuorumSystem, trust: Trust, kept: int = OBJECTS_KEPT) -> None:
         self._trust, self._kept = trust, kept
         self._vector_bytes: Final = MAC_BYTES * quorums.n
         self._everyone: Final = (1 << quorums.n) - 1
         self.changes = 0
-        """How often what is held has changed."""
+        """Counter that increases whenever the cached contents change."""
         self._objects: OrderedDict[int, list[Held]] = OrderedDict()
         self._removed: deque[int] = deque()
 
     def of(self, obj: int) -> Sequence[Held]:
-        """What is held of an object; no server is in two of them."""
+        """Return an object's cache entries.  No server appears in more than one."""
         return self._objects.get(obj, ())
 
     def histories(self, obj: int) -> dict[int, ReplicaHistory]:
-        """The histories held of an object, by server."""
+        """Return a map from server to its cached history of an object."""
         return {server: held.history for held in self.of(obj) for server in servers_of(held.servers)}
 
     def lacking(self, objects: Iterable[int]) -> int:
-        """The servers of which no history with MACs is held, for any of some objects."""
+        """Return the bitmap of the servers with no cached, authenticated history for at least one of ``objects``."""
         servers = 0
         for obj in objects:
             servers |= self._everyone & ~sum([held.servers for held in self.of(obj) if held.vectors])
         return servers
 
     def authenticated(self, obj: int, least: bool = True) -> dict[int, ReplicaHistory]:
-        """The histories that can be shown: held with MACs, and not left out for their server or their time.
+        """Return the cached histories that a request can include, by server.
 
-        ``least``: what is shown is to be a view, so that late times are not left out when no quorum would remain.
+        They have MACs, and are excluded neither for distrust of their server nor for a timestamp that is too far ahead.
+        With ``least`` the histories must form a view, so none is dropped for its timestamp if no quorum would remain.
         """
         with_macs = {s: held.history for held in self.of(obj) if held.vectors for s in servers_of(held.servers)}
         return self._trust.without_late({s: h for s, h in with_macs.items() if not self._trust.left_out(s)}, least)
 
     def vectors(self, shown: ObjectHistorySet) -> list[bytes]:
-        """For each history of a set, in the order of its groups and then of their servers, its MACs for all servers."""
+        """Return the MAC vector of each history in ``shown``, ordered by group and then by server."""
         vectors: list[bytes] = []
         held, size = self.of(shown.obj), self._vector_bytes
         for history, servers in shown.groups:
@@ -106,11 +110,11 @@ class HistoryCache:
         return vectors
 
     def note(self, objects: Iterable[int], shown: Iterable[Shown], servers: int, vectors: Vectors, at: int = 0) -> int:
-        """Remember the histories that some servers showed, whose MACs begin at offset ``at``; the offset after them.
+        """Cache the histories that ``servers`` sent, whose MACs start at offset ``at`` of ``vectors``.
 
-        ``vectors`` may come to hold those of more servers later.
+        Return the offset after those MACs.  The caller may add more servers to ``vectors`` later.
         """
-        for obj, (history, vector) in zip(objects, shown):  # noqa: B905 - an update's reply may show none
+        for obj, (history, vector) in zip(objects, shown):  # noqa: B905 - a reply to an update may have no histories
             if history is not None:
                 self._remember(obj, Held(history, servers, vectors if vector else _NO_VECTORS, at))
             elif obj in self._objects:
@@ -129,13 +133,16 @@ class HistoryCache:
         self._objects[obj] = [new, *_without(before, new.servers, new)] if before else [new]
 
     def forget(self, obj: int, server: int) -> None:
-        """Drop a history whose MACs may be bad: a liar could lock it in behind "unchanged" otherwise."""
+        """Drop one server's history of an object, whose MACs may be bad.
+
+        A lying server could otherwise keep the bad MACs in the cache by replying "unchanged".
+        """
         self.changes += 1
         if obj in self._objects:
             self._objects[obj] = _without(self._objects[obj], 1 << server)
 
     def removed(self, obj: int, in_use: Container[int]) -> None:
-        """An object is no more.  Drop one that was removed long before, unless an operation is using it."""
+        """Record that an object was removed, and evict the oldest surplus removed object unless it is in use."""
         self._removed.append(obj)
         if len(self._removed) > REMOVED_KEPT:
             oldest = self._removed.popleft()
@@ -143,18 +150,21 @@ class HistoryCache:
                 self.changes += 1
 
     def clear(self) -> None:
-        """Drop everything."""
+        """Drop all cached histories."""
         self.changes += 1
         self._objects.clear()
 
     def forget_all(self, server: int) -> None:
-        """Drop whatever a server has shown."""
+        """Drop all cached histories of one server."""
         for obj in self._objects:
             self.forget(obj, server)
 
 
 def _without(held: Sequence[Held], servers: int, joined: Held | None = None) -> list[Held]:
-    """What is held of all other servers; those of the reply that ``joined`` is from are joined with it."""
+    """Remove ``servers`` from the cache entries, and return the entries that still have a server.
+
+    An entry that came from the same reply as ``joined`` is merged into ``joined`` instead of being returned.
+    """
     kept = []
     for one in held:
         one.servers &= ~servers
@@ -168,5 +178,5 @@ def _without(held: Sequence[Held], servers: int, joined: Held | None = None) -> 
 
 
 def history_set(obj: int, histories: Mapping[int, ReplicaHistory], servers: Iterable[int]) -> ObjectHistorySet:
-    """The object history set of some of the servers that a client holds histories of."""
+    """Build an object history set from the histories of the given servers."""
     return ObjectHistorySet.of(obj, histories, mask_of(list(servers)))

@@ -1,4 +1,4 @@
-"""Reading the histories of objects from servers: what queries and repairs both begin with."""
+"""The base class for phases that read object histories from servers, as queries and repairs do."""
 
 from abc import abstractmethod
 from collections.abc import Sequence
@@ -12,25 +12,25 @@ from qunfs.protocol.model.operation import Code
 
 
 class Told:
-    """Servers that get the same bytes."""
+    """A group of servers that are sent an identical query message."""
 
     __slots__ = ("changes", "chosen", "claims", "likes", "payload", "servers")
 
     def __init__(self, claims: tuple[ReplicaHistory | None, ...], chosen: bool) -> None:
         self.claims: Final = claims
-        """What they are told that the client holds of theirs, for each object of each item in order."""
+        """For each object of each item, the servers' history that the message says is cached, or None."""
         self.chosen: Final = chosen
         self.servers = 0
         self.likes = 0
-        """The servers with the same cached histories; valid while ``changes`` equals the cache's count."""
+        """Bitmap of the servers with the same cached histories; valid while ``changes`` equals the cache's counter."""
         self.changes = -1
         self.payload = b""
 
 
 class Reading(Phase):
-    """A read of histories: servers are told which of theirs the client holds, and need not send these again.
+    """A phase that reads histories.  The request names the cached ones, so servers can reply "unchanged".
 
-    ``chosen`` is the server that gets a message of its own, if any.
+    ``chosen`` is a server that gets a different message from the rest, if any.
     """
 
     __slots__ = ("_cache", "_chosen", "_held", "_ids", "_told", "_want_auth")
@@ -53,10 +53,13 @@ class Reading(Phase):
 
     @abstractmethod
     def items(self, claims: tuple[bytes, ...], chosen: bool) -> tuple[QueryItem, ...]:
-        """What is asked; ``claims`` has a digest, or nothing, for each object of each item."""
+        """Return the items of the query.  ``claims`` has, per object, the cached history's digest or ``b""``."""
 
     def message(self, server: int) -> bytes:
-        """The query for one server, told the same when it is asked again, lest "unchanged" mean two things."""
+        """Return the query for one server.
+
+        A resend names the same cached histories as the first message, or "unchanged" would be ambiguous.
+        """
         bit = 1 << server
         for told in self._told:
             if told.servers & bit:
@@ -71,7 +74,7 @@ class Reading(Phase):
         return told.payload or self._packed(told)
 
     def _tell(self, server: int, chosen: bool) -> Told:
-        """What is told to a server, and to those of which the client holds the same now."""
+        """Find or create the group whose message matches the histories that are now cached for ``server``."""
         claims = tuple([to_claim(held, server, self._want_auth) for held in self._held])
         for told in self._told:
             if told.claims == claims and told.chosen == chosen:
@@ -95,7 +98,7 @@ class Reading(Phase):
         self._told.clear()
 
     def ask_otherwise(self) -> None:
-        """From now on :meth:`items` gives something else."""
+        """Discard the packed messages, because :meth:`items` now returns something else."""
         for told in self._told:
             told.payload = b""
 
@@ -110,14 +113,14 @@ class Reading(Phase):
                 at = self._cache.note((followed.obj,), (followed.history,), servers, alike.vectors, at)
 
     def meets_tombstone(self, index: int = 0) -> bool:
-        """Whether any server says that it has buried an object of an item."""
+        """Return whether any server reports a tombstone for an object of item ``index``."""
         return any(isinstance(m.reply, QueryReply) and m.reply.results[index].code is Code.GONE for m in self.alike)
 
     def shown(self, place: int, shown: Sequence[Shown], servers: int) -> list[tuple[Told, int, list[ReplicaHistory]]]:
-        """The histories of a reply with "unchanged" resolved, for each group of servers that were told the same.
+        """Return a reply's histories with "unchanged" resolved, for each group of servers that got the same message.
 
-        ``place`` is that of the first object among those of all items.  A server is left out if it says "unchanged"
-        of a history that the client did not claim to hold.
+        ``place`` is the index of the item's first object among the objects of all items.  A server is omitted if it
+        replies "unchanged" for a history that the client did not claim to have cached.
         """
         meant: list[tuple[Told, int, list[ReplicaHistory]]] = []
         for told in self._told:

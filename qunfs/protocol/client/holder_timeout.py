@@ -1,4 +1,4 @@
-"""When a reader or writer stops waiting for the holder of a lease (docs/internals/delegations.md, "Heartbeats")."""
+"""Decide when to stop waiting for the holder of a lease (docs/internals/delegations.md, "Heartbeats")."""
 
 from typing import Final
 
@@ -6,19 +6,19 @@ from qunfs.protocol.client.context import ClientContext
 from qunfs.protocol.model.lease import LEASE_S, LeaseRow, holder_of, object_of, writes_back
 
 WAIT_S: Final = 1.1 * LEASE_S
-"""How long a holder may be silent.  Clocks may show any time, and their rates may differ by a tenth."""
+"""Time after which a silent holder's lease has expired.  The margin allows clock rates to differ by 10 %."""
 _POLL_MAX_S: Final = 0.5
-"""The most that one poll adds to the holder's silence.  Replicas that answer late also delay its heartbeats."""
+"""Maximum that one poll adds to the holder's silence, since slow replicas delay its heartbeats too."""
 
 
 class HolderTimeout:
-    """The timeout of one wait.  It starts with the first row that shows the lease recalled or asked."""
+    """The timeout of one wait for a lease holder.  It starts once the lease is recalled or a flush is requested."""
 
     def __init__(self, context: ClientContext, lease: bytes, row: LeaseRow) -> None:
         self._context: Final = context
         self._holder: Final = holder_of(lease)
         self._is_own: Final = object_of(lease) == context.passes.own_object
-        """True for the lease of this mount's predecessor, whose heartbeats this mount sends itself."""
+        """True if the lease belongs to this mount's previous run, whose heartbeats this mount sends itself."""
         self._heartbeats, self._polled = row.heartbeats, context.now()
         self._waited_s = self._silent_s = 0.0
 
@@ -26,10 +26,11 @@ class HolderTimeout:
         """Record the row that a poll has returned, and return whether to stop waiting."""
         context, now = self._context, self._context.now()
         budget, context.polled_lease_at = context.passes.for_heartbeats, now
-        if context.moved_at > self._polled:  # The holder could not reach any replica during the resize's pause.
+        if context.moved_at > self._polled:  # No replica was reachable during the resize, so restart the wait.
             self._polled, self._waited_s, self._silent_s = context.moved_at, 0.0, 0.0
-        if self._waited_s >= WAIT_S:  # Charged at each poll, so that a cancelled wait counts too.
-            budget.spend(self._holder, max(self._polled, now - WAIT_S), now)  # An outage is not the holder's fault.
+        if self._waited_s >= WAIT_S:  # Charge the budget at each poll, so that a cancelled wait counts too.
+            # Cap the charge, because an outage is not the holder's fault.
+            budget.spend(self._holder, max(self._polled, now - WAIT_S), now)
         poll_s = min(now - self._polled, _POLL_MAX_S)
         self._waited_s += poll_s
         self._silent_s = self._silent_s + poll_s if self._is_own or row.heartbeats == self._heartbeats else 0.0
@@ -42,12 +43,15 @@ class HolderTimeout:
 
 
 def may_hide_updates(context: ClientContext, lease: bytes, heartbeats: int = 0) -> bool:
-    """Return whether another mount may queue updates under a lease.  A mount sends its predecessor's queue itself."""
+    """Return whether another mount may have unsent updates queued under a lease.
+
+    A lease of this mount's previous run does not count, because this mount sends that queue itself.
+    """
     return (writes_back(lease) or heartbeats > 0) and object_of(lease) != context.passes.own_object
 
 
 def report_overtaking(context: ClientContext, lease: bytes, is_silent: bool) -> None:
-    """Log and count that this client goes ahead without the updates that may be queued under a lease."""
+    """Log and count, once per lease in a row, that this client continues without the holder's queued updates."""
     if lease == context.passes.last_overtaken:
         return
     context.passes.last_overtaken = lease

@@ -1,4 +1,8 @@
-"""The leases that a client need not wait for, and how much waiting each other client may still cause."""
+"""Track the leases that a client need not wait for, and its budgets for waiting on other clients.
+
+A *pass* is a lease that an update cites to make the replicas ignore delegations under it and under the same mount's
+earlier leases.  A *read pass* lets a query accept an answer without waiting for the holder to flush.
+"""
 
 from enum import Enum
 from math import inf
@@ -9,29 +13,29 @@ from qunfs.protocol.model.lease import LEASE_BYTES, PASSES_MAX, THROUGH_S, objec
 _KEPT: Final = 1024
 _SHOWN: Final = PASSES_MAX // 2
 PATIENCE_S: Final = 10.0
-"""Waiting that one client's leases may cause in a row: enough for several of its mounts to have died."""
+"""Maximum wait that one client's leases may cause in a burst.  It allows for several dead mounts."""
 PATIENCE_SHARE: Final = 0.1
-"""The part of the time that they may cost in the long run."""
+"""Fraction of the time that waiting for one client's leases may take in the long run."""
 FLUSHES_SHARE: Final = 0.5
-"""Waiting for flushes may cost more, because a correct holder has to be asked again and again."""
+"""Fraction of the time allowed for waiting on flushes.  It is higher, as even correct holders are asked often."""
 EXTENSION_MAX_S: Final = 60.0
-"""How long one client's heartbeats may extend the waits for its leases in a row."""
+"""Maximum time by which one client's heartbeats may extend the waits for its leases in a burst."""
 _FOR_GOOD: Final = -1
 
 
 class View(Enum):
-    """What a client's queries see of the updates that others have acknowledged and not yet sent."""
+    """The consistency of queries with respect to updates that other clients have acknowledged but not yet sent."""
 
     PRESENT = "present"
-    """They see all that was acknowledged before the query."""
+    """A query sees every update that was acknowledged before the query began."""
     START = "start"
-    """They see all that was acknowledged before the client started.  A long scan so costs each holder one flush."""
+    """A query sees every update acknowledged before this client started.  A long scan costs each holder one flush."""
     REPLICAS = "replicas"
-    """They see what the replicas have, and neither wait for a holder nor slow it."""
+    """A query sees only what the replicas have, and neither waits for a holder nor slows it down."""
 
 
 class Moment(NamedTuple):
-    """A moment is read from both clocks: the monotonic one stops in a suspend, and the other can be set back."""
+    """A reading of both clocks: the monotonic clock stops during a suspend, and the wall clock can be set back."""
 
     now: float
     wall_ns: int
@@ -40,33 +44,33 @@ class Moment(NamedTuple):
 class _ReadPass(NamedTuple):
     lease: bytes
     steps: int
-    """This is the lease's count of steps, for as long as it writes through."""
+    """The lease's step count, which stays the same for as long as the holder writes through."""
     number: int
     until: float
     until_ns: float
 
 
 class ReadPasses:
-    """A read pass lets a query go by an answer that names a lease.  This class keeps one for each lease object."""
+    """The latest read pass for each lease object.  A read pass lets a query accept an answer that names the lease."""
 
     def __init__(self) -> None:
         self._passes: dict[int, _ReadPass] = {}
         self.count = 0
-        """So many passes were granted.  One that came after a query had been sent says nothing of its answer."""
+        """Number of passes granted so far.  A pass granted after a query was sent does not cover its answer."""
 
     def covers(self, lease: bytes, began: Moment, count: int) -> bool:
-        """Return whether one of the first ``count`` passes is good for a query that began at this moment."""
+        """Return whether one of the first ``count`` passes covers ``lease`` for a query that began at ``began``."""
         held = self._passes.get(object_of(lease))
         if held is None or held.number > count or held.lease < lease:
             return False
         return held.lease > lease or (began.now < held.until and began.wall_ns < held.until_ns)
 
     def grant(self, lease: bytes, steps: int, sent: Moment) -> None:
-        """A call that was sent at this moment has found that the holder writes through."""
+        """Grant a short-lived pass, because a call sent at ``sent`` found that the holder writes through."""
         self._keep(lease, steps, sent.now + THROUGH_S, sent.wall_ns + THROUGH_S * 1e9)
 
     def grant_for_good(self, lease: bytes) -> None:
-        """No query has to wait for this lease again."""
+        """Grant a pass that never expires, so that no query waits for this lease again."""
         self._keep(lease, _FOR_GOOD, inf, inf)
 
     def _keep(self, lease: bytes, steps: int, until: float, until_ns: float) -> None:
@@ -84,7 +88,7 @@ class ReadPasses:
 
 
 class Patience:
-    """This class keeps how long each client's leases may still be waited for.  That grows by a share of the time."""
+    """A time budget per client for waiting on its leases.  It refills by ``share`` seconds per second."""
 
     def __init__(self, share: float, full_s: float = PATIENCE_S) -> None:
         self._share: Final = share
@@ -92,11 +96,11 @@ class Patience:
         self._left_at: dict[int, tuple[float, float]] = {}
 
     def is_left(self, holder: int, now: float) -> bool:
-        """Return whether to wait for another lease of a client."""
+        """Return whether any budget is left for waiting on this holder's leases."""
         return self._left(holder, now) > 0
 
     def spend(self, holder: int, began: float, now: float) -> None:
-        """Count a wait; those of several operations at once count as one."""
+        """Charge a wait to the holder's budget.  Concurrent waits are charged once."""
         _, counted_until = self._left_at.get(holder, (self._full_s, began))
         self._left_at[holder] = (self._left(holder, now) - (now - max(began, counted_until)), now)
 
@@ -106,14 +110,17 @@ class Patience:
 
 
 class Passes:
-    """By lease object, the latest lease that is over or is this client's own."""
+    """A client's passes and wait budgets.
+
+    For each lease object, the pass is the latest lease that is over or that belongs to this client.
+    """
 
     def __init__(self) -> None:
         self._latest: dict[int, bytes] = {}
         self.shown = b""
-        """Those that were needed last; every update shows them."""
+        """The most recently added passes, concatenated.  Updates include them by default."""
         self.returned = b""
-        """These leases were the last to be given back, so no update is queued under them."""
+        """The leases most recently seen returned, concatenated.  No update is queued under them."""
         self.view = View.PRESENT
         self.reading: Final = ReadPasses()
         self.for_flushes: Final = Patience(FLUSHES_SHARE)
@@ -125,11 +132,11 @@ class Passes:
         """The id of this mount's lease object, or 0."""
 
     def has(self, lease: bytes) -> bool:
-        """Whether there is a pass for a lease."""
+        """Return whether the client has a pass for a lease."""
         return self._latest.get(object_of(lease), b"") >= lease
 
     def add(self, lease: bytes) -> None:
-        """Nothing is to be waited for up to this lease."""
+        """Add a pass for a lease, which also covers the earlier leases of its lease object."""
         obj = object_of(lease)
         self._latest[obj] = max(lease, self._latest.pop(obj, b""))
         if len(self._latest) > _KEPT:
@@ -138,13 +145,13 @@ class Passes:
         self.reading.grant_for_good(lease)
 
     def add_returned(self, lease: bytes) -> None:
-        """Add a lease that its holder has given back."""
+        """Add a pass for a lease that its holder has returned."""
         if lease not in self.returned:
             self.returned = (lease + self.returned)[: PASSES_MAX * LEASE_BYTES]
         self.add(lease)
 
     def beside(self, needed: list[bytes]) -> bytes:
-        """What an update shows that has met some leases."""
+        """Return the passes for an update to include: the ``needed`` ones, then as many recent ones as fit."""
         return (b"".join(list(dict.fromkeys(needed))) + self.shown)[: PASSES_MAX * LEASE_BYTES]
 
     def has_patience(self, holder: int, now: float) -> bool:
@@ -152,5 +159,5 @@ class Passes:
         return self._for_recalls.is_left(holder, now)
 
     def waited(self, holder: int, began: float, now: float) -> None:
-        """Count the wait after a recall."""
+        """Charge the wait after a recall to the holder's budget."""
         self._for_recalls.spend(holder, began, now)

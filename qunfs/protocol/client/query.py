@@ -1,4 +1,8 @@
-"""Queries that see all acknowledged updates: ask the replicas, and wait for the write-back holders that they name."""
+"""Run queries so that they see all acknowledged updates, including those in other clients' write-back queues.
+
+The replicas name the relevant leases in their answers.  The client waits for their holders to flush, then queries
+again.
+"""
 
 from qunfs.protocol.client.context import ClientContext, Leave, Queue, Running
 from qunfs.protocol.client.flushes import Flush
@@ -10,7 +14,7 @@ from qunfs.protocol.model.operation import Call
 
 
 def fetch(context: ClientContext, calls: list[Call]) -> Running:
-    """Answers of several calls; those with one preferred quorum share messages.
+    """Run queries and return their answers.  Calls with the same preferred quorum share messages.
 
     Raises LocalError for a method that is not registered, and OperationRefused.
     """
@@ -21,16 +25,18 @@ def fetch(context: ClientContext, calls: list[Call]) -> Running:
 
 
 def _current(context: ClientContext, calls: list[Call], began: Moment) -> Running:
-    """Return items whose answers lack nothing that any client had acknowledged when the calls began.
+    """Return items whose answers reflect every update that any client had acknowledged at ``began``.
 
-    One wait is enough.  An object gets another mark only when its last holder has nothing queued.
+    One round of waiting is enough: an object is delegated to a new holder only when the previous one has nothing
+    queued.
     """
     reading, items = context.passes.reading, [item_of(context, call) for call in calls]
     count = reading.count
     yield from fetch_all(context, items)
     leases = not_covered(context, b"".join([item.leases for item in items]), began, count)
     for lease in leases:
-        yield Queue((-object_of(lease),))  # No object has this id.  The first query here earns a pass for all.
+        # Queue on an id that no object has, so that one query waits for the flush and the others reuse its read pass.
+        yield Queue((-object_of(lease),))
         if not reading.covers(lease, began, reading.count):
             yield from Flush(context, calls[0].credentials, lease).wait()
         yield Leave()
@@ -49,7 +55,7 @@ def _current(context: ClientContext, calls: list[Call], began: Moment) -> Runnin
 
 
 def not_covered(context: ClientContext, named: bytes, began: Moment, count: int) -> list[bytes]:
-    """Return those of some leases for which an answer has no pass."""
+    """Return the leases in ``named`` that no read pass covers, and that the query must therefore wait for."""
     if not named or context.passes.view is View.REPLICAS:
         return []
     return [lease for lease in sorted(set(leases_in(named))) if not context.passes.reading.covers(lease, began, count)]

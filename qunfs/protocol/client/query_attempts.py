@@ -1,4 +1,4 @@
-"""Repeat queries until their answers count, with repairs in between (Figure 3, ``c_fetch``, lines 400-406)."""
+"""Retry queries, with repairs in between, until their answers are valid (Figure 3, ``c_fetch``, lines 400-406)."""
 
 from typing import Final
 
@@ -12,11 +12,11 @@ from qunfs.protocol.model.operation import Call, Code, Operation
 from qunfs.protocol.model.protocols import version_in
 
 _QUICK_RETRIES: Final = 2
-"""Rounds repeated without a back-off: a second read, or one by version, need not mean contention."""
+"""Number of retries without backoff.  A confirming read or a read by version need not mean contention."""
 
 
 def ask_replicas(context: ClientContext, calls: list[Call]) -> Running:
-    """Return items with what the replicas have, without waiting for any holder."""
+    """Run queries on the replicas without waiting for any lease holder, and return the completed items."""
     items = [item_of(context, call) for call in calls]
     yield from fetch_all(context, items)
     require_answers(items)
@@ -33,7 +33,7 @@ def require_answers(items: list[Item]) -> None:
 
 
 def fetch_all(context: ClientContext, items: list[Item]) -> Running:
-    """Give each item its result, at the new servers if a resize ends meanwhile."""
+    """Fill in each item's result, and restart at the new servers if a resize completes meanwhile."""
     has_moved = False
     try:
         for batch in [items] if len(items) == 1 else _batches(context, items):
@@ -48,7 +48,7 @@ def fetch_all(context: ClientContext, items: list[Item]) -> Running:
 
 
 def _why(code: Code, operation: Operation) -> str:
-    """A refusal in words.  Replicas give the same code for a bad argument and for credentials that are not allowed."""
+    """Describe a refusal code.  Replicas use the same code for a bad argument and for forbidden credentials."""
     if code is not Code.BAD_ARGUMENT:
         return code.name.lower().replace("_", " ")
     uid, gid, _ = operation.credentials
@@ -58,7 +58,7 @@ def _why(code: Code, operation: Operation) -> str:
 
 
 def _batches(context: ClientContext, items: list[Item]) -> list[list[Item]]:
-    """Queries that go to one preferred quorum together."""
+    """Split the items into batches that share a preferred quorum and fit into one message."""
     most = context.limits.queries_per_message_max
     groups: dict[int, list[Item]] = {}
     for item in items:
@@ -78,12 +78,13 @@ def item_of(context: ClientContext, call: Call) -> Item:
 
 
 def _fetch(context: ClientContext, items: list[Item]) -> Running:
+    """Run query rounds on one batch until every item has a result, and repair objects where necessary."""
     order = context.trust.preference(items[0].operation.objects[0]).to_ask
     want_auth = len(items) == 1 or items[0].call.for_update
     attempt, rpc = 0, context.rpc
     pending = items
     while pending:
-        if context.rpc is not rpc:  # The client has moved during a pause.
+        if context.rpc is not rpc:  # A resize moved the client to new servers while this operation was paused.
             raise Moved
         whole_from = None
         for item in pending:
@@ -113,16 +114,18 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
             yield from _make_answerable(context, unsettled)
             pending = [item for item in pending if item.result is None]
         elif any(item.put_off for item in pending):
-            continue  # there is room for some of them in each reply
+            continue  # The replies were full.  Each round answers some more items, so do not back off.
         attempt += 1
         if attempt > _QUICK_RETRIES:
-            for item in asked_by_name:  # in vain; versions that this round has found are still to be asked for
+            # Asking for these versions failed, so forget them.  Versions that this round has found are kept for the
+            # next.
+            for item in asked_by_name:
                 item.at = None
             yield context.backoff(attempt)
 
 
 def _is_answered_without(context: ClientContext, item: Item, gone: frozenset[int]) -> bool:
-    """Leave the objects that are gone out of a query; whether none is left to ask about."""
+    """Remove the ``gone`` objects from a query.  If none remains, compute the result locally and return True."""
     if gone.isdisjoint(item.objects):
         return False
     item.objects = tuple([obj for obj in item.objects if obj not in gone])
@@ -134,21 +137,28 @@ def _is_answered_without(context: ClientContext, item: Item, gone: frozenset[int
 
 
 def _end_efforts(context: ClientContext, items: list[Item]) -> None:
-    """The repairs for some queries have served: the next ones begin as usual."""
+    """Reset the request counts of the repaired objects, so that later repairs start with ordinary rounds."""
     for item in items:
         for obj in item.objects if item.proofs else ():
             context.efforts.pop(obj, None)
 
 
 def _needs_repair(item: Item, all_were_asked_whole: bool) -> bool:
-    """Whether merely asking again cannot help: by version, as a second read, with more room, or for whole answers."""
+    """Return whether an unanswered query needs a repair, because a plain retry cannot help.
+
+    A retry can help if it asks for a specific version, confirms an earlier read, follows replies that were full, or
+    asks all servers for the whole answer instead of a digest.
+    """
     if item.at is not None or item.seen is not None or item.put_off:
         return False
     return all_were_asked_whole or not item.everyone_whole
 
 
 def _make_answerable(context: ClientContext, items: list[Item]) -> Running:
-    """Repair what queries read; behind this client's own updates of it, which may be all there is to wait for."""
+    """Repair the objects that the queries read.
+
+    Wait behind this client's own updates of those objects first, since they may be the only cause of the disagreement.
+    """
     yield Queue(tuple(sorted({obj for item in items for obj in item.objects})))
     for item in items:
         objects = item.objects
@@ -159,6 +169,6 @@ def _make_answerable(context: ClientContext, items: list[Item]) -> Running:
 
 
 def _leave_queues(items: list[Item]) -> Running:
-    """Leave only these objects' queues.  An update that polls a lease must keep its place in the others."""
+    """Leave the queues of these items' objects only.  An update that polls a lease must stay in its other queues."""
     for obj in sorted({obj for item in items for obj in item.operation.objects}):
         yield Leave(obj)

@@ -1,4 +1,4 @@
-"""The client's half of queries: one batch of them to one preferred quorum (Figure 3, ``c_fetch``)."""
+"""Send one batch of queries to a preferred quorum and evaluate the replies (Figure 3, ``c_fetch``)."""
 
 from collections.abc import Iterable, Sequence
 from typing import Final
@@ -26,12 +26,15 @@ from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
 
 def answer_digest(answer: bytes) -> bytes:
-    """What a replica that need not send a long answer sends instead."""
+    """Return the digest that a replica sends in place of a long answer."""
     return rows_digest(((answer, None),), False)
 
 
 class Item:
-    """One query under way.  ``at`` names the versions once they are settled; ``result`` is set at the end."""
+    """The state of one query in progress.
+
+    ``at`` holds the versions to query once they are known.  ``result`` is set when the query is complete.
+    """
 
     __slots__ = (
         "at",
@@ -56,36 +59,36 @@ class Item:
         self.method: Final = method
         self.operation: Final = operation
         self.objects = operation.objects
-        """Those of the operation that are not gone."""
+        """The operation's objects, without those that were removed long ago."""
         self.at: Versions | None = None
         self.seen: Versions | None = None
-        """Of a query on several objects: the newest version of each, as one joint read showed them."""
+        """For a query on several objects, the newest version of each that the latest read found."""
         self.proofs: tuple[ObjectHistorySet, ...] = ()
-        """What a repair has seen: a liar may show it to the repair and take it back before the query."""
+        """Histories seen by a repair, kept because a lying server may show a version there and hide it here."""
         self.everyone_whole = False
         self.put_off = False
-        """Whether replies were full before its turn came."""
+        """True if the replies were full before the servers reached this query."""
         self.result: Agreed | None = None
         self.version: LogicalTimestamp | None = None
-        """The result is of this version of the first object.  It is None if the object is gone."""
+        """Version of the first object on which the result was computed, or None if the object is gone."""
         self.leases = b""
-        """Updates that are queued under these leases may be missing from the result."""
+        """Leases, concatenated, whose queued updates may be missing from the result."""
         self.child: Call | None = None
         self.followed: Agreed | None = None
         self.followed_leases = b""
 
     def answer(self) -> Answer:
-        """The answer for the caller."""
+        """Return the result as an ``Answer`` for the caller."""
         value = b"" if self.result is None else self.result.answer
         return new_tuple(Answer, (value, None if self.followed is None else self.followed.answer))
 
 
 Parts = list[tuple[tuple[Fresh, ...], int]]
-"""Fresh replies about the objects of one query, and the bitmap of the servers that gave each."""
+"""The distinct replies to one query (one ``Fresh`` per object), each with the bitmap of its senders."""
 
 
 class QueryRound(Reading):
-    """One phase for the items that have no result yet."""
+    """One round trip for the queries that have no result yet."""
 
     __slots__ = ("_all_whole", "_items", "_quorums", "_seen_before", "_views_max", "contradicted")
 
@@ -101,7 +104,7 @@ class QueryRound(Reading):
     ) -> None:
         objects: list[tuple[int, ...]] = []
         self._all_whole: Final[list[bool]] = []
-        """Per item whether everybody is asked for the whole answer in this round, fixed before its replies come."""
+        """Per item, whether this round asks every server for the whole answer.  Fixed before any reply arrives."""
         self._seen_before: Final[list[Versions | None]] = []
         for item in items:
             objects.append(item.objects)
@@ -111,7 +114,7 @@ class QueryRound(Reading):
         super().__init__("QUERY", order, cache, tuple(objects), want_auth, whole_from)
         self._quorums, self._items, self._views_max = quorums, items, views_max
         self.contradicted = 0
-        """The servers whose answer differs from the one that counts."""
+        """Bitmap of the servers whose answer differs from the accepted one."""
 
     def items(self, claims: tuple[bytes, ...], chosen: bool) -> tuple[QueryItem, ...]:
         items, place = [], 0
@@ -128,7 +131,7 @@ class QueryRound(Reading):
         return mask_of([s for m in self.alike if not isinstance(m.reply, QueryReply) for s in servers_of(m.servers)])
 
     def judge(self, final: bool) -> bool | None:
-        """Settle what can be settled; True when all is, or when nobody else will reply soon."""
+        """Set the results that the replies decide.  Return True once all are set or no more replies are expected."""
         answered = 0
         for matching in self.alike:
             if isinstance(matching.reply, QueryReply):
@@ -145,6 +148,7 @@ class QueryRound(Reading):
         return True if done or final else None
 
     def _settle(self, index: int, item: Item, place: int) -> None:
+        """Evaluate the replies to one item, and set its result or the versions to ask for next."""
         whole: dict[bytes, bytes] = {}
         parts: Parts = []
         full = 0
@@ -177,7 +181,7 @@ class QueryRound(Reading):
         elif isinstance(judgement, Agreed):
             if len(parts) > 1:
                 self.contradicted |= _contradicted(parts, judgement)
-            for fresh, servers in parts:  # All that have given the answer have computed it at one version.
+            for fresh, servers in parts:  # All servers that gave the accepted answer computed it at the same version.
                 if servers & judgement.servers:
                     item.version = fresh[0].lt
             self._take(index, item, judgement, whole)
@@ -223,7 +227,10 @@ class QueryRound(Reading):
         return _agreement_at(self._quorums, versions, replies) or Named(versions)
 
     def _is_second_read(self, index: int, versions: Versions) -> bool:
-        """Versions are a snapshot when two successive reads find them: a quorum does not reply at one instant."""
+        """Return whether the previous read found the same versions, which proves that they form a snapshot.
+
+        One read is not enough, because the servers of a quorum reply at different times.
+        """
         return versions == self._seen_before[index]
 
     def _evidence(self, objects: Iterable[int]) -> tuple[ObjectHistorySet, ...]:
@@ -231,11 +238,12 @@ class QueryRound(Reading):
         return tuple([history_set(obj, histories, histories) for obj, histories in held if histories])
 
     def _related(self, objects: tuple[int, ...], replies: dict[int, tuple[Fresh, ...]]) -> list[int]:
-        """Siblings on which a version may be proven that is not proven here."""
+        """Return the other objects that the newest records also updated.  Their histories may prove those records."""
         heads = {fresh.history.head for joint in replies.values() for fresh in joint}
         return sorted({sibling for head in heads for sibling in head.objects} - set(objects))
 
     def _take(self, index: int, item: Item, agreed: Agreed, whole: dict[bytes, bytes]) -> None:
+        """Store an agreed answer as the item's result, or request the whole answer if only its digest has arrived."""
         if item.call.large and _is_answer(agreed.code):
             if agreed.answer not in whole:
                 item.everyone_whole = True
@@ -253,7 +261,7 @@ class QueryRound(Reading):
                 item.followed, item.followed_leases = _without_leases(followed)
 
     def _followed(self, index: int, obj: int) -> Agreed | None:
-        """The answer on the object that the query's answer names, if those that came along count."""
+        """Return the piggybacked answer for ``obj``, which the query's answer refers to, if the replies agree on it."""
         parts: Parts = []
         for matching in self.alike:
             child = matching.reply.results[index].followed if isinstance(matching.reply, QueryReply) else None
@@ -271,12 +279,12 @@ class QueryRound(Reading):
 
 
 def _is_answer(code: Code) -> bool:
-    """Whether the method was run, and not refused."""
+    """Return whether a code means that the method was run rather than refused."""
     return code is Code.OK or code is Code.FAILED or code is Code.DELEGATED
 
 
 def _without_leases(agreed: Agreed) -> tuple[Agreed, bytes]:
-    """Return what the method has answered, and the leases that replicas have named with it."""
+    """Split an agreed answer into the method's own answer and the leases that the replicas attached to it."""
     if agreed.code is not Code.DELEGATED:
         return agreed, b""
     leases, code, answer = split_leases(agreed.answer)
@@ -288,9 +296,9 @@ def _versions(joint: tuple[Fresh, ...]) -> Versions:
 
 
 def _contradicted(parts: Parts, agreed: Agreed) -> int:
-    """The servers that ran the same query on the same versions and say that something else came of it.
+    """Return the bitmap of the servers that ran the query on the agreed versions but report a different result.
 
-    Refusals are no answers, and are not the same from servers that were asked for digests.
+    Refusals are not compared: they are not answers, and they differ for servers that were asked for digests.
     """
     right = (agreed.code, agreed.answer)
     at: Versions = ()
@@ -306,7 +314,7 @@ def _contradicted(parts: Parts, agreed: Agreed) -> int:
 
 
 def _merged(parts: Parts) -> Parts:
-    """The parts with those joined that are equal."""
+    """Merge equal replies, and combine their server bitmaps."""
     merged: dict[tuple[Fresh, ...], int] = {}
     for joint, servers in parts:
         merged[joint] = merged.get(joint, 0) | servers
@@ -314,5 +322,5 @@ def _merged(parts: Parts) -> Parts:
 
 
 def _agreement_at(quorums: QuorumSystem, versions: Versions, replies: dict[int, tuple[Fresh, ...]]) -> Agreed | None:
-    """The answer that more servers than can lie gave at these versions."""
+    """Return the answer that enough servers gave at exactly these versions, or None."""
     return agreement(quorums, {s: joint[0] for s, joint in replies.items() if _versions(joint) == versions})

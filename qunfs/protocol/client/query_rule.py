@@ -1,8 +1,9 @@
-"""When a query's answers count (protocol.md, "The query rule"; paper section 3.5, optimistic query execution).
+"""Decide when a query's answer is valid (protocol.md, "The query rule"; paper section 3.5, optimistic query execution).
 
-An answer counts when, in some quorum V of fresh replies, its version c is proven and held by more servers than can lie,
-and no later version can have been established: for every later non-barrier record d, the servers of V with d and those
-whose base is later than c are no repairable set.  Looser rules return stale answers.
+An answer at version c is valid if, in some quorum V of replies to this query, c is proven and held by more servers than
+can lie, and no later version can have been established.  That is, for every later non-barrier record d, the servers of
+V that hold d, together with those whose base is later than c, do not form a repairable set.  Looser rules return stale
+answers.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -20,7 +21,7 @@ Versions = tuple[LogicalTimestamp, ...]
 
 
 class Fresh(NamedTuple):
-    """One server's fresh reply about one object."""
+    """One server's reply to the current query, for one object.  It never comes from an earlier operation."""
 
     history: ReplicaHistory
     lt: LogicalTimestamp
@@ -29,7 +30,7 @@ class Fresh(NamedTuple):
 
 
 class Agreed(NamedTuple):
-    """The answer that counts, and the servers that gave it."""
+    """The accepted answer, and the bitmap of the servers that gave it."""
 
     code: Code
     answer: bytes
@@ -37,14 +38,14 @@ class Agreed(NamedTuple):
 
 
 class Named(NamedTuple):
-    """The versions are settled, but too few have answered at them: ask for them by name."""
+    """A verdict that the newest versions are known but too few servers answered at them, so they must be requested."""
 
     versions: Versions
 
 
 @dataclass(frozen=True, slots=True)
 class Unsettled:
-    """The replies do not settle which version is the newest established one."""
+    """A verdict that the replies do not determine the newest established version."""
 
 
 Judgement = Agreed | Named | Unsettled
@@ -57,7 +58,7 @@ def newest_established(
     evidence: Iterable[ObjectHistorySet],
     views_max: int,
 ) -> Candidate | None:
-    """The version that a query on the object must be answered from, if the fresh histories settle it."""
+    """Return the record of the version that a query must be answered from, or None if the histories leave it open."""
     servers = list(histories)
     everything = ObjectHistorySet.of(obj, histories, mask_of(servers))
     proof = proven(quorums, (everything, *evidence))
@@ -84,10 +85,10 @@ def newest_established(
 
 
 def _is_newest_in(quorums: QuorumSystem, view: int, holders: int, later: list[int], beyond: int) -> bool:
-    """The query rule for one quorum: a correct server holds the version, and no later one can be established.
+    """Return whether, within the quorum ``view``, a correct server holds the version and none later can be established.
 
-    ``later`` has the holders of each later version.  The servers ``beyond`` have a later base, so they may have held
-    any of these and pruned it.
+    ``later`` has the holders of each later version.  The servers in ``beyond`` have a later base, so they may have held
+    and pruned any of those versions.
     """
     if not quorums.exceeds_malevolent(holders & view) or quorums.contains_repairable(beyond & view):
         return False
@@ -95,7 +96,7 @@ def _is_newest_in(quorums: QuorumSystem, view: int, holders: int, later: list[in
 
 
 def _computed_at(replies: Mapping[int, Fresh], version: LogicalTimestamp) -> dict[int, Fresh]:
-    """Only answers from the settled version count, however many servers agree on another."""
+    """Return the replies computed at ``version``.  Others do not count, however many servers agree on them."""
     return {server: fresh for server, fresh in replies.items() if fresh.lt == version}
 
 
@@ -106,7 +107,7 @@ def judge(
     evidence: Iterable[ObjectHistorySet],
     views_max: int,
 ) -> Judgement:
-    """What the fresh replies to a query on one object amount to."""
+    """Apply the query rule to the replies to a query on one object."""
     if not quorums.contains_quorum(mask_of(list(replies))):
         return Unsettled()
     histories = {server: fresh.history for server, fresh in replies.items()}
@@ -118,11 +119,12 @@ def judge(
 
 
 def unanimous_answer(quorums: QuorumSystem, joint: Sequence[Fresh], servers: int) -> Agreed | None:
-    """The answer if a whole quorum and nobody else has replied, all the same and at the heads of the same histories.
+    """Return the answer if a quorum gave identical replies, computed at the newest version in each history.
 
-    That is nearly always so, and what :func:`judge` and :func:`newest_snapshot` come to then: all records of these
-    histories but barriers are proven, so the newest version is the head, and nothing is later.  ``joint`` has one entry
-    for each object of the query.  None says to ask them.
+    This is the fast path for the usual case, and the caller must have no other replies.  :func:`judge` and
+    :func:`newest_snapshot` would give the same result: every non-barrier record of these histories is proven, so the
+    head is the newest version and nothing is later.  ``joint`` has one entry for each object of the query.  None means
+    that the caller must use those functions instead.
     """
     first = joint[0]
     if first.code is Code.NO_VERSION or not quorums.contains_quorum(servers):
@@ -134,7 +136,10 @@ def unanimous_answer(quorums: QuorumSystem, joint: Sequence[Fresh], servers: int
 
 
 def agreement(quorums: QuorumSystem, replies: Mapping[int, Fresh]) -> Agreed | None:
-    """The answer that more servers gave than can lie; a refusal takes more, as some may know outdated rights."""
+    """Return the answer that more servers gave than can lie, or None.
+
+    BAD_ARGUMENT needs more servers than can be faulty, because some may have outdated access rights.
+    """
     votes: dict[tuple[Code, bytes], int] = {}
     for server, fresh in replies.items():
         if fresh.code is Code.NO_VERSION:
@@ -154,10 +159,10 @@ def newest_snapshot(
     evidence: Sequence[ObjectHistorySet],
     views_max: int,
 ) -> Versions | None:
-    """The newest established version of each object of a query, if the fresh joint replies settle it.
+    """Return the newest established version of each object of a query, or None if the replies leave one open.
 
-    They need never have been the newest together.  Two successive joint reads that find the same show that they were:
-    each was the newest between the reads.
+    These versions may never have been the newest at the same time.  If two successive reads find the same versions,
+    they were: each was the newest between the reads.
     """
     versions: list[LogicalTimestamp] = []
     for place, obj in enumerate(objects):

@@ -1,8 +1,11 @@
-"""Sending to a quorum and probing for one (Figure 3, ``c_quorum_rpc``; paper section 3.5, "quorum access strategy").
+"""Send requests to a quorum and collect replies (Figure 3, ``c_quorum_rpc``; section 3.5, "quorum access strategy").
 
-A phase asks the preferred servers first, others when replies are late or do not suffice, and asks silent servers again
-for as long as it lasts: nobody is dropped for good.  Its judge decides when the replies are enough.  Replicas that
-agree send the same bytes but for their MACs: a phase keeps replies by those bytes, which are read and judged once.
+A *phase* is one such round trip.  It contacts the preferred servers first, and *probes* further servers when replies
+are late or insufficient.  It resends to silent servers for as long as it lasts, so no server is dropped permanently.
+Its ``judge`` method decides when the replies are enough.
+
+Replicas that agree send identical bytes apart from their MACs.  A phase groups replies by those bytes, so that each
+distinct reply is parsed and evaluated once.
 """
 
 import math
@@ -25,50 +28,53 @@ from qunfs.protocol.model.parsing import (
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
 PROBE_MIN_S: Final = 0.05
-"""No probe before this: a busy scheduler delays replies by tens of milliseconds."""
+"""Minimum wait before contacting further servers.  A busy scheduler delays replies by tens of milliseconds."""
 PROBE_MAX_S: Final = 1.0
 RESEND_MIN_S: Final = 0.5
 RESEND_MAX_S: Final = 4.0
 SETTLE_MIN_S: Final = 0.01
-"""When a quorum's replies settle nothing, others have so long to reply, or half as long as those took."""
+"""Minimum wait for the remaining servers when a quorum's replies are inconclusive.
+
+The wait is half the time that the quorum took, if that is longer.
+"""
 _HASTY_MAX: Final = 7
-"""Doublings of SETTLE_MIN_S: to a little more than PROBE_MAX_S."""
+"""Maximum number of doublings of SETTLE_MIN_S, which takes it just past PROBE_MAX_S."""
 SLOW_FOR_S: Final = 2.0
-"""How long a server is asked last that missed a probe deadline, or too often replied much later than others."""
+"""How long a server is contacted last after it misses a probe deadline or is too often much slower than others."""
 SLOW_TIMES: Final = 8.0
-"""Much later: so many times as late, and by SETTLE_MIN_S at least."""
+"""Factor over the usual reply time at which a reply is slow.  It must also be over SETTLE_MIN_S later."""
 _PROBE_ROUND_TRIPS: Final = 8
-"""Further servers are asked when a reply takes this many usual round trips."""
+"""Number of typical round-trip times after which further servers are contacted."""
 _FIRST_ROUND_TRIP_S: Final = 0.002
-"""The estimate before anything has been measured."""
+"""Estimate of the round-trip time before the first measurement."""
 _SMOOTHING: Final = 16
-"""The estimate is a moving average over about this many round trips."""
+"""Approximate number of round trips in the moving average of the round-trip time."""
 _BODY: Final = BODY_HEADER.size
 _NUMBER_MAX: Final = 0xFFFFFFFF
 """Request numbers have 32 bits on the wire."""
 
 
 class MatchingReplies:
-    """The replies of one phase that are the same bytes up to the vectors of MACs."""
+    """A group of replies in one phase that are byte-identical apart from their MAC vectors."""
 
     __slots__ = ("head", "length", "noted", "reply", "servers", "vectors")
 
     def __init__(self, head: bytes, reply: Reply, length: int) -> None:
         self.head: Final = head
-        """The whole reply but the vectors."""
+        """The bytes of the reply, without the MAC vectors."""
         self.reply: Final = reply
-        """What it says; a history that comes with a vector has a stand-in for it."""
+        """The parsed reply.  It has a placeholder where a history has a MAC vector."""
         self.length: Final = length
-        """That of a whole reply, vectors included."""
+        """Length of a whole reply, including the MAC vectors."""
         self.vectors: Final[dict[int, bytes]] = {}
-        """By server; those of servers that have since replied otherwise stay."""
+        """Map from server to its MAC vectors.  An entry stays even if the server later sends a different reply."""
         self.servers = 0
         self.noted = 0
-        """Those of the servers that the phase has noted."""
+        """Bitmap of the servers whose reply has been passed to :meth:`Phase.note`."""
 
 
 class Phase(metaclass=ABCMeta):
-    """One round trip to a quorum: a subclass says what is asked and when the replies are enough."""
+    """One round trip to a quorum.  A subclass defines the request and decides when the replies are enough."""
 
     __slots__ = (
         "alike", "asked", "began", "everyone", "expected", "is_for_one", "name", "number", "objects", "order",
@@ -86,46 +92,46 @@ class Phase(metaclass=ABCMeta):
     ) -> None:
         self.name, self.order, self.objects, self.expected = name, order, objects, expected
         self.everyone: Final = everyone
-        """Ask all servers at once: some that are asked may say that they have accepted what they later deny."""
+        """Whether to contact all servers at once, since some may claim to accept a request and later deny it."""
         self.is_for_one = False
-        """Whether it is a question to one server, which is not counted with what others say."""
+        """True for a request to a single server, whose reply is not compared with other servers' replies."""
         self.alike: list[MatchingReplies] = []
         self.replied = self.replies = 0
-        """The bitmap of the servers that have replied, and how many they are."""
+        """The bitmap of the servers that have replied, and their number."""
         self.renewed = False
-        """Whether the MACs that it began with have become invalid."""
+        """True if the MACs that the phase started with have become invalid."""
         self.asked: dict[int, float] = {}
         self.sent = self.sent_again = 0
-        """The bitmaps of the servers that were ever sent the request, and more than once."""
+        """Bitmaps of the servers that were sent the request at least once, and more than once."""
         self.number = self.wanted = self.sufficient = 0
         self.began = self.probe_at = self.resend_at = 0.0
         self.settle_at = math.inf
         self.resend_wait = RESEND_MIN_S
         self.usual_s = 0.0
-        """What it took others to reply."""
+        """Typical reply time in this phase, against which slow servers are measured."""
 
     @abstractmethod
     def message(self, server: int) -> bytes:
-        """The request for a server."""
+        """Return the request to send to a server."""
 
     def patience_s(self) -> float:
-        """How long after its beginning the final judgement waits for the silent, even if they are known to be slow."""
+        """Return how long after its start the phase waits for silent servers, even those known to be slow."""
         return 0.0
 
     def put_off(self) -> int:
-        """The servers that have replied that they cannot answer now, and are to be asked again."""
+        """Return the bitmap of the servers that replied that they cannot answer yet, and need a resend."""
         return 0
 
     @abstractmethod
     def note(self, alike: MatchingReplies, servers: int) -> None:
-        """Take notice of what some servers have just replied; comes before the judgement."""
+        """Handle the new replies of ``servers``.  Called before :meth:`judge`."""
 
     @abstractmethod
     def judge(self, final: bool) -> Any:
-        """The outcome, or None to go on; ``final`` says that nobody else is likely to reply soon."""
+        """Return the outcome, or None to keep waiting.  ``final`` is true if no more replies are expected soon."""
 
     def take_untrusted(self, server: int, payload: bytes, servers: int) -> None:
-        """Keep a server's reply, in place of any earlier one of its.  Raises MalformedMessage."""
+        """Store a server's reply, replacing any earlier reply from it.  Raises MalformedMessage."""
         for matching in self.alike:
             if payload.startswith(matching.head):
                 break
@@ -147,7 +153,7 @@ class Phase(metaclass=ABCMeta):
         matching.servers |= bit
 
     def begin_anew(self) -> None:
-        """What has been replied is of no use any more: everybody can be asked again."""
+        """Discard all replies, so that every server can be sent the request again."""
         self.renewed = True
         self.asked.clear()
         self.alike.clear()
@@ -161,7 +167,7 @@ class Phase(metaclass=ABCMeta):
         self.alike = [matching for matching in self.alike if matching.servers]
 
     def note_new(self) -> None:
-        """Have :meth:`note` see what it has not seen."""
+        """Call :meth:`note` for the replies that it has not seen yet."""
         for matching in self.alike:
             if matching.servers != matching.noted:
                 self.note(matching, matching.servers & ~matching.noted)
@@ -169,51 +175,57 @@ class Phase(metaclass=ABCMeta):
 
 
 class QuorumRpc:
-    """All phases of a client.  ``outgoing`` is drained by the driver; ``finished`` gets (phase, outcome)."""
+    """The scheduler of all of a client's phases.
+
+    The driver drains ``outgoing``.  Each completed phase is appended to ``finished`` as (phase, outcome).
+    """
 
     def __init__(self, quorums: QuorumSystem) -> None:
         self._quorums = quorums
         self._phases: dict[int, Phase] = {}
         self._next_number = 1
         self.reachable: set[int] = set()
-        """The servers whose word counts; not to be changed from outside."""
+        """The servers whose replies count towards quorums.  Callers must not modify this set."""
         self.here: set[int] = set()
-        """Those with a connection."""
+        """The servers that are connected, whether or not their replies count."""
         self._slow: dict[int, float] = {}
-        """Servers that have been late and have not replied in time since, and until when they are asked last."""
+        """Map from a late server to the time until which it is contacted last.  A timely reply removes it."""
         self._silent: set[int] = set()
-        """Those that have said nothing at all since."""
+        """The servers that missed a probe deadline and have sent nothing since."""
         self._missed: dict[int, float] = {}
-        """When each of these was sent the request whose probe deadline it missed first, plus what it is forgiven."""
+        """Map from a silent server to the send time of the first request that it missed, plus any excused time."""
         self._lateness = Lateness()
         self._unexcused: dict[int, float] = {}
-        """Until when servers that have used up their allowance are asked last, whatever else they answer in time."""
+        """Map from a server that has used up its delay allowance to the time until which it is contacted last.
+
+        Timely replies do not shorten this period.
+        """
         self.silent_again: list[int] = []
-        """Servers that were late, had their time, and were late again with nothing said in between."""
+        """Servers that missed a deadline again after their SLOW_FOR_S period, and sent nothing in between."""
         self._round_trip = _FIRST_ROUND_TRIP_S
         self._ended_without: set[int] = set()
-        """Servers that had not replied when a phase was judged for good."""
+        """Servers that had not replied when a phase reached its final verdict."""
         self._hasty = 0
-        """How often one of those replied after all; each time doubles the wait before a final judgement."""
+        """Number of doublings of the wait before a final verdict.  Replies that arrive too late raise it."""
         self.outgoing: list[tuple[int, bytes]] = []
         self.finished: list[tuple[Phase, Any]] = []
         self.counters: defaultdict[str, int] = defaultdict(int)
 
-    # ---- the driver's side
+    # ---- interface for the driver
 
     def called(self, server: int, now: float) -> None:
-        """There is a connection to a server."""
+        """Handle a new connection to a server, and send the pending single-server requests."""
         self.here.add(server)
         for phase in [phase for phase in self._phases.values() if phase.is_for_one]:
             self._ask(phase, now)
 
     def is_for_one(self, payload: bytes) -> bool:
-        """Whether a payload is the reply to a question that was for its sender alone."""
+        """Return whether a payload is the reply to a single-server request."""
         phase = self._phases.get(number_untrusted(payload))
         return phase is not None and phase.is_for_one
 
     def connected(self, server: int, now: float) -> None:
-        """A server can be reached: ask it what is still open."""
+        """Mark a server as reachable, and send it the pending requests that need it."""
         self.reachable.add(server)
         for phase in list(self._phases.values()):
             if server in phase.asked and not phase.replied >> server & 1:
@@ -222,7 +234,7 @@ class QuorumRpc:
                 self._ask(phase, now)
 
     def disconnected(self, server: int, now: float) -> None:
-        """A server cannot be reached: ask others instead."""
+        """Mark a server as unreachable, and send its pending requests to other servers."""
         self.reachable.discard(server)
         for phase in list(self._phases.values()):
             if server in phase.asked and not phase.replied >> server & 1:
@@ -230,25 +242,25 @@ class QuorumRpc:
                 self._judge(phase, now)
 
     def begin_anew(self, apart: int, now: float) -> None:
-        """Some server lives another life, or has other keys: nobody takes the MACs that all have issued so far.
+        """Restart all phases, because a server's new incarnation or new keys invalidate all MACs issued so far.
 
-        Those that know of other lives are as good as out of reach.
+        ``apart`` is the bitmap of the servers that report other incarnations.  They are treated as unreachable.
         """
         self.reachable -= set(servers_of(apart))
         phases = list(self._phases.values())
         self._phases.clear()
         for phase in phases:
             phase.begin_anew()
-            self._number(phase)  # what was said before may still come
+            self._number(phase)  # Use a new request number, since replies to the old one may still arrive.
         for phase in phases:
             self._ask(phase, now)
 
     def silent(self, now: float) -> list[int]:
-        """The servers that cannot be reached or have been late with a reply and still are."""
+        """Return the servers that are unreachable or currently marked as slow."""
         return [s for s in range(self._quorums.n) if s not in self.reachable or self._slow.get(s, 0.0) > now]
 
     def next_tick(self) -> float | None:
-        """When :meth:`tick` has something to do next."""
+        """Return the time at which :meth:`tick` must next be called, or None."""
         soonest = math.inf
         for phase in self._phases.values():
             soonest = min(soonest, phase.probe_at, phase.resend_at, phase.settle_at)
@@ -257,7 +269,7 @@ class QuorumRpc:
     # ---- phases
 
     def start(self, phase: Phase, now: float) -> None:
-        """Begin a phase."""
+        """Start a phase and queue its first requests."""
         self._number(phase)
         phase.began, phase.resend_at = now, now + phase.resend_wait
         phase.sufficient = self._quorums.q if self._quorums.q < len(phase.order) else len(phase.order)
@@ -274,7 +286,10 @@ class QuorumRpc:
         self._phases.pop(phase.number, None)
 
     def _ask(self, phase: Phase, now: float) -> None:
-        """Ask further servers until as many as wanted, and a quorum, are asked and may still reply, or have."""
+        """Send the request to more servers until enough have replied or still may.
+
+        Enough means ``phase.wanted`` servers, including a quorum that is not marked as slow.
+        """
         reachable = self.here if phase.is_for_one else self.reachable
         more: Sequence[int] = ()
         hopeful = prompt = 0
@@ -295,7 +310,7 @@ class QuorumRpc:
             more = self._quorums.to_ask(prompt, order, phase.wanted - hopeful)
             self._send(phase, more, now)
         if not more and now < phase.probe_at:
-            return  # connections that come and go must not postpone the probe
+            return  # A flapping connection must not postpone the probe.
         patience = max(_PROBE_ROUND_TRIPS * self._round_trip, 2 * self._settling_s())
         if patience < PROBE_MIN_S:
             patience = PROBE_MIN_S
@@ -315,7 +330,7 @@ class QuorumRpc:
             self.outgoing.append((server, phase.message(server)))
 
     def tick(self, now: float) -> None:
-        """Probe and resend what is due."""
+        """Send the probes and resends that are due, and evaluate the phases whose wait has ended."""
         for phase in list(self._phases.values()):
             if now >= phase.probe_at:
                 self._probe(phase, now)
@@ -325,6 +340,7 @@ class QuorumRpc:
                 self._resend(phase, now)
 
     def _probe(self, phase: Phase, now: float) -> None:
+        """Mark the servers that missed the probe deadline as slow, and contact further servers."""
         late = [s for s in phase.asked if not phase.replied >> s & 1 and s in self.reachable]
         for server in late:
             if server in self._silent and self._slow.get(server, now + 1.0) <= now:
@@ -346,11 +362,14 @@ class QuorumRpc:
         self._send(phase, [s for s in phase.asked if open_ >> s & 1 and s in self.reachable], now)
 
     def _settling_s(self) -> float:
-        """How long others have to reply when a quorum's replies settle nothing; more where some are far away."""
+        """Return how long to wait for the remaining servers when a quorum's replies are inconclusive.
+
+        The wait grows when replies arrive too late, as those of distant servers do.
+        """
         return min(PROBE_MAX_S, SETTLE_MIN_S * (1 << self._hasty))
 
     def _final(self, phase: Phase, now: float) -> bool:
-        """Whether all who can be reached have been asked and have replied, or were late and have said nothing since."""
+        """Return whether every reachable server was contacted, and has replied or is too slow to wait for."""
         for server in self.reachable:
             if server not in phase.asked:
                 return False
@@ -387,12 +406,18 @@ class QuorumRpc:
             self._ask_one_more(phase, now)
 
     def _limit_wait(self, phase: Phase, now: float) -> None:
-        """Once a quorum has replied, the rest get a deadline: a silent liar must not use up the client's turn."""
+        """Set a deadline for the other servers once a quorum has replied.
+
+        A malevolent server could otherwise use up the client's turn by staying silent.
+        """
         if phase.settle_at == math.inf and self._quorums.contains_quorum(phase.replied):
             phase.settle_at = now + max(self._settling_s(), (now - max(phase.asked.values())) / 2)
 
     def _ask_one_more(self, phase: Phase, now: float) -> None:
-        """All replies are in and settle nothing.  If only servers known to be slow are left, do not wait for them."""
+        """Contact one more server, because all replies have arrived and are inconclusive.
+
+        If only servers that are known to be slow remain, evaluate the phase without waiting for them.
+        """
         phase.wanted = min(self._quorums.n, max(phase.wanted, phase.replies) + 1)
         asked = len(phase.asked)
         if asked < self._quorums.n:
@@ -401,7 +426,7 @@ class QuorumRpc:
                 self._judge(phase, now)
 
     def receive(self, server: int, payload: bytes, now: float) -> None:
-        """Take a server's payload in, unless nobody waits for it any more.
+        """Handle a reply from a server.  A reply to a phase that has ended only adjusts the timeouts.
 
         Raises MalformedMessage; the driver then closes the connection.
         """
@@ -423,7 +448,7 @@ class QuorumRpc:
             self._judge(phase, now)
 
     def _speaks_again(self, server: int, now: float) -> None:
-        """After a short pause it has its place in the preferred quorums back at once."""
+        """Handle a message from a server that was silent.  After a short pause it regains its usual rank at once."""
         self._forgive_common_silence(now)
         self._silent.discard(server)
         missed = self._missed.pop(server)
@@ -433,7 +458,10 @@ class QuorumRpc:
             self._unexcused[server] = missed + SLOW_FOR_S
 
     def _forgive_common_silence(self, now: float) -> None:
-        """While a repairable set is silent, every quorum waits for a server that is no liar (constraint 4)."""
+        """Excuse the time during which a whole repairable set of servers was silent.
+
+        Every quorum then had to wait for a server that is not lying (the paper's constraint 4).
+        """
         if not self._quorums.contains_repairable(mask_of(list(self._silent))):
             return
         together_s = now - max(self._missed.values())
@@ -441,9 +469,9 @@ class QuorumRpc:
             self._missed[server] += together_s
 
     def _note_time(self, phase: Phase, server: int, taken: float, now: float) -> None:
-        """Update the estimate of a round trip, or mark the server as slow.
+        """Update the estimated round-trip time, or mark the server as slow.
 
-        The usual time is that of reply number q - b, which b liars cannot delay.
+        The typical time is that of reply number q - b, which b lying servers cannot delay.
         """
         if self._slow:
             self._slow.pop(server, None)

@@ -1,4 +1,4 @@
-"""What a client does when an object is delegated to somebody else (docs/internals/delegations.md, "Recalls")."""
+"""Recall another client's lease on an object that an update needs (docs/internals/delegations.md, "Recalls")."""
 
 from collections.abc import Callable
 from typing import Final
@@ -29,22 +29,28 @@ from qunfs.protocol.model.protocols import HEARTBEATS
 
 ASK_EVERY_S: Final = 0.04
 _ROUNDS_MAX: Final = 4
-"""How often one client's leases may hold up one update.  A correct mount takes no new lease for a while."""
+"""Maximum number of times that one client's leases may delay one update.
+
+A correct mount stays below this, because it takes no new lease for a while after a recall.
+"""
 
 Update = Callable[[ClientContext, Call], Running]
 
 
 class Recalls:
-    """The leases that one update has met."""
+    """The lease recalls made on behalf of one update."""
 
     def __init__(self, context: ClientContext, update: Update, credentials: Credentials) -> None:
         self._context, self._update, self._credentials = context, update, credentials
         self._rounds: dict[int, int] = {}
         self.passes: list[bytes] = []
-        """The latest first."""
+        """The passes obtained so far, newest first."""
 
     def wait_for(self, named: bytes) -> Running:
-        """Get passes for the leases that replicas have named."""
+        """Recall the leases that the replicas have named, and obtain a pass for each.
+
+        If a holder has delayed this update too often, do not wait, and use a pass that covers all its leases.
+        """
         leases = sorted(set(leases_in(named)), reverse=True)
         for holder in {holder_of(lease) for lease in leases}:
             self._rounds[holder] = self._rounds.get(holder, 0) + 1
@@ -85,7 +91,10 @@ class Recalls:
         passes.waited(holder, max(began, context.now() - WAIT_S), context.now())
 
     def overtake(self, lease: bytes, row: LeaseRow, is_silent: bool) -> Running:
-        """Tell the holder of a recalled lease, and the log, that this client goes ahead without its queue."""
+        """Record that this client continues without the updates that the holder may have queued.
+
+        It sets a flag in the lease object, which informs the holder, and logs a warning.
+        """
         context = self._context
         if row.stage is Stage.THROUGH or not may_hide_updates(context, lease, row.heartbeats):
             return
@@ -95,9 +104,9 @@ class Recalls:
             report_overtaking(context, lease, is_silent)
 
     def _ask(self, lease: bytes, is_recalled: bool) -> Running:
-        """Return the row of a lease object, after recalling the lease unless that is done.
+        """Recall the lease, or only query it if it is already recalled, and return the lease object's row.
 
-        Polling with the update would contend with the holder's heartbeats.
+        Polling with the recall, which is an update, would contend with the holder's heartbeats.
         """
         return self._call(lease, CHECK if is_recalled else RECALL)
 
@@ -119,7 +128,7 @@ def call_lease(
         else:
             version = HEARTBEATS if method == OVERTAKE else 1
             answer = yield from update(context, Call(method, objects, argument, credentials, obj, version=version))
-    except WrongType:  # No lease was ever opened there.
+    except WrongType:  # The id is not a lease object, so no lease was ever opened there.
         answer = pack((0, LeaseState.RETURNED))
     yield Leave(obj)
     row = unpack_lease_row(answer)

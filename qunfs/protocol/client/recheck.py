@@ -1,4 +1,4 @@
-"""A recheck repeats queries, and skips those whose object has kept its version (protocol.md, "Rechecks")."""
+"""Revalidate cached query answers, and rerun only queries whose object has changed (protocol.md, "Rechecks")."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -15,7 +15,7 @@ from qunfs.protocol.model.operation import Call, Code
 
 
 class KeptAnswer:
-    """The caller keeps this for a query of one object that it repeats.  ``value`` is the answer at ``version``."""
+    """A cached answer to a query on one object, which the caller keeps.  ``value`` is the answer at ``version``."""
 
     def __init__(
         self, call: Call, version: LogicalTimestamp | None = None, value: bytes = b"", leases: bytes = b""
@@ -28,9 +28,9 @@ class KeptAnswer:
 
 
 def recheck(context: ClientContext, kept: Sequence[KeptAnswer]) -> Running:
-    """Recheck objects that share a preferred quorum and fit into one message.
+    """Revalidate cached answers.  Their objects must share a preferred quorum and fit into one message.
 
-    Return what is to be kept now, and the objects whose answers may lack what a holder has queued.
+    Return the current answers, and the objects whose answers may lack updates that a lease holder has queued.
     """
     began, count = Moment(context.now(), context.wall_ns()), context.passes.reading.count
     known = [one for one in kept if one.version is not None]
@@ -49,7 +49,10 @@ def recheck(context: ClientContext, kept: Sequence[KeptAnswer]) -> Running:
 
 
 class _Versions(Reading):
-    """This phase asks for histories alone.  Replicas run no method, and send no history that the client holds."""
+    """A phase that reads only histories, to find the objects whose version is unchanged.
+
+    Replicas run no method, and do not resend histories that the client has cached.
+    """
 
     def __init__(self, context: ClientContext, known: list[KeptAnswer]) -> None:
         most = context.limits.objects_per_operation_max
@@ -66,8 +69,8 @@ class _Versions(Reading):
             place += len(ids)
         return tuple(items)
 
-    def judge(self, final: bool) -> bool | None:  # noqa: ARG002 - a query decides what the first quorum leaves open
-        """An object is unchanged if a whole quorum has the same history, which ends in the known version."""
+    def judge(self, final: bool) -> bool | None:  # noqa: ARG002 - undecided objects get an ordinary query
+        """Mark an object as unchanged if a whole quorum has the same history, which ends in the cached version."""
         answered = 0
         for matching in self.alike:
             answered |= matching.servers

@@ -1,4 +1,4 @@
-"""Repair: barriers, copies and inline repairs (Figure 3, ``c_repair``, lines 500-507)."""
+"""Finish or cancel half-done updates with barriers, copies and inline repairs (Figure 3, ``c_repair``, 500-507)."""
 
 from typing import Final
 
@@ -16,16 +16,16 @@ from qunfs.protocol.model.operation import Code
 
 _TOGETHER_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
 _USUAL_STEPS: Final = 2
-"""A barrier and a copy.  A repair that takes more has met rivals or liars."""
+"""Steps in a normal repair: a barrier and a copy.  More mean contention or lying servers."""
 
 
 def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: int = 0) -> Running:
-    """Barriers, copies and inline repairs until every wanted object calls for a METHOD.
+    """Send barriers, copies and inline repairs until every ``wanted`` object is ready for an update (a METHOD).
 
-    ``ahead``: servers that refused a METHOD; the first step uses views that show them.  A chain of overlapping
-    candidates with more objects than fit into one read is cut at the wanted objects.
+    ``ahead`` is the bitmap of the servers that refused a METHOD; the first step uses views that include them.  If
+    overlapping candidates span more objects than fit into one read, the chain is cut at the wanted objects.
 
-    Gives the wanted objects that turn out to be gone, if it ends for that reason.
+    Return an empty set on success.  If some wanted objects turn out to have been removed long ago, return those.
     """
     need = aim = everything = frozenset(wanted)
     progress = _Progress(context)
@@ -37,22 +37,23 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
                 return gone
             if need != everything:
                 _forget_histories(context, wanted)
-            need = aim = everything  # if a sibling is buried, these no longer need it
+            need = aim = everything  # If the tombstone is another object's, the wanted objects no longer need it.
             met_tombstone = False
         may_skip_read = progress.has_current_histories()
-        # before the read: a plan must not outlive the histories it shows
+        # Pause before the read, not after it, so that a plan is never built on stale histories.
         if progress.is_held_up() and not progress.copies_at_once(need, aim):
             context.trust.reconsider(in_vain=not progress.contended)
             pause = progress.pause()
             if pause is not None:
                 yield pause
-            if progress.takes_turns():  # a step on some of the objects does not keep rivals off the rest
+            # Claim the turn on all the objects.  A step on only some of them would not keep other clients off the rest.
+            if progress.takes_turns():
                 take_turn(context, need)
         progress.forget_outcome()
         plan = progress.plan(need, aim, 0) if may_skip_read else Stuck()
         everyone = progress.asks_everyone()
         read: JointRead | None = None
-        if not _copies(plan):  # the replies to a barrier hold all that a COPY has to show
+        if not _copies(plan):  # A COPY needs no read, since the replies to the barrier have all its histories.
             read = JointRead(context, need, tuple(sorted(aim)), home, everyone)
             yield read
             plan = progress.plan(need, aim, ahead if progress.steps == 0 else 0)
@@ -87,7 +88,7 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
 
 
 class _Progress:
-    """How a repair has gone so far, and what follows for its next step: whether to pause, to read, to ask everyone."""
+    """The state of one repair.  It decides whether the next step pauses, rereads histories or contacts all servers."""
 
     __slots__ = (
         "_context",
@@ -105,20 +106,23 @@ class _Progress:
         self._context: Final = context
         self.steps = 0
         self.cuts_chain = False
-        """Whether the siblings have outgrown one read (docs/internals/protocol.md, "Chains of candidates")."""
+        """True once the related objects exceed one read (docs/internals/protocol.md, "Chains of candidates")."""
         self._waited_at = 0
-        """The step after which the client last waited for its turn; 0 if it never has."""
+        """The step after which the client last waited for its turn, or 0 if it has never waited."""
         self._until_turn_s = 0.0
         self._is_alone = False
-        """Whether only servers hold it up: a pause and a read would let them take back what they have accepted."""
+        """True if the last step succeeded and only servers, not other clients, have been delaying the repair.
+
+        A pause and a read would then let lying servers retract what they have accepted.
+        """
         self._done = self._too_late = self.contended = False
 
     def plan(self, need: frozenset[int], aim: frozenset[int], ahead: int) -> Plan:
-        """The next step towards a METHOD on ``aim``, from the cached histories of ``need``."""
+        """Return the next step towards a METHOD on ``aim``, based on the cached histories of ``need``."""
         return self._context.planner.repair(need, tuple(sorted(aim)), self.steps, ahead, self.cuts_chain)
 
     def note_outcome(self, done: bool, phase: UpdateRound, objects: frozenset[int]) -> None:
-        """A request has ended.  A failure counts as a loss unless it was another client's turn."""
+        """Record the outcome of a request.  A failure counts as contention unless it was another client's turn."""
         self._done, self._too_late, self.contended = done, phase.too_late and not done, phase.contended
         self._is_alone = done and phase.is_careful
         self._until_turn_s = 0.0 if done else phase.turn()
@@ -126,31 +130,37 @@ class _Progress:
             lost(self._context, objects)
 
     def forget_outcome(self) -> None:
-        """An outcome steers only the step that follows it."""
+        """Clear the last outcome, which must affect only the step that follows it."""
         self._done = self._too_late = self.contended = False
 
     def has_current_histories(self) -> bool:
-        """Whether the last request succeeded and no pause will make its replies stale."""
+        """Return whether the last request succeeded and no pause will make its replies stale."""
         return self._done and (self.steps < _USUAL_STEPS or self._waited_at > 0 or self._is_alone)
 
     def is_held_up(self) -> bool:
-        """Whether the repair takes more steps than usual, or has to wait for its turn."""
+        """Return whether the repair is taking more steps than usual, or must wait for its turn."""
         return self.steps >= _USUAL_STEPS or self._until_turn_s > 0
 
     def copies_at_once(self, need: frozenset[int], aim: frozenset[int]) -> bool:
-        """Whether a careful barrier allows a COPY.  After any other step it pauses: clocks may have to catch up."""
+        """Return whether a barrier sent to all servers in a careful round allows a COPY without a pause.
+
+        After any other step the client pauses, because server clocks may have to catch up.
+        """
         return self._done and self._is_alone and not self._waited_at and _copies(self.plan(need, aim, 0))
 
     def asks_everyone(self) -> bool:
-        """Whether to go beyond the preferred quorum."""
+        """Return whether to contact all servers instead of only the preferred quorum."""
         return self.steps >= _USUAL_STEPS or bool(self._context.trust.suspicion)
 
     def takes_turns(self) -> bool:
-        """A client that has once waited for its turn claims it before every further step."""
+        """Return whether the client has waited for its turn before, and so must claim it before each further step."""
         return self._waited_at > 0
 
     def pause(self) -> Pause | None:
-        """Wait for this client's turn, or back off; a client that makes progress in its turn does neither."""
+        """Return the pause before the next step: the wait for this client's turn, or a backoff.
+
+        Return None if the client is making progress in its turn.
+        """
         if self._until_turn_s:
             pause = Pause(self._until_turn_s)
             self._until_turn_s, self._waited_at = 0.0, self.steps
@@ -160,19 +170,28 @@ class _Progress:
         return self._context.backoff(self.steps - self._waited_at, self._stretch())
 
     def _stretch(self) -> int:
-        """Back off for longer after a refusal for late timestamps, which only time can cure."""
+        """Return the backoff factor, which may be larger after a refusal for timestamps that are too far ahead.
+
+        Only waiting helps in that case.
+        """
         return self._context.trust.stretch() if self._too_late else 1
 
 
 def _forget_histories(context: ClientContext, objects: tuple[int, ...]) -> None:
-    """With what a silent server showed long ago, a record that has lost to a buried sibling may look repairable."""
+    """Drop all cached histories of the objects.
+
+    With a silent server's stale history, a record that lost on an object that is now a tombstone may look repairable.
+    """
     for obj in objects:
         for server in range(context.quorums.n):
             context.cache.forget(obj, server)
 
 
 def _note_missing_histories(context: ClientContext, objects: frozenset[int]) -> None:
-    """With some servers left out, one more that is silent when read leaves no view: other servers must be doubted."""
+    """Reconsider which servers to exclude, because the usable histories allow no step.
+
+    While some servers are excluded, one more that does not reply to the read leaves no quorum.
+    """
     if context.trust.disputed:
         lacking = context.cache.lacking(objects)
         context.trust.refused(0, lacking)
@@ -181,7 +200,7 @@ def _note_missing_histories(context: ClientContext, objects: frozenset[int]) -> 
 
 
 def _fit_one_read(objects: frozenset[int]) -> bool:
-    """Replicas hang up on a query that names more objects than an operation may have."""
+    """Return whether one read can name all the objects.  Replicas close the connection if it names too many."""
     return len(objects) <= _TOGETHER_MAX
 
 
@@ -190,7 +209,7 @@ def _copies(plan: Plan) -> bool:
 
 
 class JointRead(Reading):
-    """Current histories of some objects, read together at each server."""
+    """A phase that reads the current histories of several objects, atomically at each server."""
 
     __slots__ = ("_context", "_wanted")
 
@@ -218,7 +237,10 @@ class JointRead(Reading):
                     trust.withheld(servers)
 
     def is_foiled(self) -> bool:
-        """Whether tombstones have left no quorum of histories.  Steps planned from older ones may succeed in vain."""
+        """Return whether so many servers report a tombstone that the other replies form no quorum.
+
+        A step planned from older cached histories may then succeed without helping.
+        """
         buried = 0
         for matching in self.alike:
             if isinstance(matching.reply, QueryReply) and matching.reply.results[0].code is Code.GONE:
@@ -226,7 +248,7 @@ class JointRead(Reading):
         return buried != 0 and not self._context.quorums.contains_quorum(self.replied & ~buried)
 
     def judge(self, final: bool) -> bool | None:
-        """True when the wanted objects call for a METHOD, or when nobody else will reply soon."""
+        """Return True once the wanted objects are ready for a METHOD, or no more replies are expected soon."""
         if not self._context.quorums.contains_quorum(self.replied):
             return None
         return True if final or self._context.planner.method_views(self._wanted, frozenset()) is not None else None

@@ -1,8 +1,12 @@
-"""What a client does next about some objects, given the histories it holds (Figure 3, ``c_repair``).
+"""Plan the next update or repair request from the cached histories (Figure 3, ``c_repair``).
 
-Objects may use different views, and a proof found anywhere holds for all of them.  A repair copies the greatest
-candidate first; a merely repairable record of several objects is repaired on all of them together.  Requests carry no
-more evidence than they need, from the least suspected servers: one history with a bad MAC has a request refused.
+A *view* is the histories of one object from exactly a quorum.  A *candidate* is a record in a history, and its
+*siblings* are the other objects that it updates.
+
+Objects may use different views, and a proof found in any view holds for all of them.  A repair copies the newest
+candidate first.  A multi-object record that is repairable but not proven is repaired on all its objects together.
+Requests carry only the evidence that they need, from the least suspected servers, because one history with a bad MAC
+gets the whole request refused.
 """
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
@@ -36,11 +40,11 @@ from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
 _STEPS_PER_PLAN: Final = 3
-"""Steps spent on one group of objects before the next is tried: two inline repairs, then a barrier."""
+"""Steps spent on one group of objects before trying the next: two inline repairs, then a barrier."""
 
 
 class Prepared:
-    """A request and the candidate that it makes at every replica that accepts it."""
+    """A request that is ready to send, and the candidate that every accepting replica will derive from it."""
 
     __slots__ = ("made", "request")
 
@@ -51,21 +55,21 @@ class Prepared:
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """Every object calls for a METHOD."""
+    """The plan when no repair is needed: every wanted object is ready for a METHOD."""
 
 
 @dataclass(frozen=True, slots=True)
 class NeedObjects:
-    """A repair needs the histories of these siblings too."""
+    """The plan to read the histories of more objects, which share an unfinished update with those being repaired."""
 
     objects: frozenset[int]
     greatest: tuple[int, ...]
-    """The objects of the greatest of the candidates that need them."""
+    """The objects of the newest of the candidates that need more histories."""
 
 
 @dataclass(frozen=True, slots=True)
 class Inline:
-    """Complete a candidate in place: have it adopted by the servers that lack it."""
+    """The plan to complete a candidate in place, by having the servers that lack it adopt it."""
 
     record: Candidate
     hosts: int
@@ -73,32 +77,32 @@ class Inline:
 
 @dataclass(frozen=True, slots=True)
 class Repair:
-    """Send a BARRIER or COPY."""
+    """The plan to send a BARRIER or COPY."""
 
     prepared: "Prepared"
 
 
 @dataclass(frozen=True, slots=True)
 class Stuck:
-    """The histories at hand allow no step; read them again."""
+    """The plan to reread the histories, because the cached ones allow no step."""
 
 
 Plan = Ready | NeedObjects | Inline | Repair | Stuck
 
 _Barrier = tuple[tuple[int, ...], int, Candidate | None]
-"""Objects that need a barrier, the view that says so, and the candidate that could be repaired inline instead."""
+"""Objects that need a barrier, the index of the view that shows this, and any candidate to repair inline instead."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Who the client is: its id and its session, 128 random bits per process start."""
+    """A client's number and its session id, which is 128 random bits chosen at each process start."""
 
     client: int
     session: bytes
 
 
 class Planner:
-    """Plans for one client."""
+    """The builder of a client's update and repair requests, which works from its cached histories."""
 
     def __init__(
         self,
@@ -108,7 +112,7 @@ class Planner:
         trust: Trust,
         views_max: int = 0,  # noqa: ARG002
     ) -> None:
-        """``views_max`` has no effect any more: few views are enough to plan."""
+        """Create a planner.  ``views_max`` is ignored, since planning needs only a few views."""
         self._quorums, self._cache, self._identity, self._trust = quorums, cache, identity, trust
 
     def _ranked(self, obj: int, servers: Container[int]) -> list[int]:
@@ -117,11 +121,12 @@ class Planner:
     def _masks(
         self, obj: int, held: Sequence[Mapping[int, ReplicaHistory]], ahead: int, sides: Sequence[int] = (0,)
     ) -> Iterator[int]:
-        """The quorums whose histories are worth showing (docs/internals/protocol.md, "Few views").
+        """Yield the bitmaps of the quorums that are worth using as views (docs/internals/protocol.md, "Few views").
 
-        First the least suspected one, with as many of the servers ``ahead`` as it can hold; then one for each latest
-        record, with the same servers that are ahead.  These are enough: what a view calls for follows from its latest
-        record.  Any other record, even a liar's, is either earlier and harmless, or later and left out.
+        The first is the least suspected quorum, with as many of the ``ahead`` servers as fit.  Then comes one for each
+        distinct latest record, with those same ``ahead`` servers.  These suffice, because the request that a view calls
+        for depends on its latest record.  Any other record, even a lying server's, is either earlier and harmless, or
+        later and excluded.
         """
         ranked = self._ranked(obj, held[0])
         ranked = sorted([s for s in ranked if all(s in h for h in held)], key=lambda s: not ahead >> s & 1)
@@ -139,9 +144,9 @@ class Planner:
         first: int,
         needed: int,
     ) -> Iterator[int]:
-        """For each latest record, newest first, a quorum that has it, nothing later, and all ``needed`` servers.
+        """Yield for each latest record, newest first, a quorum with it, no later record, and all ``needed`` servers.
 
-        There is one for each of the ``sides``, with as many servers of that side as it can hold.
+        There is one quorum for each bitmap in ``sides``, with as many of that bitmap's servers as fit.
         """
         seen = {first}
         for histories in held:
@@ -161,10 +166,11 @@ class Planner:
                         yield mask
 
     def _sides(self, histories: Mapping[int, ReplicaHistory], proof: Proof) -> list[int]:
-        """Sets of servers to build views from where multi-object candidates compete that are repairable but unproven.
+        """Return the server bitmaps to build views from when repairable but unproven multi-object candidates compete.
 
-        First what is left after dropping servers until no such candidate is repairable, or just a quorum remains; then
-        the holders of each.  A quorum of correct servers has at most one such candidate, and has it on all its objects.
+        The first is what remains after dropping servers until no such candidate is repairable or only a quorum is left.
+        The rest are the holders of each candidate.  A quorum of correct servers has at most one such candidate, and has
+        it on all its objects.
         """
         holders: dict[Segment, int] = {}
         for server, history in histories.items():
@@ -190,10 +196,11 @@ class Planner:
     def method(
         self, operation: Operation, fresh: frozenset[int], ahead: int = 0, objects: tuple[int, ...] = ()
     ) -> Prepared | None:
-        """A METHOD request from what is held, or None when it does not allow one.
+        """Build a METHOD request from the cached histories, or return None if they do not allow one.
 
-        ``fresh`` objects are shown with no history at all: their version is ⟨0⟩.  ``ahead``: whose histories must be
-        shown.  ``objects``: those of the operation that are not gone, if some are.
+        ``fresh`` objects are new and need no history: their version is ⟨0⟩.  ``ahead`` is the bitmap of the servers
+        whose histories must be included.  ``objects``, if given, are the operation's objects without those removed long
+        ago.
         """
         objects = objects or operation.objects
         views = self.method_views(objects, fresh, ahead)
@@ -202,15 +209,16 @@ class Planner:
     def method_views(
         self, objects: Sequence[int], fresh: frozenset[int], ahead: int = 0
     ) -> list[ObjectHistorySet] | None:
-        """Views under which every object classifies METHOD, given all proofs at hand."""
+        """Return views under which every object is ready for a METHOD, using all cached proofs, or None."""
         if ahead:
             return self.searched_views(objects, fresh, ahead)
         return self.agreed_views(objects, fresh) or self.searched_views(objects, fresh)
 
     def agreed_views(self, objects: Sequence[int], fresh: frozenset[int]) -> list[ObjectHistorySet] | None:
-        """The views if, on each object, the preferred quorum shows one history that ends in an object version.
+        """Return the views if, for each object, the preferred quorum has one history that does not end in a barrier.
 
-        That is nearly always so.  It is what :meth:`searched_views` finds first; None says to ask that.
+        This is the fast path for the usual case, and gives what :meth:`searched_views` would find first.  None means
+        that the caller must use that method instead.
         """
         views = []
         for obj in objects:
@@ -230,7 +238,10 @@ class Planner:
     def searched_views(
         self, objects: Sequence[int], fresh: frozenset[int], ahead: int = 0
     ) -> list[ObjectHistorySet] | None:
-        """The same in general: objects may use different views, and a proof found anywhere holds for all of them."""
+        """Search for views under which every object is ready for a METHOD, or return None.
+
+        Objects may use different views, and a proof found anywhere holds for all of them.
+        """
         held = {obj: self._cache.authenticated(obj) for obj in objects if obj not in fresh}
         first = self._first_views(objects, fresh, held, ahead)
         if first is None or all(unanimous(self._quorums, view) for view in first):
@@ -248,7 +259,7 @@ class Planner:
     def _first_views(
         self, objects: Sequence[int], fresh: frozenset[int], held: dict[int, dict[int, ReplicaHistory]], ahead: int
     ) -> list[ObjectHistorySet] | None:
-        """The least suspected view of each object; None when too few histories of one are held."""
+        """Return the least suspected view of each object, or None if too few histories of one are cached."""
         first: list[ObjectHistorySet] = []
         for obj in objects:
             view = ObjectHistorySet(obj, ()) if obj in fresh else next(self._views(obj, held[obj], ahead), None)
@@ -265,11 +276,11 @@ class Planner:
     def repair(
         self, objects: frozenset[int], wanted: Sequence[int], turn: int, ahead: int = 0, alone: bool = False
     ) -> Plan:
-        """One step towards METHOD on the wanted objects, from one joint read of ``objects``.
+        """Return the next step towards a METHOD on the ``wanted`` objects, from one joint read of ``objects``.
 
-        ``turn``: how many steps the repair has taken.
-        ``alone``: candidates overlap in a chain, so do what can be done about the wanted objects, by any view, without
-        asking for siblings; or else ask for those of one candidate.
+        ``turn`` is the number of steps that the repair has taken.  ``alone`` means that candidates overlap in a long
+        chain.  In that case, prefer any step on the wanted objects that some view allows without reading siblings, and
+        otherwise ask for the siblings of one candidate.
         """
         if self.method_views(sorted(wanted), frozenset(), ahead) is not None:
             return Ready()
@@ -297,7 +308,7 @@ class Planner:
         alone: bool,
         wanted: frozenset[int],
     ) -> Plan:
-        """The first COPY that ``places`` (pairs of view and object) allow; else a wider read, or a barrier."""
+        """Return the first COPY that ``places`` (pairs of view and object) allow, else a wider read or a barrier."""
         related = self._related(sorted(held))
         incomplete: list[Candidate] = []
         barriers: list[_Barrier] = []
@@ -335,7 +346,7 @@ class Planner:
         steps: int,
         wanted: frozenset[int],
     ) -> Plan:
-        """Choose a group of objects that needs a barrier, and repair it inline instead where that may work.
+        """Choose a group of objects that needs a barrier, and plan the barrier, or an inline repair if that may work.
 
         Plan 0 puts one barrier on all wanted groups, because a round trip for each may not fit into the client's turn.
         The other plans take one group each.
@@ -347,7 +358,7 @@ class Planner:
         inline = next((source for lacking, _, source in barriers if lacking == chosen), None)
         if inline is not None and inline != ZERO and _may_repair_inline(steps) and not self._trust.disputed:
             hosts = _holders(inline, held)
-            if self._quorums.contains_repairable(hosts):  # with fewer hosts, too few may vouch for it
+            if self._quorums.contains_repairable(hosts):  # With fewer holders, too few could vouch for the record.
                 return Inline(inline, hosts)
         barred: dict[int, ObjectHistorySet] = {}
         for group in [chosen, *together] if number == 0 else [chosen]:
@@ -360,13 +371,14 @@ class Planner:
     # ---- evidence
 
     def proofs(self, objects: Sequence[int]) -> tuple[ObjectHistorySet, ...]:
-        """What is held now of the objects and of those that may prove something of them."""
+        """Return all usable cached histories of the objects, and of siblings that may prove their records."""
         return self._evidence(self._related(objects), self._quorums.n)
 
     def _evidence(self, objects: Iterable[int], servers: int) -> tuple[ObjectHistorySet, ...]:
-        """The histories held of some objects, from that many of the least suspected servers.
+        """Return the cached histories of the objects from the ``servers`` least suspected servers.
 
-        Evidence need not be of a quorum: a proof that only a liar's late history completes is refused for ever.
+        Evidence need not come from a quorum.  A proof that depends on a lying server's future timestamp is refused
+        forever.
         """
         sets = []
         for obj in sorted(objects):
@@ -379,11 +391,11 @@ class Planner:
     def _prepare(
         self, kind: Kind, operation: Operation | None, views: Sequence[ObjectHistorySet], objects: Sequence[int]
     ) -> Prepared | None:
-        """The request with the least evidence under which it amounts to what it does with all of it."""
+        """Build the request with the least evidence that has the same effect as with all evidence, or return None."""
         n = self._quorums.n
         client, session = self._identity.client, self._identity.session if operation is None else operation.session
         wanted: Setup | None = None
-        if kind is Kind.METHOD:  # nearly always without any
+        if kind is Kind.METHOD:  # A METHOD almost never needs evidence, so try without it first.
             request = Request(kind, client, session, operation, tuple(views), ())
             made = _attempt(self._quorums, request)
             if made is not None:
@@ -409,9 +421,9 @@ class Planner:
             yield self.proofs(objects)
 
     def _related(self, objects: Sequence[int]) -> list[int]:
-        """The objects and those siblings on which their heads may be proven: as many as a request can show.
+        """Return the objects, plus as many siblings that may prove their newest records as fit into a request.
 
-        Heads that only liars may have come last, or what they name would leave no room for the others.
+        Siblings of records that only lying servers may hold come last, or they could crowd out the others.
         """
         shown: dict[Candidate, int] = {}
         for obj in objects:
@@ -424,31 +436,37 @@ class Planner:
 
 
 def _plan_number(steps: int, plans: int) -> int:
-    """Rotate among the plans: any one of them may rest on a liar's history and never succeed."""
+    """Return which plan to try.  Plans rotate, because any one may rest on a forged history and never succeed."""
     return steps // _STEPS_PER_PLAN % plans
 
 
 def _may_repair_inline(steps: int) -> bool:
-    """A plan's last step is always a barrier: a liar that only claims to hold a record can foil every inline repair."""
+    """Return whether this step may be an inline repair.
+
+    A plan's last step is always a barrier, since a server that falsely claims a record can foil every inline repair.
+    """
     return steps % _STEPS_PER_PLAN != _STEPS_PER_PLAN - 1
 
 
 def _in_the_way(unready: list[tuple[int, int]], wanted: Sequence[int]) -> list[tuple[int, int]]:
-    """The wanted objects come first: repairing siblings for their own sake would follow a chain to its end."""
+    """Return the entries for the wanted objects.  Repairing siblings too would follow a chain of updates to its end."""
     return [(index, obj) for index, obj in unready if obj in wanted]
 
 
 def _needs_siblings(incomplete: list[Candidate], barriers: list[_Barrier], alone: bool) -> bool:
-    """The unread objects of candidates are read first, unless a chain is being cut and a barrier can do without."""
+    """Return whether to read the candidates' unread objects first.
+
+    They are not needed if a chain is being cut and a barrier is possible without them.
+    """
     return bool(incomplete) and not (alone and barriers)
 
 
 def _by_time(candidate: Candidate) -> LogicalTimestamp:
-    return candidate.src  # a liar can renew anything at any time
+    return candidate.src  # Not the record's own timestamp, which a lying server can renew at any time.
 
 
 def _attempt(quorums: QuorumSystem, request: Request) -> Setup | None:
-    """What replicas will make of a request; None when they would refuse it."""
+    """Return the result that replicas will compute for a request, or None if they would refuse it."""
     try:
         return setup(quorums, request)
     except RequestRefused:
@@ -456,7 +474,7 @@ def _attempt(quorums: QuorumSystem, request: Request) -> Setup | None:
 
 
 class _Search:
-    """All views of one joint read, classified under all proofs."""
+    """The views from one joint read, with each object classified in each view using all known proofs."""
 
     def __init__(self, quorums: QuorumSystem, views: list[dict[int, ObjectHistorySet]], proof: Proof) -> None:
         self.views, self.proof = views, proof
@@ -467,24 +485,27 @@ class _Search:
         self._ready = {o: any(c[o].kind is Kind.METHOD for c in self.classes) for o in objects}
 
     def unready(self, index: int) -> list[int]:
-        """The objects for which no view calls for a METHOD, greatest candidate first."""
+        """Return the objects that no view shows as ready for a METHOD, newest candidate in view ``index`` first."""
         classes = self.classes[index]
         return sorted((o for o in classes if not self._ready[o]), key=lambda o: classes[o].obj_cand.src, reverse=True)
 
     def is_furthest(self, index: int, obj: int) -> bool:
-        """Whether a view has an object under a barrier, or none has: liars can show a later barrier in any other."""
+        """Return whether view ``index`` shows the object under a barrier, or no view does.
+
+        Views with a barrier are preferred, since lying servers can keep showing later barriers in the others.
+        """
         return self.classes[index][obj].kind is Kind.COPY or all(c[obj].kind is not Kind.COPY for c in self.classes)
 
     def repaired_together(self, obj: int, source: Candidate) -> tuple[int, ...]:
-        """An unproven candidate is repaired on all its objects at once; a proven one on each by itself."""
+        """Return the objects to repair together: all those of an unproven candidate, otherwise only ``obj``."""
         return source.whole if len(source.whole) > 1 and not self.proof.of_version(source) else (obj,)
 
     def is_candidate_of_all(self, index: int, group: tuple[int, ...], source: Candidate) -> bool:
-        """Whether a view has the same candidate on all objects of a group.  If not, their joint repair has to wait."""
+        """Return whether a view has the same candidate on all objects of a group.  If not, their repair must wait."""
         return all(self.classes[index][obj].obj_cand.segment == source.segment for obj in group)
 
     def is_latest_of_all(self, index: int, group: tuple[int, ...], source: Candidate) -> bool:
-        """Whether a view shows nothing later on any object of a group, so that servers can still adopt the source."""
+        """Return whether ``source`` is a view's latest record on every object, so that servers can still adopt it."""
         return all(self.classes[index][obj].latest == source.lt for obj in group)
 
     def _copy_view(self, obj: int, source: Candidate) -> int | None:
@@ -494,26 +515,26 @@ class _Search:
         return None
 
     def copies(self, group: tuple[int, ...], source: Candidate) -> dict[int, int] | None:
-        """For each object of a group a view that calls for a COPY of the source, if all have one."""
+        """Map each object of a group to a view that calls for a COPY of ``source``.  Return None if any has none."""
         found = {obj: self._copy_view(obj, source) for obj in group}
         views = {obj: index for obj, index in found.items() if index is not None}
         return views if len(views) == len(group) else None
 
     def latest(self, index: int, objects: tuple[int, ...]) -> LogicalTimestamp:
-        """The latest time that a view shows on any of some objects: a barrier from it is later than all that."""
+        """Return a view's latest timestamp on any of the objects.  A barrier built on the view is later still."""
         return max(self.classes[index][obj].latest for obj in objects)
 
     def latest_view(self, indexes: list[int], objects: tuple[int, ...]) -> int:
-        """Which of some views to put a barrier on: a server that holds anything later would refuse it."""
+        """Return the view with the latest timestamp, since a server with a later record would refuse the barrier."""
         return max([(self.latest(index, objects), index) for index in indexes])[1]
 
     def needs_barrier(self, obj: int, source: Candidate) -> bool:
-        """Whether an object is neither ready nor under a barrier already."""
+        """Return whether an object is neither ready for a METHOD nor already under a barrier for ``source``."""
         return not self._ready[obj] and self._copy_view(obj, source) is None
 
 
 def _holders(record: Candidate, held: dict[int, dict[int, ReplicaHistory]]) -> int:
-    """The servers that showed a record."""
+    """Return the bitmap of the servers whose cached history contains a record."""
     mask = 0
     for histories in held.values():
         for server, history in histories.items():

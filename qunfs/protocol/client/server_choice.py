@@ -1,9 +1,10 @@
-"""Whom a client asks, whose histories it shows, and whom it does without.
+"""Rank servers by suspicion: which to contact first, whose histories to use, and which to exclude.
 
-Nobody can tell which of two servers lies when one reports the other's MAC as bad (paper section 3.5).  So suspicion
-only orders the servers; some are left out only when more found fault with them than can lie, or for as long as a repair
-tries to do without them.  Whoever is proven to be malevolent comes last in every order, and is asked all the same when
-there is no quorum without it.
+When one server reports another's MAC as bad (a *dispute*), nobody can tell which of the two lies (paper section 3.5).
+So suspicion only orders the servers.  A server's histories are excluded only if more servers have reported it than can
+lie, or while a repair tests an *explanation*: a set of servers whose faults would account for all disputes and
+refusals.  A server that is proven malevolent comes last in every order, but is still contacted if there is no quorum
+without it.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -17,43 +18,43 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
 _PATIENCE: Final = 6
-"""Attempts under one explanation: enough for a barrier, a copy and a method, each with something in its way."""
+"""Attempts per explanation.  Enough for a barrier, a copy and a method, each with one failure."""
 _LATE_US: Final = DEFAULT_LIMITS.time_ahead_max - DEFAULT_LIMITS.client_time_window_ns // 1000
-"""A timestamp further ahead of this clock is late: a correct server with a slow clock may refuse it."""
+"""Lead over this clock beyond which a timestamp is *late*: a correct server with a slow clock may refuse it."""
 _FUTURE_US: Final = DEFAULT_LIMITS.time_ahead_max + 2 * DEFAULT_LIMITS.client_time_window_ns // 1000
-"""No correct server has accepted a timestamp further ahead of this clock, even if its own clock is fast.
+"""Lead over this clock beyond which no correct server has accepted a timestamp, even with a fast clock.
 
-The second window leaves room for the operations since, of which there is less than one per microsecond.
+The second window allows for the operations since then, of which there is less than one per microsecond.
 """
 _LATE_FOR_NS: Final = 60 * 1_000_000_000
-"""Late times that nobody has met for so long are a matter of the past: attempts are fractions of a second apart."""
+"""Time without a late timestamp after which the retry state is reset.  Attempts are less than a second apart."""
 _DOUBLINGS_MAX: Final = 16
 _STRETCHES_MAX: Final = 3
-"""Doublings of a repair's pause while it waits for clocks: up to 1.5 s, which bounds the time wasted."""
+"""Maximum doublings of a repair's pause while it waits for clocks.  The pause is then at most 1.5 s."""
 _EXPLANATIONS_MAX: Final = 256
-"""Explanations looked at: all that there are with up to eight faulty servers."""
+"""Maximum number of explanations considered.  It covers all of them for up to eight faulty servers."""
 _EXPLANATIONS_TRIED: Final = 4
-"""The most plausible ones are tried in turn while nothing new is learnt."""
+"""Number of the most plausible explanations that are tried in turn while nothing new is observed."""
 _ROUNDS_WEIGHED: Final = 4
-"""The last rounds by which it is judged which servers a client can best do without."""
+"""Number of recent rounds whose acceptances are used to rank the explanations."""
 _UNEXPLAINED_MAX: Final = 3
-"""Silences in a row that outweigh all disputes.  Fewer may be a lost message or a busy machine."""
+"""Consecutive unexplained silences after which all disputes are dropped.  Fewer may be packet loss or load."""
 _PARDONED_FOR: Final = 16
-"""Operations after which a server may be pardoned for the second time; twice as many for the third, and so on."""
+"""Operations that must pass before a server's second pardon.  The interval doubles with each further pardon."""
 
 
 class Preference(NamedTuple):
-    """The servers in the orders that hold for some objects, until suspicion or reachability changes."""
+    """The order in which to use the servers for an object.  It is valid until suspicion or reachability changes."""
 
     to_ask: tuple[int, ...]
-    """The preferred ones first, but those under much suspicion late, and those proven malevolent last."""
+    """The order for sending requests: preferred quorum first, suspected servers late, proven malevolent ones last."""
     to_show: tuple[int, ...]
-    """From the least to the most suspected, and then those first that can be reached: the histories of others age.
+    """The order for choosing histories: from the least to the most suspected, and proven malevolent servers last.
 
-    Those proven malevolent are the most suspected.
+    Among equals, reachable servers come first, because the others' histories go stale.
     """
     view: int
-    """The bitmap of the first quorum of the order to show, without those that are left out; 0 if there is none."""
+    """Bitmap of the first quorum in ``to_show`` that has no excluded server, or 0 if there is none."""
 
 
 def _no_clock() -> int:
@@ -61,56 +62,59 @@ def _no_clock() -> int:
 
 
 class Trust:
-    """What is held against each server, and the orders of preference that follow from it."""
+    """The evidence and suspicion against each server, and the server orders that follow from them."""
 
     def __init__(self, quorums: QuorumSystem, wall_ns: Callable[[], int] = _no_clock) -> None:
         self._quorums, self._wall_ns = quorums, wall_ns
         self.evidence = Evidence(quorums)
         self._reporters: dict[int, int] = {}
-        """Per server the bitmap of those that found MACs of its bad."""
+        """Map from server to the bitmap of the servers that reported its MACs as bad."""
         self._disputes: dict[int, int] = {}
-        """The same as long as doubts may help: one of each such pair lies."""
+        """Like ``_reporters``, but cleared when no explanation fits.  One server of each such pair is lying."""
         self._refusing = 0
-        """The servers that took no request although nothing that they have shown or said was in its way."""
+        """Bitmap of the servers that refused a request without a reason that their replies or histories support."""
         self._late_ones = self._late_before = 0
-        """Those that did not reply to the last one, and to any: faulty servers, or such as have something to fetch."""
+        """Bitmaps of the servers that did not reply to the last request, and to any request.
+
+        They are faulty, or busy fetching a version.
+        """
         self._agreed: list[int] = []
-        """Those that agreed in each of the last rounds that a correct server agreed in."""
+        """Bitmaps of the agreeing servers in the recent rounds in which at least one correct server agreed."""
         self._unexplained = 0
-        """How often in a row servers were missed that no explanation can do without."""
+        """Number of consecutive times that servers were silent which every explanation needs."""
         self._learnt = False
-        """Whether something has been learnt since the explanations were worked out."""
+        """True if there are new observations since the explanations were computed."""
         self._explanations: list[tuple[int, ...]] = [()]
         """Sets of servers that may be the faulty ones, the most plausible first."""
         self._futile = 0
         self._attempts: dict[tuple[int, ...], int] = {}
-        """How those futile attempts are spread over the explanations."""
+        """Map from explanation to its share of the failed attempts that ``_futile`` counts."""
         self._doubted: tuple[int, ...] = ()
-        """One of these sets; never so many that no quorum is left."""
+        """The explanation being tested, whose servers are excluded.  It always leaves a quorum."""
         self.suspicion: dict[int, int] = {}
         self.met_late = False
-        """Whether histories came up, since something last went wrong, that some correct clocks may find too late."""
+        """True if, since the last failed attempt, a history had a timestamp too far ahead for some correct clocks."""
         self._late = _Late(quorums.n - quorums.q)
         self._future: dict[int, int] = {}
-        """By server the last time of its that no correct clock allows."""
+        """Map from server to its latest timestamp that was too far ahead for any correct clock."""
         self.returned = 0
-        """The servers that were connected anew since they were last pardoned."""
+        """Bitmap of the servers that have reconnected since they were last pardoned."""
         self._pardons: dict[int, tuple[int, int]] = {}
-        """By server how often it was pardoned, and at which operation that may be so again."""
+        """Map from server to its number of pardons, and the operation count at which it may get the next."""
         self._reachable: frozenset[int] = frozenset()
         self._preferences: dict[int, Preference] = {}
         self._period = quorums.n * lcm(*[max(1, len(self._around(first)[1])) for first in range(quorums.n)])
-        """Objects whose ids are equal modulo this have the same order."""
+        """Period of the server orders: objects whose ids are equal modulo this have the same order."""
 
     # ---- preference
 
     def reached(self, servers: Collection[int]) -> None:
-        """These servers can be reached now, and no others."""
+        """Set the servers that are currently reachable."""
         self._reachable = frozenset(servers)
         self._preferences.clear()
 
     def preference(self, obj: int) -> Preference:
-        """The orders of preference for an object."""
+        """Return the server orders for an object."""
         found = self._preferences.get(obj % self._period)
         if found is None:
             found = self._preferences[obj % self._period] = self._preference(obj)
@@ -124,14 +128,21 @@ class Trust:
         return Preference(tuple(to_ask), tuple(to_show), next(self._quorums.views_within(shown, 1), 0))
 
     def _rank_to_ask(self, server: int) -> tuple[bool, bool, int]:
-        """Only orders of magnitude of suspicion count: the reporter of a bad MAC is suspected along with its issuer."""
+        """Return a server's sort key for sending requests.
+
+        Only the order of magnitude of suspicion counts, because a bad MAC makes both its reporter and its issuer
+        suspect.
+        """
         return self.evidence.is_proven(server), self.left_out(server), self.suspicion.get(server, 0).bit_length() // 2
 
     def _rank_to_show(self, server: int) -> tuple[bool, int, bool]:
         return self.evidence.is_proven(server), self.suspicion.get(server, 0), server not in self._reachable
 
     def _order_of(self, obj: int) -> list[int]:
-        """An object's preferred quorum, then a spread of the rest, those of its groups first."""
+        """Return an object's preferred quorum, then the other servers, rotated by object id to spread the load.
+
+        With a recursive quorum system, the other servers of the preferred groups come first.
+        """
         preferred, rest = self._around(obj % self._quorums.n)
         turn = obj // self._quorums.n % len(rest) if rest else 0
         return [*preferred, *self._quorums.to_ask(mask_of(preferred), rest[turn:] + rest[:turn], len(rest))]
@@ -140,7 +151,7 @@ class Trust:
         return self._split(self._quorums.rotated(turn))
 
     def _split(self, order: Sequence[int]) -> tuple[list[int], list[int]]:
-        """The first servers that make a quorum, and the others."""
+        """Split an order into its first quorum and the remaining servers."""
         preferred = self._quorums.to_ask(0, order, self._quorums.q)
         return list(preferred), [s for s in order if s not in preferred]
 
@@ -151,17 +162,17 @@ class Trust:
     # ---- suspicion
 
     def suspect(self, server: int) -> None:
-        """Count one more reason to do without a server where there is a choice."""
+        """Raise a server's suspicion count, so that it is avoided where there is a choice."""
         self.suspicion[server] = self.suspicion.get(server, 0) + 1
         self._preferences.clear()
 
     def accuse(self, issuer: int, reporter: int) -> None:
-        """A server found a MAC of another's bad; nobody can tell which of the two lies."""
+        """Record that ``reporter`` found a MAC of ``issuer`` bad, and suspect the issuer.  Either may be lying."""
         before = self._reporters.get(issuer, 0)
         self._reporters[issuer] = before | 1 << reporter
         exceeds = self._quorums.exceeds_malevolent
         if exceeds(self._reporters[issuer]) and not exceeds(before):
-            self.returned &= ~(1 << issuer)  # an earlier reconnection earns no pardon for this
+            self.returned &= ~(1 << issuer)  # A reconnection from before this report earns no pardon.
         disputed = self._disputes.get(issuer, 0)
         if not disputed >> reporter & 1:
             self._disputes[issuer] = disputed | 1 << reporter
@@ -170,7 +181,7 @@ class Trust:
         self.suspect(issuer)
 
     def contradicted(self, servers: int) -> None:
-        """More servers than can lie gave another answer than each of these, for the same candidate or version."""
+        """Record that ``servers`` gave a different answer than b+1 others did for the same candidate or version."""
         for server in servers_of(servers):
             self._note(server, Ground.WRONG_ANSWER)
 
@@ -183,11 +194,14 @@ class Trust:
 
     @property
     def disputed(self) -> bool:
-        """Whether some servers disagree about MACs, so that it matters who refuses for other reasons."""
+        """True while servers dispute each other's MACs.  Only then are refusals for other reasons tracked."""
         return bool(self._disputes)
 
     def refused(self, servers: int, late: int) -> None:
-        """These took no request although they had no complaint and had shown nothing later; others said nothing."""
+        """Record that ``servers`` refused a request without a valid reason, and that ``late`` did not reply.
+
+        A complaint about a MAC or a later record in the server's history would be a valid reason.
+        """
         if servers & ~self._refusing or late & ~self._late_before:
             self._learnt = True
         self._refusing |= servers
@@ -195,25 +209,26 @@ class Trust:
         self._late_before |= late
 
     def agreed(self, servers: int) -> None:
-        """These have agreed to a request.  Beside rivals that says more than refusals do."""
+        """Record that ``servers`` agreed to a request.  Under contention this is a better signal than refusals are."""
         if self._quorums.exceeds_malevolent(servers):
             self._agreed = [*self._agreed[1 - _ROUNDS_WEIGHED :], servers]
             self._learnt = True
 
     def met_rival(self) -> None:
-        """Another client is at work: it may be the cause of the last refusals, and of the explanation's failures."""
+        """Forget the recent refusals and failed attempts, because contention with another client may explain them."""
         self._refusing = self._late_ones = self._late_before = self._futile = 0
         self._learnt = True
 
     def withheld(self, servers: int) -> None:
-        """These were asked for MACs, and showed histories without: that is a refusal too."""
+        """Record as a refusal that ``servers`` sent histories without the MACs that were requested."""
         self._learnt |= servers & ~self._refusing != 0
         self._refusing |= servers
 
     def missed(self, servers: int) -> None:
-        """These were silent although they had nothing to fetch.  If that fits no explanation, the doubts are outdated.
+        """Record that ``servers`` were silent although they had nothing to fetch.
 
-        Servers that once lied may be honest now, and needed because others are down.
+        If this repeatedly fits no explanation, drop all disputes as outdated.  Servers that once lied may be honest
+        now, and may be needed because others are down.
         """
         is_explained = not servers or next(self._trusted_without(servers), 0) != 0
         self._unexplained = 0 if is_explained else self._unexplained + 1
@@ -222,15 +237,18 @@ class Trust:
             self._explain_anew()
 
     def denied(self, server: int) -> None:
-        """A server says that it has accepted what its histories do not show."""
+        """Record that a server claimed to accept a record that its histories do not contain."""
         self._note(server, Ground.DENIED)
 
     def malformed(self, server: int, why: str) -> None:
-        """A server sent what no correct one sends."""
+        """Record that a server sent a message that no correct server sends."""
         self._note(server, Ground.MALFORMED, why)
 
     def silent(self, server: int) -> None:
-        """A server is late once more without having said anything in between; lateness has its own order."""
+        """Record that a server stayed silent through another deadline.
+
+        This raises no suspicion, because ``QuorumRpc`` already contacts slow servers last.
+        """
         self.evidence.note(server, Ground.SILENT, self._wall_ns())
 
     def _note(self, server: int, ground: Ground, detail: str = "") -> None:
@@ -238,24 +256,26 @@ class Trust:
         self.suspect(server)
 
     def is_server(self, server: int) -> bool:
-        """Whether there is such a server."""
+        """Return whether ``server`` is a valid server index."""
         return 0 <= server < self._quorums.n
 
     def left_out(self, server: int) -> bool:
-        """Whether a server's histories are not to be shown.
+        """Return whether a server's histories are excluded from requests.
 
-        One whose MACs more servers found bad than can lie is malevolent (paper section 3.5); some are doubted for now.
+        A server is excluded if it is in the explanation being tested, or if more servers found its MACs bad than can
+        lie, which proves it malevolent (paper section 3.5).
         """
         return server in self._doubted or self._quorums.exceeds_malevolent(self._reporters.get(server, 0))
 
     def reconsider(self, in_vain: bool = True) -> None:
-        """An attempt failed, perhaps because of a liar: choose anew which servers to leave out.
+        """Choose again which servers to exclude, after an attempt that a lying server may have foiled.
 
-        Not ``in_vain``: it went wrong because of other clients, which says nothing for or against an explanation.
+        Pass ``in_vain=False`` if the failure, such as one caused by other clients, is no evidence against the current
+        explanation.
 
-        With liars alone left out all correct servers accept, so that this is an explanation as long as nobody else
-        contends.  With any other one that fails something new is learnt of a liar: that a server finds its MACs bad or
-        it another's, or that it refuses in any case.  There are few such things (docs/internals/protocol.md).
+        If exactly the lying servers are excluded, all correct servers accept, so that explanation succeeds unless
+        another client contends.  Any other explanation that fails reveals a new fact about a liar: a dispute over MACs
+        that involves it, or that it refuses regardless.  There are few such facts (docs/internals/protocol.md).
         """
         if self._learnt:
             self._learnt = False
@@ -272,25 +292,30 @@ class Trust:
         self.met_late = False
 
     def _next_explanation(self) -> tuple[int, ...]:
-        """The most plausible one that has not had its attempts.  Places would not do: liars can change the order."""
+        """Return the most plausible explanation that has not used up its attempts.
+
+        Attempts are counted per explanation and not per rank, because lying servers can change the ranking.
+        """
         return min(self._explanations, key=lambda servers: self._attempts.get(servers, 0) // _PATIENCE)
 
     def _tried(self) -> int:
         return min(_EXPLANATIONS_TRIED, len(self._explanations))
 
     def _go_by(self, explanations: list[tuple[int, ...]]) -> None:
-        """News that changes no explanation gives them no more time: a liar can repeat it for ever.
+        """Adopt new explanations, and reset the count of failed attempts only if the set of them has changed.
 
-        All of them are compared, since liars have a say in which are the most plausible.
+        Otherwise a lying server could reset the count forever.  The whole sets are compared, because lying servers can
+        influence which explanations rank first.
         """
         if set(explanations) != set(self._explanations):
             self._futile = 0
         self._explanations = explanations
 
     def _drop_doubts(self) -> None:
-        """No explanation has helped, so start afresh; a malevolent server is soon accused again.
+        """Forget all disputes and refusals, because no explanation has helped.
 
-        Doubts may leave no reachable quorum, as when servers that once lied are honest now and others are down.
+        Exclusions may leave no reachable quorum, for example when former liars are honest now and other servers are
+        down.  A malevolent server is soon accused again.
         """
         self._reporters.clear()
         self._disputes.clear()
@@ -298,20 +323,21 @@ class Trust:
         self._refusing, self._futile, self._explanations = 0, 0, [()]
 
     def _presumed_refusing(self) -> list[int]:
-        """Sets of servers that an explanation should not count on to accept, the most cautious guess first."""
+        """Return guesses at the servers that will not accept requests, as bitmaps, the most pessimistic first."""
         return [self._refusing | self._late_before, self._refusing | self._late_ones, self._refusing, 0]
 
     def _trusted_without(self, servers: int) -> Iterator[int]:
-        """The sets that may be the correct servers, if none of these is."""
+        """Yield the bitmaps that could be the set of correct servers, assuming that ``servers`` are all faulty."""
         disputes = sorted(self._disputes.items(), key=lambda d: d[1].bit_count(), reverse=True)
         everyone = (1 << self._quorums.n) - 1
         return _undisputed(disputes, everyone & ~servers & ~self._convicted(), self._quorums)
 
     def _convicted(self) -> int:
-        """The servers that are left out under any explanation."""
+        """Return the bitmap of the servers whose MACs b+1 servers found bad.  Every explanation excludes them."""
         return mask_of([s for s, reporters in self._reporters.items() if self._quorums.exceeds_malevolent(reporters)])
 
     def _explain(self) -> list[tuple[int, ...]]:
+        """Return the sets of servers whose faults would account for all disputes, the most plausible first."""
         if not self._disputes:
             return [()]
         everyone = (1 << self._quorums.n) - 1
@@ -319,23 +345,23 @@ class Trust:
             trusted = islice(self._trusted_without(refusing), _EXPLANATIONS_MAX)
             found = sorted({tuple(servers_of(everyone & ~each)) for each in trusted}, key=self._plausibility)
             if found:
-                self._refusing &= refusing  # not all of them lie when there is no such set: somebody else was there
+                self._refusing &= refusing  # If no explanation covers all refusals, another client caused some.
                 self._late_before &= refusing
                 return found
-        self._disputes.clear()  # more servers are faulty than may be, or keys have changed
+        self._disputes.clear()  # Either more servers are faulty than tolerated, or keys have changed.
         return [()]
 
     def stretch(self) -> int:
-        """The factor by which to lengthen the pause after a repair that was refused for late times."""
+        """Return the factor by which to lengthen the pause after a repair was refused for late timestamps."""
         return self._late.stretch()
 
     # ---- times
 
     def without_late(self, histories: dict[int, ReplicaHistory], least: bool = True) -> dict[int, ReplicaHistory]:
-        """The histories of some servers without those that are latest, when correct clocks may differ about them.
+        """Drop the histories with the latest timestamps, if those are too far ahead for some correct clocks.
 
-        A liar can go on making later ones, so that whoever has accepted what builds on them is always ahead of slower
-        clocks: a quorum that does without is shown first.  With ``least`` no fewer than a quorum are left.
+        A lying server can keep producing later timestamps, so that any server that builds on them stays ahead of slower
+        clocks.  So a quorum without those histories is tried first.  With ``least``, at least a quorum remains.
         """
         clock = self._wall_ns() // 1000
         late = [server for server, history in histories.items() if history.latest.lt.time > clock + _LATE_US]
@@ -347,7 +373,7 @@ class Trust:
             latest = histories[server].latest.lt
             self._note_future(server, latest.time, clock)
             sharers[latest] = sharers.get(latest, 0) | 1 << server
-        # what more servers show than can lie, a correct one has accepted: it will not do to leave them out
+        # Keep a timestamp that more servers show than can lie, since a correct server has accepted it.
         late = [s for s in late if not self._quorums.exceeds_malevolent(sharers[histories[s].latest.lt])]
         late.sort(key=lambda server: histories[server].latest.lt.time, reverse=True)
         kept = mask_of(list(histories))
@@ -364,10 +390,11 @@ class Trust:
     # ---- pardon
 
     def pardon(self, operations: int) -> list[int]:
-        """Forget what was reported against MACs of servers that are left out and were connected anew; those servers.
+        """Clear the bad-MAC reports against excluded servers that have reconnected, and return those servers.
 
-        Another process may run there.  A liar can connect as often as it likes, so that twice as many operations must
-        have begun before each further time: what showing it costs, a few requests refused, is nothing in the long run.
+        A reconnected server may be an honest replacement.  A lying server can reconnect at will, so the number of
+        operations between its pardons doubles each time.  The cost of a pardon, a few refused requests, then vanishes
+        in the long run.
         """
         pardoned = []
         for server in servers_of(self.returned):
@@ -380,7 +407,7 @@ class Trust:
         return pardoned
 
     def renewed(self, server: int) -> None:
-        """A server has other keys: what is held against it, and what it said, is about the old ones."""
+        """Forget all evidence against a server and all its reports, because it has new keys."""
         self.evidence.forget(server)
         for known in (self.suspicion, self._future, self._pardons):
             known.pop(server, None)
@@ -388,7 +415,7 @@ class Trust:
         self._forget(server)
 
     def relived(self, server: int) -> None:
-        """A server has lost what it knew: what it said of others' MACs was said by somebody who is no more."""
+        """Forget a server's reports of bad MACs, because it has lost its data and is a new incarnation."""
         self.evidence.retract(server)
         for known in (self._reporters, self._disputes):
             for issuer in list(known):
@@ -398,12 +425,12 @@ class Trust:
         self._explain_anew()
 
     def reconciled(self, server: int) -> None:
-        """A server and others did not know each other's keys for a while: that they disagreed about MACs is no lie."""
+        """Forget the MAC disputes that involve a server, because they came from a temporary mismatch of keys."""
         self.evidence.reconcile(server)
         self._forget(server)
 
     def _forget(self, server: int) -> None:
-        """What it and others said of each other's MACs."""
+        """Forget the bad-MAC reports by and about a server, and its refusals."""
         self._reporters.pop(server, None)
         for issuer in self._reporters:
             self._reporters[issuer] &= ~(1 << server)
@@ -420,7 +447,11 @@ class Trust:
         self._preferences.clear()
 
     def _plausibility(self, servers: tuple[int, ...]) -> tuple[int, int, tuple[int, ...]]:
-        """Few servers that have seldom agreed lately, and rather those that issued than those that complained."""
+        """Return an explanation's sort key, lowest for the most plausible.
+
+        Small sets of servers that seldom agreed recently come first.  Ties favour blaming the issuers of bad MACs over
+        their reporters.
+        """
         accusations = sum(self._reporters.get(server, 0).bit_count() for server in servers)
         return len(servers) + self._agreements_of(mask_of(servers)), -accusations, servers
 
@@ -429,12 +460,12 @@ class Trust:
 
 
 class _Late:
-    """How many servers to do without because their times are the latest: first as many as possible, then fewer.
+    """The number of histories to drop for timestamps that are too far ahead: first as many as possible, then fewer.
 
-    With just the liars' later times dropped, all that a quorum of correct servers waits for is that its slowest clock
-    reaches what the fastest has accepted.  Liars can have that accepted which lies between their times whenever fewer
-    are dropped; so each cycle has twice as many attempts as the last, with longer pauses between them: in the end
-    it takes longer than clocks differ.
+    If exactly the lying servers' later timestamps are dropped, a quorum of correct servers only has to wait until its
+    slowest clock reaches what its fastest has accepted.  Whenever fewer are dropped, lying servers can get a new
+    timestamp accepted that lies between the correct clocks' limits.  So each cycle has twice as many attempts as the
+    last, with longer pauses, until one cycle outlasts the clock skew.
     """
 
     def __init__(self, most: int) -> None:
@@ -443,11 +474,11 @@ class _Late:
         self._cycles = self._tries = self._last_ns = 0
 
     def failed(self, patience: int, met: bool, wall_ns: int) -> None:
-        """One more attempt was in vain; ``met``: late times may be why."""
+        """Count a failed attempt.  ``met`` is true if late timestamps may have caused it."""
         if self._has_expired(wall_ns):
             self._cycles = self._tries = 0
             self.dropped = self._most
-        if not met:  # other operations, on other objects, know of none
+        if not met:  # Operations on other objects, which saw no late timestamp, do not count.
             return
         self._last_ns = wall_ns
         self._tries += 1
@@ -456,38 +487,42 @@ class _Late:
             self._drop_fewer()
 
     def _has_expired(self, wall_ns: int) -> bool:
-        """Only time resets the count; failures on other objects must not, or no cycle would ever get longer."""
+        """Return whether no late timestamp has caused a failure for so long that the cycles start over.
+
+        Only time resets them.  If failures on other objects did, no cycle would ever get longer.
+        """
         return wall_ns - self._last_ns > _LATE_FOR_NS
 
     def _tries_allowed(self, patience: int) -> int:
         return patience << min(self._cycles, _DOUBLINGS_MAX)
 
     def _drop_fewer(self) -> None:
-        """Show one more late history, which may be a correct server's; after the last, begin the next cycle."""
+        """Drop one history fewer, since it may be a correct server's.  After dropping none, start the next cycle."""
         self.dropped -= 1
         if self.dropped < 0:
             self.dropped = self._most
             self._cycles += 1
 
     def stretch(self) -> int:
-        """The factor by which pauses are longer in this cycle."""
+        """Return the factor by which pauses are lengthened in this cycle."""
         return 1 << min(self._cycles, _STRETCHES_MAX)
 
 
 def _next_pardon(operations: int, pardons: int) -> int:
-    """The count of operations at which a server may be pardoned again; the interval doubles with each pardon."""
+    """Return the operation count at which a server may be pardoned again.  The interval doubles with each pardon."""
     return operations + (_PARDONED_FOR << min(pardons, _DOUBLINGS_MAX))
 
 
 def _can_spare(quorums: QuorumSystem, servers: int, server: int) -> bool:
-    """Whether some servers still make a quorum without one of them."""
+    """Return whether ``servers`` still contain a quorum without ``server``."""
     return quorums.contains_quorum(servers & ~(1 << server))
 
 
 def _undisputed(disputes: Sequence[tuple[int, int]], trusted: int, quorums: QuorumSystem) -> Iterator[int]:
-    """The parts of some servers that hold a quorum and have no dispute among them, as the correct servers do.
+    """Yield the subsets of ``trusted`` that contain a quorum and no dispute, as the set of correct servers does.
 
-    ``disputes`` are issuers with those that found their MACs bad: do without the issuer, or without all of these.
+    ``disputes`` pairs each issuer with the bitmap of the servers that found its MACs bad.  Each subset omits either the
+    issuer or all those reporters.
     """
     if not quorums.contains_quorum(trusted):
         return
@@ -500,5 +535,5 @@ def _undisputed(disputes: Sequence[tuple[int, int]], trusted: int, quorums: Quor
 
 
 def _sides(issuer: int, reporters: int) -> list[int]:
-    """Who may be lying in a dispute."""
+    """Return the two sides of a dispute as bitmaps.  One of them is lying."""
     return [1 << issuer, reporters]

@@ -1,11 +1,12 @@
-"""What a client knows of the lives that servers live: what one said in an earlier life does not count any more.
+"""Track each server's incarnation number (its *life*), so that replies from earlier incarnations are not counted.
 
-Servers tell clients of each other's new lives before anything that they say later.  A client believes in a life when
-more tell of it than can lie, and listens to those servers only that know of the same lives as it does.  So whatever it
-counts together was said before all of them knew of a life, or after.
+A server starts a new incarnation when it loses its data.  Servers report new incarnations to clients before sending
+anything else.  A client accepts an incarnation once more servers report it than can lie, and counts replies only from
+servers that report the same incarnations as it knows.  So the replies that it combines were all sent either before
+those servers knew of an incarnation, or after.
 
-A life may come to nothing that some servers have told of and forgotten since.  So when a quorum goes on telling of
-others than the client knows, it goes by theirs.
+Some servers may report an incarnation that is then abandoned and forgotten.  So if a quorum keeps reporting other
+incarnations than the client knows, the client adopts the quorum's.
 """
 
 from typing import Final
@@ -14,38 +15,41 @@ from qunfs.protocol.model.messages import LivesReply
 from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
 
 _GIVE_UP_S: Final = 1.0
-"""How long a quorum must report other lives before the client adopts them: news takes a moment to go round."""
+"""How long a quorum must report other incarnations before the client adopts them.  Reports take time to spread."""
 
 
 class Renewals:
-    """One client's knowledge."""
+    """One client's record of the servers' incarnation numbers."""
 
     def __init__(self, quorums: QuorumSystem) -> None:
         self._quorums = quorums
         self._first = (0,) * quorums.n
         self._known = self._first
         self._told: dict[int, tuple[int, ...]] = {}
-        """By server what it has said of all on the latest connection."""
+        """Map from server to the incarnation numbers of all servers that it reported on its current connection."""
         self.apart = 0
-        """The servers that have told of other lives than those that are known."""
+        """Bitmap of the servers that report other incarnations than the client knows."""
         self.begun: list[int] = []
-        """The servers whose life has changed since this was last emptied."""
+        """Servers whose incarnation has changed since the caller last emptied this list."""
         self._others: tuple[int, ...] | None = None
-        """The lives of which a quorum told instead when :meth:`give_up` was last called, and since when."""
+        """The incarnations that a quorum reported at the last :meth:`give_up`, unchanged since ``_since``."""
         self._since = 0.0
 
     def connected(self, server: int) -> None:
-        """A connection to a server is new; one that knows of new lives begins with them."""
+        """Reset a server's report on a new connection.  If it knows of new incarnations, it sends them first."""
         self._told[server] = self._first
         self._judge()
 
     def disconnected(self, server: int) -> None:
-        """A server is gone; another may take its place, so that what it has said of lives does not count any more."""
+        """Discard a disconnected server's report, since another server may take its place."""
         self._told.pop(server, None)
         self._judge()
 
     def told(self, server: int, lives: LivesReply) -> bool:
-        """What a server says of all; whether a life has become known, and everything said before is void."""
+        """Record a server's report, and return whether it makes a new incarnation known.
+
+        If it does, all earlier replies are invalid.
+        """
         self._told[server] = lives.numbers
         known = tuple([max(life, self._credible(other)) for other, life in enumerate(self._known)])
         return self._go_by(known)
@@ -59,7 +63,7 @@ class Renewals:
         return changed != []
 
     def give_up(self, now: float) -> bool:
-        """Whether a quorum has told of other lives for a while, so that these are known from now on."""
+        """Adopt a quorum's incarnations if they have differed from the known ones for a while.  Return True if so."""
         tellers: dict[tuple[int, ...], int] = {}
         for server, told in self._told.items():
             tellers[told] = tellers.get(told, 0) | 1 << server
@@ -69,7 +73,7 @@ class Renewals:
         return others != self._known and now >= self._since + _GIVE_UP_S and self._go_by(others)
 
     def _credible(self, server: int) -> int:
-        """The latest life of a server that more tell of than can lie."""
+        """Return the latest incarnation of a server that more servers report, or exceed, than can lie."""
         told = self._told
         teller = completing(self._quorums.exceeds_malevolent, sorted(told, key=lambda s: told[s][server], reverse=True))
         return 0 if teller is None else told[teller][server]

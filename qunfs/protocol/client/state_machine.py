@@ -1,9 +1,9 @@
-"""The client: operations in, requests out; replies in, answers out (Figure 3, functions ``c_*``).
+"""The client's state machine, which turns operations into requests and replies into answers (Figure 3, ``c_*``).
 
 An operation is a generator that yields what it waits for: a phase of requests, a pause, or the queues of some objects.
-Operations of one client on one object queue up in the order they came, so that a client never contends with itself; and
-each takes n of a finite pool of buffers before it starts (Small Byzantine Quorum Systems, FIRST and LAST).
-Updates that wait behind each other with the same home leave as one group.
+A client's operations on one object queue in arrival order, so that a client never contends with itself.  Each operation
+takes n buffers from a finite pool before it starts (Small Byzantine Quorum Systems, FIRST and LAST).  Consecutive
+queued updates with the same session object (``home``) are sent as one group.
 """
 
 from collections import defaultdict, deque
@@ -35,11 +35,11 @@ from qunfs.protocol.model.quorum import QuorumSystem
 _LIVES: Final = int(Type.LIVES_REPLY)
 _ADMITTED_KEPT: Final = 4096
 BUFFERS: Final = 4096
-"""Request buffers of a client: at n=26, more operations at once than a FUSE mount has."""
+"""Size of a client's pool of request buffers.  Even at n=26 it is enough for a FUSE mount's operations."""
 
 
 class _Work:
-    """An operation under way."""
+    """An operation in progress."""
 
     __slots__ = (
         "began",
@@ -66,15 +66,15 @@ class _Work:
         self.waits_for_queue = False
         self.waits_for_buffers = True
         self.call: Call | None = None
-        """Of an update that a caller has asked for."""
+        """The call, if this is an update that a caller has submitted."""
         self.has_asked = False
-        """Whether it has sent anything."""
+        """True once the operation has started a round trip."""
         self.members: list[_Work] = []
         self.group: _Work | None = None
 
 
 class Completion:
-    """What became of an operation: ``result`` (bytes, or a list of Answer) or ``error``."""
+    """The outcome of an operation: a ``result`` (bytes, or a list of Answer) or an ``error``."""
 
     __slots__ = ("error", "result", "ticket")
 
@@ -85,11 +85,14 @@ class Completion:
 
 
 Output = tuple[list[tuple[int, bytes]], list[Completion]]
-"""Payloads, each with the server that it is for, and the operations that have ended."""
+"""The (server, payload) pairs to send, and the completed operations."""
 
 
 class Client:
-    """One client process.  ``uniform()`` is random in [0, 1); ``wall_ns`` is set by the driver before each call."""
+    """The protocol state of one client process, without any I/O.
+
+    ``uniform()`` returns a random number in [0, 1).  The driver sets ``wall_ns`` before each call.
+    """
 
     def __init__(
         self,
@@ -124,7 +127,7 @@ class Client:
         )
         self.counters: defaultdict[str, int] = self._context.counters
         self._known: set[int] = set()
-        """The servers that were connected before."""
+        """The servers that have been connected at least once."""
         self._renewals = Renewals(quorums)
         self._next_ticket = 1
         self._works: dict[int, _Work] = {}
@@ -134,39 +137,39 @@ class Client:
         self._for_buffers: deque[_Work] = deque()
         self._ready: deque[_Work] = deque()
         self._admitted: set[Credentials] = set()
-        """Those for whom replicas have run an update since they last refused one."""
+        """Credentials for which the replicas have run an update since they last refused an operation."""
         self.completions: list[Completion] = []
 
-    # ---- the driver's side
+    # ---- interface for the driver
 
     def submit_query(self, calls: Sequence[Call], now: float) -> int:
-        """Begin queries; the ticket of their completion, whose result is a list of Answer in the order of the calls."""
+        """Start queries and return a ticket.  The completion's result is a list with an Answer for each call."""
         return self._submit(fetch(self._context, list(calls)), now)
 
     def submit_recheck(self, kept: Sequence[KeptAnswer], now: float) -> int:
-        """Begin a recheck; the ticket of its completion."""
+        """Start revalidating cached answers, and return the ticket of the completion."""
         return self._submit(recheck(self._context, kept), now)
 
     def submit_lease_flush(self, credentials: Credentials, lease: bytes, now: float) -> int:
-        """Begin to wait for a write-back holder's queue, and return the ticket."""
+        """Start waiting for a lease holder to flush its write-back queue, and return the ticket."""
         return self._submit(Flush(self._context, credentials, lease).wait(), now)
 
     def submit_update(self, call: Call, now: float) -> int:
-        """Begin an update; the ticket of its completion, whose result is the answer."""
+        """Start an update and return a ticket.  The completion's result is the update's answer."""
         return self._submit(update(self._context, call), now, call)
 
     def submit_question(self, server: int, question: Question, now: float) -> int:
-        """Ask one server something; the ticket of the completion, whose result is its reply."""
+        """Send a request to one server and return a ticket.  The completion's result is the server's reply."""
         return self._submit(ask(server, question), now)
 
     def take_output(self) -> Output:
-        """What is to be sent and what is complete, since the last call."""
+        """Return and clear the payloads to send and the completed operations."""
         output = self.rpc.outgoing, self.completions
         self.rpc.outgoing, self.completions = [], []
         return output
 
     def cancel(self, ticket: int, now: float) -> None:
-        """Stop waiting for an operation; an update may still take effect.  What waited behind it starts."""
+        """Cancel an operation, and start those that were queued behind it.  An update may still take effect."""
         self._now = now
         work = self._works.get(ticket)
         if work is not None:
@@ -179,15 +182,15 @@ class Client:
             self._settle()
 
     def removed(self, obj: int) -> None:
-        """An object is no more, so that its histories need not be kept."""
+        """Record that an object was removed, so that its histories can be evicted."""
         self._context.cache.removed(obj, self._queues)
 
     def can_update(self, obj: int) -> bool:
-        """Whether the histories are held that an update of an object must show."""
+        """Return whether the cached histories of an object allow an update without a read first."""
         return self._context.planner.method_views((obj,), frozenset()) is not None
 
     def connected(self, server: int, now: float) -> None:
-        """A connection to a server is up."""
+        """Handle a new connection to a server."""
         self._now = now
         if server in self._known:
             self._trust.returned |= 1 << server
@@ -198,7 +201,7 @@ class Client:
         self._listen(now)
 
     def _listen(self, now: float) -> None:
-        """Reach those servers that know of the same lives; any other one is as good as not there."""
+        """Mark each connected server as reachable only if it reports the incarnations that the client knows."""
         for server in sorted(self.rpc.here):
             if self._renewals.apart >> server & 1:
                 if server in self.rpc.reachable:
@@ -209,7 +212,7 @@ class Client:
                 self.rpc.connected(server, now)
 
     def disconnected(self, server: int, now: float) -> None:
-        """The connection to a server is gone."""
+        """Handle the loss of the connection to a server."""
         self._now = now
         self.rpc.here.discard(server)
         self._renewals.disconnected(server)
@@ -219,9 +222,10 @@ class Client:
         self._settle()
 
     def move(self, quorums: QuorumSystem, now: float) -> None:
-        """Go on at other servers, none of which is connected yet.  They have all objects, so sessions stay valid.
+        """Switch to the new servers of a resize, none of which is connected yet.
 
-        Requests that are under way end with Moved.  Queries and updates then begin anew, and questions fail.
+        They have all objects, so sessions stay valid.  Requests in flight end with Moved.  Queries and updates then
+        restart, and single-server requests fail.
         """
         context, counters = self._context, self.rpc.counters
         self._now = context.moved_at = now
@@ -241,34 +245,34 @@ class Client:
         self._settle()
 
     def use_view(self, view: View) -> None:
-        """Choose what queries see of other clients' queues."""
+        """Choose whether queries wait for updates in other clients' write-back queues."""
         self._context.passes.view = view
 
     def report_overtaking_to(self, callback: Callable[[int, str], None]) -> None:
-        """Set the callback that gets the holder and the reason when an operation goes ahead without its queue."""
+        """Set the callback for operations that stop waiting for a lease holder.  It gets the holder and the reason."""
         self._context.on_overtaking = callback
 
     def is_waiting_for_holder(self, now: float) -> bool:
-        """Return whether an operation has just polled another client's lease.  Such a wait ends by itself."""
+        """Return whether an operation has recently polled another client's lease.  Such a wait has its own timeout."""
         return now < self._context.polled_lease_at + WAIT_S
 
     def use_limits(self, limits: Limits) -> None:
-        """Go by these from now on: the cluster's times or its protocol have changed."""
+        """Use new limits from now on, after the cluster's time settings or protocol have changed."""
         self._context.limits = limits
 
     def renewed(self, server: int, now: float) -> None:
-        """A server has other keys: it cannot check the MACs that others have issued to it, nor they its own, so far."""
+        """Handle a change of a server's keys, which invalidates all MACs issued to it or by it so far."""
         self._now = now
         self._trust.renewed(server)
         self._context.cache.clear()
         self.rpc.begin_anew(0, now)
 
     def reconciled(self, server: int) -> None:
-        """A server went by other keys than others, which is over."""
+        """Forget the MAC disputes that involve a server, now that it uses the same keys as the others again."""
         self._trust.reconciled(server)
 
     def receive(self, server: int, payload: bytes, now: float) -> None:
-        """Take in what a server sent.  Raises MalformedMessage; the driver then closes the connection."""
+        """Handle a message from a server.  Raises MalformedMessage; the driver then closes the connection."""
         self._now = now
         if payload and payload[0] == _LIVES:
             self._hear_of_lives(server, payload, now)
@@ -287,7 +291,7 @@ class Client:
         self._listen(now)
 
     def _go_by_other_lives(self, now: float) -> None:
-        """All that was said so far is void."""
+        """Discard all cached histories and replies, because the known incarnations have changed."""
         self.counters["renewals"] += 1
         while self._renewals.begun:
             self._trust.relived(self._renewals.begun.pop())
@@ -296,15 +300,15 @@ class Client:
         self._trust.reached(self.rpc.reachable)
 
     def malformed(self, server: int, why: str) -> None:
-        """What :meth:`receive` raised MalformedMessage for speaks against its sender."""
+        """Record as evidence against a server that :meth:`receive` raised MalformedMessage for its message."""
         self._trust.malformed(server, why)
 
     def findings(self) -> list[Finding]:
-        """What speaks against servers, by server."""
+        """Return the evidence of misbehaviour that this client has collected against each server."""
         return self._trust.evidence.findings()
 
     def tick(self, now: float) -> None:
-        """Let time pass."""
+        """Run the timers that are due: probes, resends and the ends of pauses."""
         self._now = now
         if self._renewals.apart and self._renewals.give_up(now):
             self._go_by_other_lives(now)
@@ -319,7 +323,7 @@ class Client:
         self._settle()
 
     def next_tick(self) -> float | None:
-        """When :meth:`tick` has something to do next."""
+        """Return the time at which :meth:`tick` must next be called, or None."""
         soonest = self.rpc.next_tick()
         for work in self._works.values():
             if work.wake_at is not None and (soonest is None or work.wake_at < soonest):
@@ -327,7 +331,7 @@ class Client:
         return soonest
 
     def overdue(self, since: float) -> list[float]:
-        """When the operations that were begun before a time and are not complete were begun."""
+        """Return the start times of the unfinished operations that began at or before ``since``."""
         return [work.began for work in self._works.values() if work.began <= since and not work.members]
 
     # ---- running operations
@@ -344,7 +348,11 @@ class Client:
     def _submit(
         self, run: Running, now: float, call: Call | None = None, ticket: int = 0, at_once: bool = False
     ) -> int:
-        """Begin an operation.  With ``at_once`` it overdraws the buffers, as a holder does for what others await."""
+        """Start an operation, or queue it until buffers are free, and return its ticket.
+
+        With ``at_once`` it starts even without free buffers.  A lease holder uses that for work that other clients wait
+        for.
+        """
         self._now = now
         work = _Work(ticket or self._new_ticket(), run, now)
         work.call = call
@@ -360,7 +368,7 @@ class Client:
         return work.ticket
 
     def _has_buffers(self) -> bool:
-        """Whether another operation may start: it needs a buffer for each server."""
+        """Return whether enough buffers are free to start an operation, which needs one for each server."""
         return self._buffers >= self._quorums.n
 
     def _begin(self, work: _Work) -> None:
@@ -369,7 +377,7 @@ class Client:
         self._advance(work, None)
 
     def _settle(self) -> None:
-        """Start and resume all that can go on."""
+        """Start or resume every operation that can make progress."""
         while True:
             if self.rpc.finished:
                 finished, self.rpc.finished = self.rpc.finished, []
@@ -388,7 +396,7 @@ class Client:
                 return
 
     def _advance(self, work: _Work, value: Any, thrown: Moved | None = None) -> None:
-        """Run an operation up to the next thing it waits for."""
+        """Run an operation's generator until it has to wait or is complete."""
         while True:
             try:
                 step = work.run.send(value) if thrown is None else work.run.throw(thrown)
@@ -439,7 +447,7 @@ class Client:
     # ---- groups
 
     def _start_with_followers(self, first: _Work) -> None:
-        """Go on with an operation that has become first in its queues, and with the updates that can go with it."""
+        """Resume an operation that is now first in its queues, batched with any updates behind it that can join it."""
         call = first.call
         if call is None or len(self._queues[call.home]) == 1:
             self._advance(first, None)
@@ -465,7 +473,7 @@ class Client:
         self._begin(together)
 
     def _is_next(self, work: _Work, members: list[_Work]) -> bool:
-        """Whether an operation waits for none but these."""
+        """Return whether an operation is first, or directly behind one of ``members``, in each of its queues."""
         for obj in work.queued:
             queue = self._queues[obj]
             place = queue.index(work)
@@ -474,6 +482,7 @@ class Client:
         return True
 
     def _joins(self, work: _Work, home: int, group: Group) -> bool:
+        """Add an operation to the group if it is an update that can be batched, and return whether it was added."""
         call = work.call
         if call is None or work.has_asked or call.home != home or call.everyone or call.sequence or call.members:
             return False
@@ -484,7 +493,10 @@ class Client:
         return joins
 
     def _is_admitted(self, call: Call) -> bool:
-        """Replicas refuse a whole group for one member's credentials, so a user's first update goes alone."""
+        """Return whether the replicas have recently accepted the call's credentials.
+
+        Replicas refuse a whole group for one member's credentials, so a user's first update is sent alone.
+        """
         return call.credentials in self._admitted
 
     def _complete_members(self, group: _Work, completion: Completion) -> None:
@@ -500,7 +512,7 @@ class Client:
     # ---- queues
 
     def _enter_queues(self, work: _Work, objects: tuple[int, ...]) -> bool:
-        """Join the queues of all objects at once, lest two operations wait for each other; whether it is first."""
+        """Join the queues of all the objects at once, which prevents deadlock.  Return whether it is first in all."""
         for obj in objects:
             queue = self._queues.get(obj)
             if queue is None:
@@ -511,7 +523,7 @@ class Client:
         return self._is_first(work)
 
     def _is_first(self, work: _Work) -> bool:
-        for obj in work.queued:  # noqa: SIM110 - a generator costs more than all of this
+        for obj in work.queued:  # noqa: SIM110 - faster than all() with a generator
             if self._queues[obj][0] is not work:
                 return False
         return True

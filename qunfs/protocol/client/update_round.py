@@ -1,4 +1,8 @@
-"""One METHOD, BARRIER, COPY or adoption at a quorum: packing it, counting who accepted it and what they answered."""
+"""Send one METHOD, BARRIER, COPY or inline repair to a quorum, and count the acceptances and answers.
+
+After several requests on an object without success or contention, rounds become *careful*: they contact all servers and
+wait for all replies (docs/internals/protocol.md, "Careful rounds").
+"""
 
 from collections.abc import Generator, Sequence
 from typing import Any, Final, NamedTuple
@@ -17,7 +21,7 @@ from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
 
 class Outcome(NamedTuple):
-    """How a phase of updates ended; ``answer`` counts when ``done``."""
+    """The result of an update round.  ``code`` and ``answer`` are valid only if ``done`` is true."""
 
     done: bool
     code: Code = Code.OK
@@ -26,19 +30,22 @@ class Outcome(NamedTuple):
 
 _NOT_DONE: Final = Outcome(False)
 TURN_MAX_S: Final = 1.0
-"""The longest that a client waits for its turn before it asks again: liars have a say in the wait."""
+"""Maximum wait for this client's turn before it retries, since lying servers can influence the wait."""
 _WAIT_DIGITS: Final = 9
-"""Digits read of the microseconds in a BUSY reply; a liar may send any number of them."""
+"""Maximum digits parsed of the microseconds in a BUSY reply.  A lying server may send any number of them."""
 _USUAL_EFFORT: Final = 3
-"""A METHOD, a barrier and a copy.  A client that needs more, and meets no other, is held up by servers."""
+"""Requests in a normal update with repair: a METHOD, a barrier and a copy.
+
+If a client needs more without meeting contention, servers are delaying it.
+"""
 _PATIENCE_DOUBLINGS: Final = 6
-"""Of SETTLE_MIN_S: to 0.64 s, in which a server can fetch a version although the first two that it asks are silent."""
+"""Maximum doublings of SETTLE_MIN_S, to 0.64 s.  A server can then fetch a version despite two silent peers."""
 _EFFORTS_KEPT: Final = 4_096
 _NAMES: Final = {kind: kind.name for kind in Kind}
 
 
 class UpdateRound(Phase):
-    """A phase that has a candidate accepted; what is sent is a subclass's."""
+    """A phase that asks a quorum to accept a candidate record.  A subclass supplies the message."""
 
     __slots__ = (
         "_answer_needed", "_cache", "_effort", "_quorums", "_trust",
@@ -60,9 +67,9 @@ class UpdateRound(Phase):
         super().__init__(name, order, (candidate.objects,), expected, everyone or is_careful)
         self._effort = effort
         self.is_careful = is_careful
-        """Whether all servers are heard, and the client learns from them even if a quorum accepts."""
+        """True if the round waits for all servers, and records their complaints even when a quorum accepts."""
         self.is_final = False
-        """Whether those that have not replied have had their time."""
+        """True once the wait for the servers that have not replied is over."""
         self._quorums: QuorumSystem = context.quorums
         self._cache: HistoryCache = context.cache
         self._trust: Trust = context.trust
@@ -70,24 +77,24 @@ class UpdateRound(Phase):
         self.candidate = candidate
         refusals_matter = is_careful or context.trust.disputed
         self.unknown = context.cache.lacking(candidate.objects) if refusals_matter else 0
-        """The servers of which no history is held: they may have a reason to refuse."""
+        """Bitmap of the servers with no cached, authenticated history.  They may have a valid reason to refuse."""
         self.later = _later(context, candidate) if refusals_matter else 0
-        """The servers that have shown something later, and so must refuse it; looked for only when that matters."""
+        """Bitmap of the servers known to hold a later record, which must refuse.  Computed only if refusals matter."""
         self.agreed = 0
-        """Those that have accepted or answered."""
+        """Bitmap of the servers that replied ACCEPTED, with matching histories, or ANSWERED."""
         self.denied = 0
-        """Servers that say they have accepted the candidate and show histories without it."""
+        """Bitmap of the servers that claim to have accepted the candidate but sent histories without it."""
         self.contended = False
-        """Whether more servers than can lie say that somebody else has been here, or has its turn."""
+        """True if more servers than can lie report another client's update or turn."""
         self.too_late = False
-        """Whether a server finds the time of a history that was shown too late."""
+        """True if a server refused a history in the request because its timestamp is too far ahead."""
 
     def note(self, alike: MatchingReplies, servers: int) -> None:
         if isinstance(alike.reply, UpdateReply):
             self._cache.note(self.candidate.objects, alike.reply.histories, servers, alike.vectors)
 
     def judge(self, final: bool) -> Outcome | None:
-        """Count acceptances and answers; give up when neither can make a quorum any more."""
+        """Count acceptances and answers, and return the outcome.  The round fails if neither can reach a quorum."""
         accepted, answered, self.denied = 0, 0, 0
         votes: dict[tuple[Status, Code, bytes], int] = {}
         for reply, servers in self.update_replies():
@@ -114,15 +121,22 @@ class UpdateRound(Phase):
         return outcome
 
     def _hears_the_rest(self, outcome: Outcome) -> bool:
-        """Liars that reply first could otherwise end each round before their victims complain."""
+        """Return whether a careful round keeps waiting for the remaining servers although it has an outcome.
+
+        Lying servers that reply first could otherwise end each round before their victims complain about their MACs.
+        """
         return not self.ends_update(outcome.done) and not self.meets_others()
 
     def ends_update(self, done: bool) -> bool:
-        """Whether it is a METHOD, and done."""
+        """Return whether this round is a METHOD that has completed."""
         return done and self._answer_needed
 
     def patience_s(self) -> float:
-        """Ever more while all hangs on silent servers that may be fetching a version: asking anew would not help."""
+        """Return the minimum wait for silent servers, which is 0 except in a careful round without contention.
+
+        It doubles with each request while the outcome depends on servers that may be fetching a version, since a new
+        request would not help.
+        """
         if not self.is_careful or self.meets_others():
             return 0.0
         quorum, silent = self._quorums.contains_quorum, mask_of(list(self.asked)) & ~self.replied
@@ -131,11 +145,11 @@ class UpdateRound(Phase):
         return SETTLE_MIN_S * (1 << min(self._effort - _USUAL_EFFORT, _PATIENCE_DOUBLINGS))
 
     def _to_build_on(self) -> int:
-        """The servers that have agreed, and whose histories the next request can show for that."""
+        """Return the bitmap of the servers that have agreed and whose histories the next request can use."""
         return mask_of([s for s in servers_of(self.agreed & ~self.taken_back()) if not self._trust.left_out(s)])
 
     def may_complain(self, reporter: int, bad: set[tuple[int, int]]) -> bool:
-        """Whether a complaint is a reason to refuse: it is of another server's history, which the request shows."""
+        """Return whether a bad-MAC report justifies a refusal: it names another server's history in this request."""
         return any(
             issuer != reporter and (shown.obj, issuer) in bad
             for shown in self.shown()
@@ -143,13 +157,14 @@ class UpdateRound(Phase):
         )
 
     def shown(self) -> tuple[ObjectHistorySet, ...]:
-        """The histories that are sent."""
+        """Return the history sets that the request includes."""
         return ()
 
     def excused(self) -> int:
-        """The servers that may be ahead, and reply as such a one does: with histories that the next step can show.
+        """Return the bitmap of the servers that may be ahead, and that sent authenticated histories of all the objects.
 
-        Liars could otherwise be ahead on one object for ever, and in the view of another.
+        If partial histories were enough, a lying server could stay ahead on one object forever and remain in another's
+        view.
         """
         servers = 0
         for reply, mask in self.update_replies():
@@ -159,7 +174,7 @@ class UpdateRound(Phase):
         return servers & (self.later | self.unknown) & (self._saying(Status.FAIL) | self.agreed & ~self.outvoted())
 
     def outvoted(self) -> int:
-        """The few that answer without effect where a correct server accepts, or the other way round."""
+        """Return the bitmap of the minority that replied ANSWERED where a correct server accepted, or the reverse."""
         answered = self._saying(Status.ANSWERED)
         few = [side for side in (answered, self.agreed & ~answered) if not self._quorums.exceeds_malevolent(side)]
         return few[0] if len(few) == 1 else 0
@@ -168,7 +183,7 @@ class UpdateRound(Phase):
         return sum([servers for reply, servers in self.update_replies() if reply.status is status])
 
     def taken_back(self) -> int:
-        """The servers that accept, and show histories on which the next step cannot build."""
+        """Return the bitmap of the servers that accepted but sent histories that the next step cannot build on."""
         servers = 0
         for reply, mask in self.update_replies():
             for history, vector in reply.histories if reply.status is Status.ACCEPTED else ():
@@ -190,13 +205,13 @@ class UpdateRound(Phase):
         return None
 
     def _is_done(self, same_status: int, same_answer: int) -> bool:
-        """A quorum has accepted, or a quorum has answered without effect; and more servers agree than can lie."""
+        """Return whether a quorum replied with the same status, and more servers gave the same answer than can lie."""
         return self._quorums.contains_quorum(same_status) and self._quorums.exceeds_malevolent(same_answer)
 
     def contradicted(self, outcome: Outcome) -> int:
-        """The servers that ran the method and report another result than the one that counts.
+        """Return the bitmap of the servers that ran the method and report a different result from the accepted one.
 
-        No correct server does: if it has not run the method, it gives no answer or refuses.
+        No correct server does that: if it has not run the method, it gives no answer or refuses.
         """
         wrong = 0
         for reply, servers in self.update_replies():
@@ -206,7 +221,7 @@ class UpdateRound(Phase):
         return wrong if self._answer_needed else 0
 
     def turn(self) -> float:
-        """Seconds to wait for others' turns, no more than some correct server says; 0: none does."""
+        """Return the seconds to wait for this client's turn, at most what some correct server asks for, or 0."""
         waits: list[tuple[float, int]] = []
         for reply, servers in self.update_replies():
             if reply.status is Status.BUSY and reply.answer.isdigit():
@@ -214,7 +229,7 @@ class UpdateRound(Phase):
         return _credible_wait(self._quorums, waits)
 
     def meets_others(self) -> bool:
-        """Whether more servers than can lie report another client's update, or another client's turn."""
+        """Return whether more servers than can lie report another client's update or another client's turn."""
         met = 0
         for reply, servers in self.update_replies():
             if reply.status is Status.FAIL or (reply.status is Status.BUSY and reply.answer.isdigit()):
@@ -222,31 +237,32 @@ class UpdateRound(Phase):
         return self._quorums.exceeds_malevolent(met & ~self.later)
 
     def leaves_doubt(self) -> bool:
-        """Whether a repair may complete the candidate, as it cannot if a whole quorum says or is known to lack it.
+        """Return whether a repair could still complete the candidate.
 
-        A server that was sent the request twice may have accepted it before it refused.
+        It cannot if a whole quorum was never sent the request or did not accept it.  A server that was sent the request
+        twice does not count, since it may have accepted the first copy.
         """
         refusing = sum([servers for reply, servers in self.update_replies() if reply.status is not Status.ACCEPTED])
         return not self._quorums.contains_quorum((1 << self._quorums.n) - 1 & ~self.sent | refusing & ~self.sent_again)
 
     def meets_tombstone(self) -> bool:
-        """Whether any server says that it has buried one of the objects."""
+        """Return whether any server reports a tombstone for one of the objects."""
         return any(reply.status is Status.BUSY and reply.code is Code.GONE for reply, _ in self.update_replies())
 
     def update_replies(self) -> list[tuple[UpdateReply, int]]:
-        """What servers replied to the update, and the bitmap of those that did."""
+        """Return the distinct replies to the update, each with the bitmap of the servers that sent it."""
         return [(m.reply, m.servers) for m in self.alike if isinstance(m.reply, UpdateReply)]
 
 
 class _Request(UpdateRound):
-    """A METHOD, BARRIER or COPY: one body for all servers, and the column of MACs that each can check."""
+    """A round that sends a METHOD, BARRIER or COPY.  Each server gets the same body plus the MACs that it can check."""
 
     __slots__ = ("_body", "_head", "_request", "_vectors")
 
     def __init__(self, context: ClientContext, prepared: Prepared, home: int, everyone: bool) -> None:
         request, candidate, conditioned = prepared.request, prepared.made.candidate, prepared.made.conditioned
         expected: tuple[ReplicaHistory, ...] = ()
-        if request.kind is Kind.METHOD:  # what it was conditioned on becomes the base
+        if request.kind is Kind.METHOD:  # Predict the new histories: the conditioned-on record becomes the base.
             expected = tuple([ReplicaHistory((record, candidate)) for record in conditioned])
         super().__init__(_NAMES[request.kind], context, candidate, home, everyone, expected)
         self._request = request
@@ -273,7 +289,7 @@ class _Request(UpdateRound):
 
 
 class _Adoption(UpdateRound):
-    """Inline repair (section 3.5): servers that lack a candidate are told who has it."""
+    """A round of inline repair (section 3.5), which tells servers that lack a candidate which peers have it."""
 
     __slots__ = ("_adopt",)
 
@@ -289,16 +305,17 @@ Sending = Generator[Step, Any, tuple[Outcome, UpdateRound]]
 
 
 def send(context: ClientContext, prepared: Prepared, home: int, everyone: bool) -> Sending:
-    """Send a METHOD, BARRIER or COPY to a quorum or to everyone; ``home`` is whose preferred quorum is asked."""
+    """Send a METHOD, BARRIER or COPY to the preferred quorum of object ``home``, or to all servers."""
     return _run(context, _Request(context, prepared, home, everyone))
 
 
 def adopt(context: ClientContext, plan: Inline, home: int, everyone: bool) -> Sending:
-    """Have a candidate completed in place (section 3.5, "inline repair")."""
+    """Ask the servers that lack a candidate to adopt it (section 3.5, "inline repair")."""
     return _run(context, _Adoption(context, plan, home, everyone))
 
 
 def _run(context: ClientContext, phase: UpdateRound) -> Sending:
+    """Run a round, record the evidence that its replies give against servers, and return its outcome and phase."""
     context.counters[phase.name.lower()] += 1
     outcome: Outcome = yield phase
     ends_update = phase.ends_update(outcome.done)
@@ -331,20 +348,24 @@ def _count_effort(efforts: dict[int, int], phase: UpdateRound, ends_update: bool
 
 
 def _must_be_accepted(phase: UpdateRound) -> bool:
-    """Whether a correct server that has nothing later accepts.  One that is behind refuses an inline repair."""
+    """Return whether every correct server without a later record must accept the round's request.
+
+    An inline repair is the exception, since a server that is behind refuses it.
+    """
     return not isinstance(phase, _Adoption)
 
 
 def _note_complaints(context: ClientContext, phase: UpdateRound, done: bool) -> None:
-    """Record the servers' complaints; unless all is ``done``, learn from them and from refusals whom to leave out.
+    """Record the servers' bad-MAC reports.  Unless ``done``, use them and the refusals to choose servers to exclude.
 
-    Nobody can tell who of two lies when one finds the other's MAC bad (section 3.5).
+    When one server finds another's MAC bad, nobody can tell which of the two lies (section 3.5).
     """
     trust, hindered, complained = context.trust, False, 0
     for reply, servers in phase.update_replies():
         for reporter in servers_of(servers) if reply.culled else ():
             bad = _bad_macs(trust, reply)
-            void, bad = (bad, set()) if phase.renewed else (set(), bad)  # shown before some life began
+            # If incarnations or keys changed during the phase, bad MACs are expected and nobody is blamed.
+            void, bad = (bad, set()) if phase.renewed else (set(), bad)
             phase.too_late |= any(late for _, _, late in reply.culled)
             context.counters["culled" if bad else "too late"] += 1
             for issuer in sorted({issuer for _, issuer in bad} - {reporter}):
@@ -376,22 +397,31 @@ def _note_complaints(context: ClientContext, phase: UpdateRound, done: bool) -> 
 
 
 def _is_counted_on(trust: Trust, reporter: int) -> bool:
-    """A server that is left out could otherwise have the client drop its histories, and read anew, after each step."""
+    """Return whether to drop cached histories on this server's report, which is so unless it is excluded.
+
+    An excluded server could otherwise force the client to reread histories after every step.
+    """
     return not trust.left_out(reporter)
 
 
 def _bad_macs(trust: Trust, reply: UpdateReply) -> set[tuple[int, int]]:
-    """Object and issuer of each history refused for its MAC.  A late time is held against nobody: clocks differ."""
+    """Return (object, issuer) for each history that was refused for a bad MAC.
+
+    A refusal for a timestamp that is too far ahead counts against nobody, since clocks differ.
+    """
     return {(obj, issuer) for obj, issuer, late in reply.culled if not late and trust.is_server(issuer)}
 
 
 def _has_run_method(status: Status, answer: bytes) -> bool:
-    """A replica that got the version by object sync accepts without having run the method, and has no answer."""
+    """Return whether a reply comes from a replica that ran the method.
+
+    A replica that got the version by object sync accepts without running the method, and has no answer.
+    """
     return status is Status.ANSWERED or (status is Status.ACCEPTED and answer != b"")
 
 
 def _credible_wait(quorums: QuorumSystem, waits: list[tuple[float, int]]) -> float:
-    """The longest wait such that more servers than can lie ask for at least as much."""
+    """Return the longest wait that more servers than can lie ask for or exceed."""
     told = 0
     for wait, servers in sorted(waits, reverse=True):
         told |= servers
@@ -401,7 +431,7 @@ def _credible_wait(quorums: QuorumSystem, waits: list[tuple[float, int]]) -> flo
 
 
 def _later(context: ClientContext, candidate: Candidate) -> int:
-    """The servers that have shown something later than what a candidate is conditioned on."""
+    """Return the bitmap of the servers whose cached history has a later record than the candidate follows."""
     servers = 0
     for obj, current in zip(candidate.objects, candidate.cur, strict=True):
         for held in context.cache.of(obj):
@@ -411,7 +441,7 @@ def _later(context: ClientContext, candidate: Candidate) -> int:
 
 
 def _shows(shown: Sequence[Shown], candidate: Candidate) -> bool:
-    """Whether the histories of a reply are those of a server that has accepted a candidate, now or long ago."""
+    """Return whether a reply's histories are consistent with the server having accepted the candidate at some time."""
     if len(shown) != len(candidate.objects):
         return False
     for place, one in enumerate(shown):
