@@ -1,1 +1,13 @@
-"""A client that holds delegations: it answers from its own copies, and can gather updates.  Start at ``holder``."""
+"""A mount's side of delegations: answer queries from local copies of objects, and queue updates for write-back.
+
+Read ``holder`` first.  Its ``Holder`` extends the protocol's ``Client``, and likewise does no network I/O.
+
+* ``tenure`` opens, renews and returns the lease, and ``copies`` caches the delegated objects.
+* ``stand_in`` runs queries and updates on those copies.
+* ``backlog`` is the journalled write-back queue, and ``sender`` sends it to the replicas in *chains*: batches that stop
+  at their first failure.
+* ``folding`` merges queued updates, ``commits`` timestamps queued commits, and ``conflicts`` handles refused updates.
+
+In identifiers, to *gather* an update means to queue it for write-back.  See docs/internals/delegations.md for the
+rules.
+"""

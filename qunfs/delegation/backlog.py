@@ -1,7 +1,8 @@
-"""Updates that are acknowledged and not yet at the replicas, and the journal from which the next mount sends them.
+"""The write-back queue of acknowledged but unsent updates, and the journal from which the next mount resends them.
 
-They leave in order, one CHAIN at a time.  Each chain is noted with its session and sequence number before it is sent.
-So whoever finds the journal sends the same chain again, and it still takes effect once.
+Updates are sent in order, one CHAIN (a batch that stops at its first failure) at a time.  Each chain's session and
+sequence number are journalled before it is sent.  So a mount that replays the journal resends the same chain, and it
+still takes effect only once.
 """
 
 from collections import deque
@@ -23,28 +24,31 @@ _UPDATE: Final = 0
 _SENDING: Final = 1
 _DONE: Final = 2
 _FOLDED: Final = 3
-"""It holds the record of an update that takes the place of the last one of its file."""
+"""Journal record of a merged update, which replaces the last entry for its file."""
 _BARRED: Final = 6
 _COMMIT: Final = 7
-"""An update with blocks."""
+"""Journal record of a commit, together with its new blocks."""
 _REPEATED: Final = 8
-"""It holds the record of an append that takes the place of the first entry."""
+"""Journal record of a redone append, which replaces the first entry."""
 _JOURNAL_BYTES: Final = 1024 * 1024
-"""After so many new bytes the journal is written anew, without what is done."""
+"""Bytes appended, beyond an allowance for queued blocks, after which the journal is compacted."""
 
 
 class Journal(Protocol):
-    """Records that survive the process.  Both methods do all or nothing, and say which."""
+    """A log of records that survives the process.  Both methods are atomic, and return whether they succeeded."""
 
     def append(self, record: bytes) -> bool:
-        """Add a record."""
+        """Append a record."""
 
     def rewrite(self, records: Sequence[bytes]) -> bool:
-        """Have these records instead of all."""
+        """Replace all records with ``records``."""
 
 
 class _Sending(NamedTuple):
-    """The chain that may have taken effect.  Its home, as in journals 1 and 2, and its time default to the first's."""
+    """The chain that is being sent, and so may have taken effect.
+
+    If ``home`` or ``since`` is 0, it is taken from the first member.  Journal formats 1 and 2 have no ``home``.
+    """
 
     session: bytes
     sequence: int
@@ -54,7 +58,7 @@ class _Sending(NamedTuple):
 
 
 class Entry:
-    """A gathered update; ``answer`` is what its caller was told, if that is known."""
+    """A queued update.  ``answer`` is the answer that its caller was given, or empty if that is unknown."""
 
     __slots__ = (
         "answer",
@@ -75,31 +79,31 @@ class Entry:
     def __init__(self, member: Operation, fresh: frozenset[int], answer: bytes, since: float, load: int = 0) -> None:
         self.member, self.fresh, self.answer, self.since = member, fresh, answer, since
         self.load = load
-        """1 if it is likely to begin a chain."""
+        """Estimated number of chains that this entry adds: 1 if it probably starts a chain, else 0."""
         self.before: bytes | None = None
-        """Of a SETATTR or CREATE that this mount has gathered: the attributes that it found at its home."""
+        """For a SETATTR or CREATE that this mount queued, the previous attribute row of its ``home`` object."""
         self.guard = b""
-        """Of the claims under which it was made."""
+        """The lock claims under which the update was made.  It must not run if they have been revoked."""
         self.is_barred = False
-        """Whether it is to be dropped at its turn."""
+        """True if the entry is to be dropped, instead of sent, when it reaches the front of the queue."""
         self.mtime: int | None = None
-        """If it tells of writes: the one that the file had before."""
+        """For an update that reports writes to a file, the file's mtime before the update."""
         self.blocks: dict[bytes, bytes] | None = None
-        """Of a commit: the new ones, sealed, by name."""
+        """For a commit, its new encrypted blocks by name."""
         self.is_held = False
-        """Whether it may not leave before they are stored."""
+        """True while the entry must not be sent, because its blocks have yet to be stored."""
         self.appended = b""
-        """Of a commit that only appends: its bytes, sealed."""
+        """For a commit that only appends, the appended bytes, encrypted."""
         self.is_overtaken = False
-        """Whether it is held until those are laid over the file's present end."""
+        """True while an append that lost a race waits to be redone at the file's current end."""
 
     @property
     def sent(self) -> Operation:
-        """As a chain has it."""
+        """The operation as it is sent in a chain, including its lock guard."""
         return unless_revoked(self.guard, self.member)
 
     def carry(self, blocks: dict[bytes, bytes], appended: bytes) -> None:
-        """Have a commit wait for its blocks."""
+        """Attach a commit's new blocks, and hold the commit until they are stored."""
         self.appended = appended
         self.member, self.blocks, self.is_held = stamped(self.member, NEVER), blocks, True
 
@@ -108,26 +112,26 @@ class Entry:
 
 
 class Backlog:
-    """The entries in order.  They are numbered from 1: ``done`` of them have left, and ``added`` have come."""
+    """The write-back queue.  Entries are numbered from 1; ``added`` have been queued, and ``done`` have left."""
 
     def __init__(self, journal: Journal | None = None, records: Sequence[bytes] = ()) -> None:
-        """``records``: what the journal held when it was opened."""
+        """Create the queue by replaying ``records``, which the journal held when it was opened."""
         self._journal = journal
         self.entries: Final[deque[Entry]] = deque()
         self.added = self.done = 0
         self.load = 0
-        """About how many chains this mount's entries will fill."""
+        """Estimated number of chains needed to send the entries that this mount has queued."""
         self._tail = Group()
-        """The last of these."""
+        """The last of those estimated chains, which new entries join while they fit."""
         self.carried = 0
-        """The bytes of the entries' blocks."""
+        """Total size in bytes of the queued blocks."""
         self.last_of: Final[dict[int, int]] = {}
-        """By object the number of its last entry, while that is here."""
+        """Map from object to the number of its last entry that is still queued."""
         self._sending: _Sending | None = None
         self._sequence = 0
         self._written = 0
         self._is_outdated = True
-        """Whether the journal has to be written anew before it takes another record."""
+        """True if the journal must be rewritten before another record is appended."""
         for record in records:
             self._replay(record)
 
@@ -147,7 +151,7 @@ class Backlog:
             self._leave(fields[1], parse_operation_untrusted(fields[2]) if fields[2] else None)
 
     def add(self, entry: Entry, n: int) -> bool:
-        """Take an update for n servers, unless the journal cannot keep it."""
+        """Journal and queue an update for a cluster of ``n`` servers.  Return False if the journal write fails."""
         if not self._record(_record_of(entry)):
             return False
         last, member = self.last_unsent(), entry.sent
@@ -158,26 +162,30 @@ class Backlog:
         return True
 
     def last_unsent(self, obj: int = 0) -> Entry | None:
-        """The last entry, or the last one of an object, unless replicas may have it."""
+        """Return the last entry, or the last one for ``obj``, or None if it is missing or may have been sent."""
         place = (self.last_of.get(obj, 0) if obj else self.added) - self.done - 1
         return self.entries[place] if place >= (0 if self._sending is None else self._sending.length) else None
 
     def fold(self, entry: Entry) -> bool:
-        """Have an update of the same objects instead of the last one of its file, if the journal can keep it."""
+        """Replace a file's last entry with a merged update of the same objects.  Return False if journalling fails."""
         if not self._record(pack((_FOLDED, _record_of(entry)))):
             return False
         self._replace_last(entry)
         return True
 
     def _replace_last(self, entry: Entry) -> None:
-        """The directory of a CREATE may have later entries, but its file has none."""
+        """Replace the last entry for the entry's file.
+
+        For a CREATE the directory may have later entries, but the file has none, so the lowest number is the right one.
+        """
         self.entries[min([self.last_of[obj] for obj in entry.member.objects]) - self.done - 1] = entry
 
     def repeat(self, commit: Operation, blocks: dict[bytes, bytes]) -> None:
-        """Have another commit of the same append instead of the first entry, which the replicas have refused."""
+        """Replace the first entry, an append that the replicas refused, with a new commit of the same bytes."""
         entry = Entry(commit, frozenset(), b"", 0.0)
         entry.carry(blocks, self.entries[0].appended)
-        self._record(pack((_REPEATED, _record_of(entry))))  # if that fails, it is written anew before the next chain
+        # If this write fails, the journal is rewritten before the next chain is sent.
+        self._record(pack((_REPEATED, _record_of(entry))))
         self._replace_first(entry)
 
     def _replace_first(self, entry: Entry) -> None:
@@ -193,13 +201,16 @@ class Backlog:
             self.last_of[obj] = self.added
 
     def is_held(self) -> bool:
-        """Whether the next chain waits for blocks."""
+        """Return whether the next chain must wait for blocks to be stored."""
         if self._sending is None:
             return self.entries[0].is_held
         return True in [self.entries[place].is_held for place in range(self._sending.length)]
 
     def chain(self, session: bytes, n: int) -> Call | None:
-        """What to send next to n servers; None while the journal can neither note that nor be emptied."""
+        """Return the next chain for a cluster of ``n`` servers, or the same chain again if it is unfinished.
+
+        Return None if the journal can neither record the chain nor be emptied.
+        """
         if self._sending is not None:
             return self._same_chain(self._sending)
         group, first = Group(), self.entries[0].member
@@ -224,20 +235,23 @@ class Backlog:
         return _call_of(group, sending, False)
 
     def backdate(self, since: int) -> None:
-        """Give the chain an earlier time, if the journal can keep that: replicas admit none from the future."""
+        """Lower the current chain's ``since`` time, if that can be journalled.  Replicas refuse times in the future."""
         if self._sending is not None and self._record(pack((_SENDING, *self._sending[:-1], since))):
             self._sending = self._sending._replace(since=since)
 
     def _do_without_journal(self) -> bool:
-        """On a full disk an empty journal is better than one from which updates would run twice."""
+        """Empty the journal, and return whether that worked.
+
+        On a full disk, an empty journal is better than one whose replay would run updates twice.
+        """
         return self._journal is not None and self._journal.rewrite([])
 
     def is_barred(self) -> bool:
-        """Whether the first entry is to be dropped now."""
+        """Return whether the first entry is to be dropped now."""
         return self._sending is None and bool(self.entries) and self.entries[0].is_barred
 
     def bar(self, places: list[int]) -> None:
-        """Have entries dropped at their turn, also by the next mount."""
+        """Mark the entries at ``places`` to be dropped instead of sent, and journal that for the next mount."""
         if places:
             self._record(pack((_BARRED, places)))
             self._bar(places)
@@ -247,7 +261,7 @@ class Backlog:
             self.entries[place].is_barred = True
 
     def finish(self, count: int, instead: Operation | None = None) -> None:
-        """The chain is over: so many entries leave, and the next one may be replaced."""
+        """End the current chain and remove ``count`` entries.  ``instead``, if given, replaces the next update."""
         self._record(pack((_DONE, count, b"" if instead is None else instead.wire)))
         self._leave(count, instead)
 
@@ -264,12 +278,12 @@ class Backlog:
             self.entries[0].member = instead
 
     def close(self) -> list[bytes]:
-        """Leave the journal alone from now on; what it must hold."""
+        """Stop writing to the journal, and return the records that it must contain."""
         self._journal = None
         return self.records()
 
     def records(self) -> list[bytes]:
-        """The least that a journal must hold."""
+        """Return the minimal journal records that reproduce the current queue."""
         records = [_record_of(entry) for entry in self.entries]
         barred = [place for place, entry in enumerate(self.entries) if entry.is_barred]
         if barred:
@@ -277,6 +291,7 @@ class Backlog:
         return records if self._sending is None else [*records, pack((_SENDING, *self._sending))]
 
     def _record(self, record: bytes) -> bool:
+        """Append a record, or rewrite the journal with it if that is due.  Return whether it was written."""
         if self._journal is None:
             return False
         if self._is_outdated or self._written > _JOURNAL_BYTES + 4 * self.carried:
@@ -301,7 +316,8 @@ def _entry_of(fields: list[Any]) -> Entry:
         entry.carry(fields[4], fields[5] if len(fields) > 5 else b"")
     elif len(fields) > 4:
         entry.guard = fields[4]
-    if entry.mtime is not None or not entry.appended:  # Journals 1 and 2 have no stakes; a repeated append needs none.
+    # Journal formats 1 and 2 lack the conflict check (the stake), so add it.  A redone append needs none.
+    if entry.mtime is not None or not entry.appended:
         entry.member = with_stake(entry.member)
     return entry
 
@@ -318,5 +334,8 @@ def _record_of(entry: Entry) -> bytes:
 
 
 def _travel_together(first: Operation, other: Operation, n: int) -> bool:
-    """Replicas refuse a whole chain for one user, and would have to fetch objects of another preferred quorum."""
+    """Return whether two updates can share a chain: they have the same credentials and preferred quorum.
+
+    Replicas refuse a whole chain for one user's credentials, and would have to fetch another quorum's objects.
+    """
     return first.credentials == other.credentials and first.home % n == other.home % n

@@ -1,4 +1,4 @@
-"""The holder's copies of delegated objects.  The methods that replicas run answer from them, and change them."""
+"""A lease holder's local copies of delegated objects.  It queries and updates them with the replicas' own methods."""
 
 from collections import OrderedDict
 from collections.abc import Iterable
@@ -11,19 +11,22 @@ from qunfs.protocol.model.lease import MARK_KEY, REPORT
 from qunfs.protocol.store.interface import NO_ROWS, Overlay
 
 BYTES_MAX: Final = 48 * 1024 * 1024
-"""Memory for all copies: some 50,000 files with their names."""
+"""Memory budget for all copies, enough for about 50,000 files and their names."""
 _ROW_BYTES: Final = 160
-"""What Python needs for a row, besides its key and value."""
+"""Python's memory overhead per row, in addition to its key and value."""
 TRUSTED_S: Final = 60.0
-"""How long a copy serves after replicas last agreed with it.  Only a client that skips the recall can outdate it."""
+"""How long a copy is used after the replicas last confirmed it.  Only a client that skips the recall can outdate it."""
 _SCANNED_ROWS_MAX: Final = 2048
-"""Larger directories are listed by the replicas: a copy would sort all its rows for each page."""
+"""Maximum rows of a directory that is listed locally, since a copy sorts all its rows for each page."""
 
 Changes = Iterable[tuple[bytes, bytes | None]]
 
 
 def split_report(value: bytes) -> tuple[bytes, dict[int, Changes] | None]:
-    """The method's own answer, and the changes of delegated objects; None if the update had no effect."""
+    """Split an update's result into the method's answer and the changed rows of each delegated object.
+
+    The changes are None if the result has no report, as when the update had no effect.
+    """
     if not value.startswith(REPORT):
         return value, None
     answer, changes = msgpack.unpackb(value[len(REPORT) :], use_list=False)
@@ -40,31 +43,31 @@ class _Copy:
 
 
 class Copies:
-    """Whole states by object.  Any of them may be dropped at any time."""
+    """An LRU cache of the complete state of each delegated object.  Any copy may be dropped at any time."""
 
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self._copies: OrderedDict[int, _Copy] = OrderedDict()
         self._bytes, self._bytes_max = 0, bytes_max
 
     def has(self, obj: int) -> bool:
-        """Whether there is a copy, however old."""
+        """Return whether an object has a copy, however old."""
         return obj in self._copies
 
     def is_trusted(self, obj: int, now: float) -> bool:
-        """Whether there is a copy that replicas have agreed with lately."""
+        """Return whether an object has a copy that the replicas have confirmed within TRUSTED_S."""
         copy = self._copies.get(obj)
         return copy is not None and now < copy.confirmed + TRUSTED_S
 
     def is_large(self, obj: int) -> bool:
-        """Whether scanning a copy costs more than asking."""
+        """Return whether scanning an object's copy costs more than querying the replicas."""
         return len(self._copies[obj].rows) > _SCANNED_ROWS_MAX
 
     def row(self, obj: int, key: bytes) -> bytes | None:
-        """Of an object with a copy."""
+        """Return a row of an object's copy, or None if there is no such row.  The copy must exist."""
         return self._copies[obj].rows.get(key)
 
     def views(self, objects: tuple[int, ...]) -> dict[int, Overlay]:
-        """Objects for a method to run on, which leaves the copies as they are; those without a copy are empty."""
+        """Return copy-on-write views of the objects for a method to run on.  An object without a copy appears empty."""
         views: dict[int, Overlay] = {}
         for obj in objects:
             copy = self._copies.get(obj)
@@ -72,7 +75,7 @@ class Copies:
         return views
 
     def change(self, obj: int, changes: dict[bytes, bytes | None], now: float) -> None:
-        """Follow an update.  Changes that include the mark are a whole state."""
+        """Apply an update's changes to a copy.  Changes that include the lease mark are a complete new copy."""
         if MARK_KEY in changes:
             self.drop(obj)
             self._copies[obj] = _Copy(now)
@@ -92,19 +95,19 @@ class Copies:
             self.drop(next(iter(self._copies)))
 
     def confirm(self, obj: int, asked: float) -> None:
-        """Replicas that were asked at this time agree with a copy."""
+        """Record that the replicas confirmed a copy in reply to a request sent at time ``asked``."""
         copy = self._copies.get(obj)
         if copy is not None and asked > copy.confirmed:
             copy.confirmed = asked
 
     def drop(self, obj: int) -> None:
-        """Forget an object."""
+        """Drop an object's copy, if there is one."""
         copy = self._copies.pop(obj, None)
         if copy is not None:
             self._bytes -= copy.size
 
     def clear(self) -> None:
-        """Forget all objects."""
+        """Drop all copies."""
         self._copies.clear()
         self._bytes = 0
 

@@ -1,7 +1,7 @@
-"""The client of a mount: what goes to the replicas and when, and its leases (delegations.md).
+"""A mount's protocol client, which holds leases and decides what to send to the replicas and when (delegations.md).
 
-What the copies cannot answer or gather (stand_in.py) is sent at once; the replicas' report then brings the copies up to
-date.  Whatever goes to the replicas waits for the gathered updates that it could overtake.
+Operations that cannot be answered or queued locally (stand_in.py) go to the replicas, whose reply to an update also
+refreshes the local copies.  Each such operation first waits for the queued updates that it could overtake.
 """
 
 from collections import deque
@@ -33,29 +33,29 @@ from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.execution import Execution
 
 TAKE_AFTER: Final = 8
-"""Updates of an existing object after which the mount asks for it; again after twice as many, and so on."""
+"""Updates of an existing object after which the mount requests its delegation, and again at each doubling."""
 _COUNTED_MAX: Final = 4096
 _MADE_MAX: Final = 16
 
 
 class _Request:
-    """Queries, or an update, for the replicas; without calls it only waits for the backlog."""
+    """Queries or an update to send to the replicas.  A request without calls only waits for the write-back queue."""
 
     __slots__ = ("after", "began", "calls", "expected", "is_spoilt", "is_update", "may_follow", "ticket")
 
     def __init__(self, ticket: int, calls: list[Call], is_update: bool, after: int, began: float) -> None:
         self.ticket, self.calls, self.is_update, self.began = ticket, calls, is_update, began
         self.after = after
-        """The entry of the backlog that must be done first."""
+        """Number of the backlog entry that must be done before this request is sent."""
         self.may_follow = True
         self.is_spoilt = False
-        """Whether its report may be outdated when it comes."""
+        """True if the changed rows that the replicas report for this update may be outdated when they arrive."""
         self.expected: list[tuple[int, Execution]] = []
-        """For queries of copies that are no longer trusted: the place of the call, and what the copy says."""
+        """For each query on a copy that is no longer trusted, the call's index and the copy's answer, to compare."""
 
 
 class Holder(StandIn):
-    """A client that works like any other until :meth:`delegate` is called."""
+    """A client that can hold delegations.  It behaves like a plain ``Client`` until :meth:`delegate` is called."""
 
     def __init__(
         self,
@@ -69,28 +69,28 @@ class Holder(StandIn):
     ) -> None:
         super().__init__(identity, quorums, registry, uniform, limits, buffers, objects_kept)
         self.fresh_ns = FRESH_NS
-        """For how long after its blocks were stored a gathered commit may be sent."""
+        """Maximum time between storing a queued commit's blocks and sending the commit."""
         self.on_awaited: Callable[[], None] | None = None
-        """Called when somebody begins to wait for the backlog."""
+        """Called when a request starts to wait for the write-back queue."""
         self.has_lost_writes: Callable[[int], bool] | None = None
-        """Of a file; such a one gets no new name."""
+        """Callback that returns whether a file has lost writes.  Such a file must not be renamed or linked."""
         self.is_lease_needed: Callable[[], bool] = bool
-        """A lease that has ended is not returned while this says that the mount's kernel relies on it."""
+        """Callback that returns whether the kernel's caches still rely on the lease, which delays returning it."""
         self._held_back: list[_Request] = []
         self._sent: dict[int, _Request] = {}
         self._own: dict[int, Callable[[Completion], None]] = {}
-        """By ticket, what follows an operation that no caller has asked for."""
+        """Map from ticket to completion callback, for operations that the holder started itself."""
         self._holding = self._stepping = self._beating = self._returning = 0
-        """The tickets of keeping a lease, of its next step, of a heartbeat, and of giving it back."""
+        """Tickets of the running lease renewal loop, stage change, heartbeat and lease return, or 0."""
         self._updates_of: dict[int, int] = {}
         self._made: deque[int] = deque(maxlen=_MADE_MAX)
-        """The last directories that were made without a lease."""
+        """The most recent directories that this mount created without a lease."""
         self._wanted: deque[tuple[int, Credentials]] = deque(maxlen=_MADE_MAX)
-        """Those that have been changed since, and by whom."""
+        """Directories from ``_made`` that were changed since, with the user's credentials.  They will be delegated."""
         self._afterwards: deque[tuple[int, int, Callable[[], None]]] = deque()
         self._answered: list[Completion] = []
 
-    # ---- the driver's side
+    # ---- interface for the driver
 
     def submit_query(self, calls: Sequence[Call], now: float) -> int:
         answers = self.answer_here(calls, now)
@@ -105,21 +105,27 @@ class Holder(StandIn):
         return self._write_through(call.under(self.tenure.lease)) if answer is None else self._answer(answer)
 
     def chain_due(self) -> float | None:
-        """Return when :meth:`take_output` has the next chain."""
+        """Return the time from which :meth:`take_output` sends the next chain, or None."""
         return self.sender.due(bool(self._held_back) or not self.tenure.lease or self.tenure.is_asked())
 
     def submit_flush(self, now: float, until: int | None = None) -> int:
-        """The ticket of a completion that comes when the replicas have all that is gathered, or so many entries."""
+        """Return the ticket of an operation that completes when the write-back queue has been sent.
+
+        With ``until``, it waits only for the entries up to that number.
+        """
         self._now = now
         after = self.backlog.added if until is None else until
         return self._forward(_Request(self._new_ticket(), [], False, after, now))
 
     def submit_ahead(self, call: Call, now: float) -> int:
-        """An update, or without a home a query, for which the backlog waits.  So it waits for nothing here."""
+        """Submit a call that bypasses the write-back queue, for work that the queue itself waits for.
+
+        The call is an update if it has a ``home``, and otherwise a query.
+        """
         return super().submit_update(call, now) if call.home else super().submit_query([call], now)
 
     def resign(self, now: float) -> None:
-        """Send what is gathered, give the lease back, and take no other."""
+        """Stop using delegations: send the queued updates, return the lease, and open no other."""
         self._mode = Mode.NONE
         self.tenure.end()
         if self._holding:
@@ -128,14 +134,14 @@ class Holder(StandIn):
             self._holding = 0
 
     def afterwards(self, obj: int, action: Callable[[], None]) -> None:
-        """Do something once the replicas have all updates of an object, and never if they have refused one."""
+        """Call ``action`` once the replicas have all queued updates of an object, or never if they refuse one."""
         if obj in self.backlog.last_of:
             self._afterwards.append((self.backlog.added, obj, action))
         elif obj not in self.sender.spared:
             action()
 
     def removed(self, obj: int) -> None:
-        if obj in self.backlog.last_of:  # its histories are still to come
+        if obj in self.backlog.last_of:  # Wait, since the replies to its queued updates will cache its histories again.
             self.afterwards(obj, lambda: self.removed(obj))
         else:
             super().removed(obj)
@@ -178,14 +184,14 @@ class Holder(StandIn):
         self._answered.append(Completion(ticket, result, None))
         return ticket
 
-    # ---- asking the replicas
+    # ---- requests to the replicas
 
     def _last_entry_on(self, calls: Sequence[Call]) -> int:
         last_of = self.backlog.last_of
         return max([0, *[last_of.get(obj, 0) for call in calls for obj, _ in call.objects]]) if last_of else 0
 
     def _write_through(self, call: Call) -> int:
-        """It follows the whole backlog, so that the replicas never have an update without those before it."""
+        """Send an update after the whole backlog, so that the replicas never have it without its predecessors."""
         if call.method == TAKE:
             call = replace(call, argument=pack(self._context.passes.returned))
         self._count_busy(call, 1)
@@ -217,13 +223,17 @@ class Holder(StandIn):
             self.completions.append(Completion(request.ticket, [], None))
 
     def _names_a_loss(self, call: Call) -> bool:
-        """A rename or link may have waited behind the commit of its file."""
+        """Return whether a call renames or links a file that has lost writes.
+
+        This is checked at send time, since the call may have waited behind that file's commit.
+        """
         has_lost_writes = self.has_lost_writes
         if has_lost_writes is None or not self.sender.spared:
             return False
         return True in [has_lost_writes(obj) for obj in named_by(as_member(call, self.wall_ns))]
 
     def _note_expected(self, request: _Request) -> None:
+        """Record the answers of untrusted copies, so that the replicas' answers can confirm or invalidate them."""
         for place, call in enumerate(request.calls):
             obj = call.objects[0][0]
             if self.tenure.copies.has(obj) and not self.tenure.copies.is_trusted(obj, self._now):
@@ -249,11 +259,12 @@ class Holder(StandIn):
             obj = request.calls[place].objects[0][0]
             if run.answer != answers[place].value:
                 self.tenure.copies.drop(obj)
-            elif run.code is Code.OK:  # then the answer holds the ctime, which every change moves
+            elif run.code is Code.OK:  # A successful answer includes the ctime, which every change advances.
                 self.tenure.copies.confirm(obj, request.began)
         return completion if request.may_follow else _without_followed(completion)
 
     def _updated(self, request: _Request, completion: Completion) -> Completion:
+        """Apply an update's reported changes to the copies, and return its completion without the report."""
         call, copies = request.calls[0], self.tenure.copies
         self._count_busy(call, -1)
         if completion.error is not None:
@@ -282,20 +293,23 @@ class Holder(StandIn):
                 self._busy[obj] = count
 
     def _drop_copies(self, call: Call) -> None:
-        """Nobody knows what an update has done to its objects."""
+        """Drop the copies of an update's objects, because its effect on them is unknown."""
         for obj, _ in call.objects:
             self.tenure.copies.drop(obj)
 
     def _spoil_reports(self, home: int) -> None:
-        """A cancelled update may still run in a group, behind a member whose report would make a new copy."""
+        """Distrust the change reports of the updates in flight that share a cancelled update's ``home``.
+
+        The cancelled update may still run in their group, after a member whose report would create a new copy.
+        """
         for request in self._sent.values():
             if request.is_update and request.calls[0].home == home:
                 request.is_spoilt = True
 
-    # ---- what the holder does of its own accord
+    # ---- operations that the holder starts itself
 
     def _ask_for_more(self, call: Call) -> None:
-        """After an update: open a lease, or take an object that this mount keeps changing."""
+        """Count a completed update, then open a lease or request the delegation of an object that is changed often."""
         self.tenure.written_through += 1
         if not self._holding and self.tenure.wants_lease(self._now, self._mode is Mode.ASYNC):
             self._holding = self._submit(self.tenure.hold(call.credentials, self._mode is Mode.ASYNC), self._now)
@@ -309,7 +323,11 @@ class Holder(StandIn):
             self._take(tuple([pair for pair in call.objects if pair[0] == call.home]), call.credentials)
 
     def _note_made(self, call: Call, answer: bytes) -> None:
-        """A tree's top is made before the lease and changed seldom, but it is on the path of all that follows."""
+        """Track directories created without a lease, and request their delegation once they are changed.
+
+        The top of a new tree is created before the lease and seldom changed, but it is on the path of everything below
+        it.
+        """
         if call.home in self._made:
             self._made.remove(call.home)
             self._wanted.append((call.home, call.credentials))
@@ -327,6 +345,7 @@ class Holder(StandIn):
         self.tenure.pause(self._now)
 
     def _go_on(self) -> None:
+        """Start the work that is due: delegation requests, chains, heartbeats, stage changes and the lease return."""
         while self.tenure.lease and self._wanted:
             obj, credentials = self._wanted.popleft()
             self._take(((obj, type_of(obj)),), credentials)
@@ -346,7 +365,10 @@ class Holder(StandIn):
             self._own[self._returning] = self._given_back
 
     def _heartbeat_due(self) -> float | None:
-        """Return when to send a heartbeat.  Nobody should wait for a queue that only an operator can unblock."""
+        """Return when to send the next heartbeat, or None.
+
+        None is sent while the queue is stuck, since other clients should not wait for an operator to unblock it.
+        """
         if self._beating or not self.backlog.entries or self.sender.obstacle is not None:
             return None
         return self.tenure.heartbeat_due()
@@ -374,12 +396,15 @@ class Holder(StandIn):
         self._own[ticket] = lambda completion: self._chain_ended(chain, completion, began)
 
     def _while_fresh(self, chain: Call) -> Call:
-        """Replicas go by a commit's own time, which stays the same however long its chain is tried."""
+        """Return the chain with a condition that stops its attempts once the blocks of its commits are too old.
+
+        The replicas cannot check this: they use a commit's own time, which stays the same across retries.
+        """
         stored = oldest_stamp(chain.members)
         return replace(chain, only_if=lambda: self.is_fresh(stored)) if stored else chain
 
     def is_fresh(self, stored_ns: int) -> bool:
-        """Whether a commit with this stamp, or with 0 for none, may be sent."""
+        """Return whether a commit whose blocks were stored at ``stored_ns`` may still be sent. 0 means no commit."""
         return not stored_ns or self.wall_ns - stored_ns <= self.fresh_ns
 
     def _chain_ended(self, chain: Call, completion: Completion, began: float) -> None:
@@ -397,7 +422,7 @@ class Holder(StandIn):
         self._release(self.sender.obstacle)
 
     def _release(self, obstacle: QunfsError | None) -> None:
-        """Send what has waited for the backlog.  If that is stuck, those who wait hear why."""
+        """Retry the requests that waited for the backlog, or fail them with ``obstacle`` if the backlog is stuck."""
         waiting, self._held_back = self._held_back, []
         for request in self._not_gathered_now(waiting) if waiting and self._mode is Mode.ASYNC else waiting:
             if obstacle is None:
@@ -407,7 +432,10 @@ class Holder(StandIn):
                 self.completions.append(Completion(request.ticket, None, obstacle))
 
     def _not_gathered_now(self, waiting: list[_Request]) -> list[_Request]:
-        """An update that has found the backlog full need not wait until that is empty."""
+        """Queue the waiting updates that now fit into the backlog, and return the requests that remain.
+
+        So an update that found the backlog full need not wait until it is empty.
+        """
         for request in waiting:
             if request.is_update:
                 self._count_busy(request.calls[0], -1)
@@ -418,7 +446,8 @@ class Holder(StandIn):
                 self._answered.append(Completion(request.ticket, answer, None))
                 continue
             rest.append(request)
-            if request.is_update:  # later ones on its objects stay behind it, and it behind earlier ones
+            # Keep the order: later updates of its objects stay behind it, and it stays behind earlier ones.
+            if request.is_update:
                 self._count_busy(request.calls[0], 1)
                 request.after = max(request.after, self._last_entry_on(request.calls))
         return rest
@@ -434,5 +463,5 @@ def _earlier(one: float | None, other: float | None) -> float | None:
 
 
 def _without_followed(completion: Completion) -> Completion:
-    """The object that a name leads to may have gathered updates, of which the replicas knew nothing."""
+    """Strip the piggybacked answers about looked-up objects, which may not reflect this mount's queued updates."""
     return Completion(completion.ticket, [Answer(answer.value) for answer in completion.result], None)

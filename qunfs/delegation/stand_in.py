@@ -1,7 +1,7 @@
-"""What a mount's copies of delegated objects do in place of the replicas (delegations.md, "Answering from copies").
+"""Run queries and updates on a mount's local copies of delegated objects (delegations.md, "Answering from copies").
 
-While the lease is valid they answer queries.  An update may be *gathered*: run on the copies, journalled and
-acknowledged.  Nothing here sends anything.
+While the lease is valid, the copies answer queries.  An update may be queued (*gathered*, in identifiers): it is run on
+the copies, journalled and acknowledged.  This module sends nothing to the replicas.
 """
 
 from collections.abc import Callable, Sequence
@@ -36,11 +36,11 @@ from qunfs.protocol.replica.execution import Execution, run_method, run_query
 from qunfs.protocol.store.interface import Overlay
 
 BACKLOG_MAX: Final = 512
-"""Gathered updates.  They must reach the replicas well within a lease's time after a recall."""
+"""Maximum number of queued updates.  After a recall they must reach the replicas well within the lease time."""
 
 
 class Mode(Enum):
-    """What a mount makes of delegations."""
+    """A mount's use of delegations: none, caching with write-through, or caching with write-back."""
 
     NONE = "none"
     WRITE_THROUGH = "write through"
@@ -48,7 +48,7 @@ class Mode(Enum):
 
 
 class StandIn(Client):
-    """The part of the holder that needs no replica."""
+    """The base class of ``Holder``, with the operations that run locally and need no replica."""
 
     def __init__(
         self,
@@ -66,18 +66,25 @@ class StandIn(Client):
         self.backlog = Backlog()
         self.sender = Sender(self.backlog, b"", quorums.n, lambda _: None)
         self.deferred: Final[list[int]] = []
-        """These files are open for writing.  Their changes are gathered in any mode, and folded past others."""
+        """Files open for writing.  Their updates are queued in any mode, and merged across other objects' entries."""
         self._busy: dict[int, int] = {}
-        """By object, the updates that are on their way: its copy may be behind the replicas."""
+        """Map from object to its number of unfinished write-through updates.  Its copy may be behind the replicas."""
 
     def delegate(self, mode: Mode, tag: bytes, backlog: Backlog, session: bytes, tell: Callable[[str], None]) -> None:
-        """Begin, once.  ``tag`` is the same at each start of a mount, and ``session``, for chains, is never."""
+        """Enable delegations.  Call this only once.
+
+        ``tag`` must be the same at each start of a mount.  ``session`` identifies its chains, and must be new each
+        time.
+        """
         self._mode, self.tenure, self.backlog = mode, Tenure(self._context, tag), backlog
         self.sender = Sender(backlog, session, self._quorums.n, tell)
         self._context.passes.own_object = object_of(new_lease(self._context.identity.client, tag, 0))
 
     def answer_here(self, calls: Sequence[Call], now: float) -> list[Answer] | None:
-        """What the copies answer, without ``followed``; None unless they know all.  It leaves nothing to send."""
+        """Answer the queries from the local copies, or return None unless all of them can be answered.
+
+        The answers have no ``followed`` part.  This never produces messages to send.
+        """
         self._now = now
         answers = self._from_copies(calls)
         if answers is not None:
@@ -88,9 +95,9 @@ class StandIn(Client):
     def gather_here(
         self, call: Call, now: float, blocks: dict[bytes, bytes] | None = None, appended: bytes = b""
     ) -> bytes | None:
-        """The answer of an update that is gathered, or that the copies refuse; else None.
+        """Try to queue an update for write-back.  Return its answer if it was queued or failed locally, else None.
 
-        A commit is gathered only with its new ``blocks``, which the caller then sees to (commits.py).
+        A commit is queued only if its new ``blocks`` are given, which the caller must then store (commits.py).
         """
         self._now = now
         answer = self._gather(call, blocks, appended) if self._may_gather(call) else None
@@ -99,19 +106,22 @@ class StandIn(Client):
         return answer
 
     def lacks(self, directory: int, name: bytes, credentials: Credentials, now: float) -> bool:
-        """Whether :meth:`answer_here` would give NOENT for the LOOKUP of a name that an entry could have."""
+        """Return whether :meth:`answer_here` would answer NOENT to a LOOKUP of ``name``, which must be a valid name."""
         copies = self.tenure.copies
         if not copies.has(directory) or copies.row(directory, entry_key(name)) is not None:
             return False
         return self.attributes_here(directory, credentials, SEARCH, now) is not None
 
     def contents_here(self, obj: int, credentials: Credentials, now: float) -> tuple[bytes, bytes] | None:
-        """The attribute row and the root that :meth:`answer_here` would give to a reader; else None."""
+        """Return a file's attribute row and root hash if its local copy can answer this reader, else None."""
         row = self.attributes_here(obj, credentials, READ, now)
         return None if row is None else (row, self.tenure.copies.row(obj, ROOT_ROW) or b"")
 
     def attributes_here(self, obj: int, credentials: Credentials, access: int, now: float) -> bytes | None:
-        """Return the attribute row of a copy that may answer a query which needs this permission, or none for 0."""
+        """Return an object's attribute row if its local copy can answer a query from this user, else None.
+
+        ``access`` is the permission that the query needs, or 0 for none.
+        """
         if not self.tenure.is_valid(now, self.wall_ns) or not self._is_current(obj, now):
             return None
         if credentials not in self._admitted:
@@ -124,10 +134,10 @@ class StandIn(Client):
         return row
 
     def _knows(self, call: Call) -> bool:
-        """Whether the copies can stand in for the replicas."""
+        """Return whether the local copies are valid for a call, so that it need not go to the replicas."""
         if not self.tenure.is_valid(self._now, self.wall_ns) or not self._is_admitted(call):
             return False
-        for obj, _ in call.objects:  # noqa: SIM110 - a generator costs more
+        for obj, _ in call.objects:  # noqa: SIM110 - faster than all() with a generator
             if not self._is_current(obj, self._now, obj in call.fresh):
                 return False
         return True
@@ -170,11 +180,11 @@ class StandIn(Client):
         return has_room and not call.everyone and self._knows(call)
 
     def is_full(self) -> bool:
-        """Whether the backlog takes no more before a chain has ended."""
+        """Return whether the backlog can take no more updates until a chain completes."""
         return len(self.backlog.entries) >= BACKLOG_MAX or not self.sender.has_time(self.tenure.opening_s)
 
     def _gather(self, call: Call, blocks: dict[bytes, bytes] | None, appended: bytes) -> bytes | None:
-        """The answer of an update on the copies; None if it has to go to the replicas after all."""
+        """Run an update on the copies and queue it.  Return its answer, or None if it must go to the replicas."""
         copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
         member = as_member(call, self.wall_ns, self.tenure.lease, self._context.limits.protocol)
         if method is None or _needs_replicas(call) or (blocks is None and _names_blocks(call)):
@@ -200,7 +210,7 @@ class StandIn(Client):
         return run.answer
 
     def _keep(self, entry: Entry, view: Overlay) -> bool:
-        """Put an update into the backlog, if it can be as one with the last; whether the journal has it."""
+        """Add an update to the backlog, merged with an earlier entry if possible.  Return whether it was journalled."""
         obj, after, both = entry.member.home, view.get(ATTRIBUTES_ROW), None
         last = self.backlog.last_unsent(obj if obj in self.deferred else 0)
         if last is not None and after is not None and entry.member.method == SETATTR:
@@ -214,17 +224,26 @@ class StandIn(Client):
 
 
 def _needs_replicas(call: Call) -> bool:
-    """Copies have no receipts and no claims, and a note is there for others to see at once."""
+    """Return whether a call cannot run on the copies.
+
+    Copies have no exactly-once receipts and no lock claims, and a note must be visible to other clients at once.
+    """
     return call.method.startswith(ONCE) or call.method.startswith(LOCK) or call.method == NOTE
 
 
 def _names_blocks(call: Call) -> bool:
-    """Sent from a journal days later without its blocks, it could name some that are gone."""
+    """Return whether a call refers to blocks.
+
+    If it were replayed from a journal days later without them, they might have been deleted.
+    """
     return call.method == COMMIT or call.method == PUSH
 
 
 def _may_wait(entry: Entry, call: Call) -> bool:
-    """Whether it fits into a chain, with a guard that keeps it from outliving the locks of its user."""
+    """Attach the user's lock guard to an entry, and return whether the update may be queued.
+
+    It must fit into a chain, and must not be able to run after the user's locks are lost.
+    """
     if call.only_if is not None and not call.only_if():
         return False
     entry.guard = b"" if call.guard is None else call.guard()

@@ -1,4 +1,4 @@
-"""A mount's leases, one after the other: opening one, checking it, answering readers, and giving it back."""
+"""The life cycle of a mount's lease: open it, renew it, respond to readers' flush requests, and return it."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -37,56 +37,65 @@ from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocols import HEARTBEATS
 
 CHECK_S: Final = 0.2
-"""How often the holder looks for a recall; another client waits about that long."""
+"""Interval at which the holder polls for a recall.  A recalling client waits about this long."""
 HEARTBEAT_S: Final = 0.5
-"""The interval of heartbeats while others may be waiting for the queue."""
+"""Interval between heartbeats while other clients may be waiting for the write-back queue."""
 IDLE_S: Final = 60.0
-"""A lease that has served nothing for so long is given back."""
+"""Time without use after which a lease is returned."""
 UPDATES_BEFORE: Final = 16
-"""A mount that changes little has no use for a lease, unless it is to write back."""
+"""Number of updates before a mount opens a lease.  A mount with write-back opens one after its first update."""
 PAUSE_FIRST_S: Final = 10.0
 PAUSE_MAX_S: Final = 640.0
-"""Without a lease after a recall, twice as long each time: mounts that share their files do better without."""
+"""Cap on the time without a lease after a recall.  That time doubles per recall, as leases slow down sharing."""
 THROUGH_FIRST: Final = 16
 THROUGH_MAX: Final = 512
-"""So many updates are written through for a reader, and twice as many each time that one asks again at once."""
+"""Maximum number of updates written through after a reader's flush request.
+
+The number starts at THROUGH_FIRST, and doubles each time that a reader asks again right away.
+"""
 AT_ONCE_S: Final = 0.5
-"""A far reader needs several round trips to ask again.  One that looks every second does not ask at once."""
+"""Window in which a new flush request counts as asking again right away.
+
+A distant reader needs several round trips to ask again.  A reader that polls every second stays outside the window.
+"""
 _LEASE_NS: Final = int(LEASE_S * 1e9)
 
 
 class Tenure:
-    """The present lease, if there is one, and the copies that depend on it."""
+    """The state of a mount's current lease, if it has one, and the cached copies that depend on it."""
 
     def __init__(self, context: ClientContext, tag: bytes) -> None:
         self._context, self._tag = context, tag
         self.copies: Final = Copies()
         self.on_overtaken: Callable[[], None] | None = None
-        """Called when another client has gone ahead without the queue."""
+        """Called when another client has stopped waiting for this mount's queued updates."""
         self._overtaken_serial = 0
         self._heartbeat_sent = -inf
         self._backoff_until = -inf
-        """Nothing is queued before this time, so that others' budgets for waiting refill after a slow flush."""
+        """Time before which nothing is queued, so that other clients' wait budgets refill after a slow flush."""
         self.lease = b""
         self.owed = b""
-        """The lease from its opening until it is given back."""
+        """The lease that has yet to be returned.  Unlike ``lease``, it stays set after :meth:`end`."""
         self.used = 0.0
         self.opening_s = 0.0
-        """How long it took to open the lease."""
+        """Time that it took to open the lease."""
         self._credentials = Credentials(0, 0)
         self._checked, self._checked_ns = 0.0, 0
         self._updates = 0
         self._not_before, self._pause_s = 0.0, PAUSE_FIRST_S
         self._row = LeaseRow(0, int(LeaseState.RETURNED), 0)
-        """This is the latest that the lease object has said of the present lease."""
+        """The latest known state of the current lease in the lease object."""
         self.queues_from = inf
-        """From this time on no reader relies on the holder to write through."""
+        """Time from which updates may be queued, because no reader relies on write-through any longer."""
         self._through = THROUGH_FIRST
         self.written_through = 0
-        """The holder counts here the updates that it has sent at once since a reader asked."""
+        """Number of updates sent directly since a reader last requested a flush.  ``Holder`` increments it."""
 
     def is_valid(self, now: float, wall_ns: int) -> bool:
-        """Whether no correct client can have changed a delegated object.  Only the wall clock runs during a suspend."""
+        """Return whether the lease is valid, so that no correct client can have changed a delegated object.
+
+        Both clocks are checked, because only the wall clock runs during a suspend.
+        """
         return bool(self.lease) and now < self._checked + LEASE_S and abs(wall_ns - self._checked_ns) < _LEASE_NS
 
     def may_queue(self, now: float) -> bool:
@@ -94,16 +103,17 @@ class Tenure:
         return now >= self.queues_from and now >= self._backoff_until
 
     def wants_lease(self, now: float, writes_back: bool = False) -> bool:
-        """Count an update without a lease; whether it is time for one."""
+        """Count an update, and return whether it is time to open a lease."""
         self._updates += 1
         return (writes_back or self._updates >= UPDATES_BEFORE) and now >= self._not_before and not self.owed
 
     def hold(self, credentials: Credentials, is_to_write_back: bool = False) -> Running:
-        """Open a lease and check it, until it is recalled, idle or ended."""
+        """Open a lease, and keep renewing it until it is recalled, idle or ended."""
         context, self._credentials = self._context, credentials
         last = new_lease(context.identity.client, self._tag, 0)
         row: LeaseRow = yield from self._check(last)
-        if row.state != LeaseState.RETURNED:  # its mount was killed, or works with a copy of this contents folder
+        # The lease's mount was killed, or another mount is using a copy of this contents folder.
+        if row.state != LeaseState.RETURNED:
             last = new_lease(context.identity.client, self._tag, row.serial)
             yield from Recalls(context, update, credentials).wait_for(last)
         lease = new_lease(context.identity.client, self._tag, next_serial(row.serial, is_to_write_back))
@@ -119,11 +129,14 @@ class Tenure:
         row = self._row = LeaseRow(serial_of(lease), int(LeaseState.OPEN), 0)
         self.queues_from, self._through = asked, THROUGH_FIRST
         while self.lease and not self._is_idle():
-            if row.stage is not Stage.ASKED:  # The reader counts its wait for a dead holder from when it has asked.
+            # Do not renew while a flush is requested, since the reader times its wait for a dead holder from its
+            # request.
+            if row.stage is not Stage.ASKED:
                 self._renew(asked, asked_ns)
             yield Pause(CHECK_S)
             asked, asked_ns = context.now(), context.wall_ns()
-            if asked_ns <= self._checked_ns - _LEASE_NS:  # The clock was set back.  The next opening has it judged.
+            # The wall clock was set back, so end the lease.  The replicas check the clock when the next one is opened.
+            if asked_ns <= self._checked_ns - _LEASE_NS:
                 return
             row = yield from self._check(lease)
             if not _is_open(lease, row.serial, row.state):
@@ -134,25 +147,29 @@ class Tenure:
     def heartbeat_due(self) -> float | None:
         """Return when a holder with queued updates sends its next heartbeat, or None if the protocol has none.
 
-        A check renews the lease only if nobody waits, so a nearby holder that is alone sends none.
+        Each renewal postpones the heartbeat, and renewals stop only when another client waits.  So a holder that is
+        near the replicas and has no contention sends none.
         """
         if self._context.limits.protocol < HEARTBEATS:
             return None
         return max(self._checked, self._heartbeat_sent) + HEARTBEAT_S
 
     def heartbeat(self, lease: bytes, credentials: Credentials) -> Running:
-        """Show that the updates queued under a lease are still coming.  It may be the previous mount's lease."""
+        """Send a heartbeat to show that the updates queued under a lease are still coming.
+
+        The lease may be that of the mount's previous run.
+        """
         self._heartbeat_sent = self._context.now()
         self._context.counters["heartbeats"] += 1
         call = replace(self._call(HEARTBEAT, lease), credentials=credentials, version=HEARTBEATS)
         row: LeaseRow = yield from self._update(call)
         if self.owed and (row.stage is Stage.ASKED or row.state == LeaseState.RECALLED):
-            now = self._context.now()  # Nobody has waited for longer than since the last renewal.
+            now = self._context.now()  # No client can have been waiting since before the last renewal.
             extended_s = min(now - self._checked - LEASE_S / 2, EXTENSION_MAX_S)
             self._backoff_until = max(self._backoff_until, now + extended_s / PATIENCE_SHARE)
 
     def _update(self, call: Call) -> Running:
-        """Update the lease object and return its row.  Report once for each lease if it has been overtaken."""
+        """Update the lease object and return its row.  Report once per lease if a client has stopped waiting."""
         answer = yield from update(self._context, call)
         row = unpack_lease_row(split_report(answer)[0])
         if row.is_overtaken and row.serial != self._overtaken_serial:
@@ -163,13 +180,14 @@ class Tenure:
         return row
 
     def is_asked(self) -> bool:
-        """Return whether a reader waits for the queue."""
+        """Return whether a reader is waiting for the write-back queue to be flushed."""
         return self._row.stage is Stage.ASKED
 
     def wants_step(self, is_flushed: bool) -> bool:
-        """Return whether the holder is to move its lease to the next stage.
+        """Return whether the holder should move its lease to the next stage (see ``Stage``).
 
-        While disks are full nothing is queued anyway, and soon readers may be unable to ask.
+        While disks are full it moves to write-through by itself: nothing is queued anyway, and readers may soon be
+        unable to request a flush.
         """
         if not self.lease or not writes_back(self.lease):
             return False
@@ -191,7 +209,7 @@ class Tenure:
             self.end()
 
     def _follow(self, row: LeaseRow) -> None:
-        """Go by the lease's stage, unless the answer that tells of it was overtaken."""
+        """Adopt the lease stage in ``row``, unless a newer reply has already been seen."""
         if row.steps <= self._row.steps:
             return
         self._row, now = row, self._context.now()
@@ -203,19 +221,19 @@ class Tenure:
         self.queues_from = now + 1.1 * THROUGH_S if row.stage is Stage.QUEUING else inf
 
     def _renew(self, asked: float, asked_ns: int) -> None:
-        """From when the query was sent: its answer may be older than a recall."""
+        """Extend the lease from the time at which the query was sent, since its answer may predate a recall."""
         self._checked, self._checked_ns = asked, asked_ns
 
     def _is_idle(self) -> bool:
         return self._context.now() >= self.used + IDLE_S
 
     def end(self) -> None:
-        """Rely on the lease no longer."""
+        """Stop relying on the lease, and drop all copies."""
         self.lease = b""
         self.copies.clear()
 
     def pause(self, now: float) -> None:
-        """:meth:`hold` is over; decide when the next lease may begin."""
+        """Decide when the next lease may be opened.  Called after :meth:`hold` has ended."""
         self._updates = 0
         if self.owed and self._is_idle():
             return
@@ -224,7 +242,7 @@ class Tenure:
         self._not_before, self._pause_s = now + self._pause_s, min(PAUSE_MAX_S, 2 * self._pause_s)
 
     def give_back(self) -> Running:
-        """Let others go ahead at once.  All that was gathered must be at the replicas."""
+        """Return the lease, so that other clients can proceed at once.  The write-back queue must be empty."""
         return self._update(self._call(RETURN, self.owed))
 
     def _check(self, lease: bytes) -> Running:
