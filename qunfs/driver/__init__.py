@@ -1,1 +1,10 @@
-"""The client of the protocol over the network, for programs that run trio."""
+"""Network drivers that run the protocol clients, which do no I/O themselves, under trio.
+
+Read ``base`` first.  Its ``Driver`` keeps the connections to the servers, runs the timers, and reloads cluster.toml.
+
+* ``client`` has ``QuClient`` and ``open_client``, for queries and updates.
+* ``holder`` has ``HoldingClient``, a ``QuClient`` with delegations and write-back for mounts.
+* ``registers`` has ``Registers`` and ``open_registers``, for read/write registers.
+
+The other modules are small helpers for clocks, polling, observers and resizes.
+"""

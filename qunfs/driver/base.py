@@ -1,8 +1,9 @@
-"""The driver: joins a protocol's client to the reactor and to trio, and nothing else does.
+"""The base class that connects a protocol client to the network reactor and to trio.
 
-Submitting an operation sends its first requests at once; a pump task takes in replies, lets time pass and wakes the
-tasks whose operations are complete.  A task that is alone with its operation skips all that and waits in the reactor
-itself: a pass through trio for each of the replies costs more than the replies do.
+Submitting an operation sends its first requests at once.  A background task, the *pump*, receives replies, runs timers,
+and wakes the tasks whose operations are complete.  A task that is the only one with work (it is *alone*) bypasses the
+pump and polls the reactor itself, because a pass through trio's scheduler for each reply costs more than handling the
+reply.
 """
 
 import logging
@@ -36,76 +37,76 @@ log = logging.getLogger("qunfs.client")
 
 REDIAL_FIRST_S: Final = 0.1
 REDIAL_MAX_S: Final = 1.0
-"""Operations are to go on within two seconds of a server's return."""
+"""Maximum delay between reconnection attempts, so that operations resume within 2 s of a server's return."""
 WAIT_REPORT_S: Final = 3.0
-"""How long operations may wait for servers before the log says so (and again at every tenfold)."""
+"""How long operations may wait for servers before a warning is logged.  It repeats at every tenfold wait."""
 _FOLLOW_S: Final = 0.2
-"""During a resize, a client looks so often whether it is to go to the new servers."""
+"""Interval at which a client checks, during a resize, whether to move to the new servers."""
 _CONNECT_S: Final = 2.0
-"""How long a client waits at first for servers that neither take its call nor refuse it."""
+"""How long a starting client waits for servers that neither accept nor refuse its connection."""
 _PUMP_MAX_S: Final = 0.5
-"""The reactor notices a cut, and repeats a call, only when it is polled."""
+"""Maximum sleep of the pump.  The reactor detects dead connections and retries connects only when polled."""
 _ALONE_MAX_S: Final = 0.02
-"""How long a task that is alone may keep trio waiting: more than an operation takes where servers share its cores."""
+"""How long a lone task may block trio.  It is longer than an operation takes when servers share its cores."""
 _AWAKE_S: Final = 0.0003
-"""How much of each wait for a reply without sleeping, if a processor is free: near replicas reply in that time."""
+"""How long to busy-poll for a reply before sleeping, if a CPU is free.  Nearby replicas reply within this time."""
 _ALONE_TASKS: Final = 1
-"""Runnable tasks beside one that counts as alone: with FUSE, whoever is to read the next request."""
+"""Other runnable tasks allowed while a task blocks trio.  With FUSE, one is about to read the next request."""
 
 
 class _Waiter:
-    """A task that waits for a completion."""
+    """A task that is waiting for an operation to complete."""
 
     __slots__ = ("completion", "event", "task")
 
     def __init__(self) -> None:
         self.event: trio.Event | None = None
         self.task: trio.lowlevel.Task | None = None
-        """Both only for a task that is not alone."""
+        """The waiting task.  Like ``event``, it is set only if the task sleeps in trio instead of polling."""
         self.completion: Completion | None = None
 
 
 class Machine(Protocol):
-    """A protocol's client, without I/O."""
+    """The interface of a protocol client's state machine, which does no I/O."""
 
     wall_ns: int
 
     def take_output(self) -> Output:
-        """What is to be sent and what is complete, since the last call."""
+        """Return and clear the payloads to send and the completed operations."""
 
     def cancel(self, ticket: int, now: float, /) -> None:
-        """Nobody waits for an operation any more."""
+        """Cancel an operation that no task is waiting for any longer."""
 
     def connected(self, server: int, now: float, /) -> None:
-        """A connection is up."""
+        """Handle a new connection to a server."""
 
     def disconnected(self, server: int, now: float, /) -> None:
-        """A connection is gone."""
+        """Handle the loss of the connection to a server."""
 
     def receive(self, server: int, payload: bytes, now: float, /) -> None:
-        """Take in what a server sent.  Raises MalformedMessage."""
+        """Handle a message from a server.  Raises MalformedMessage."""
 
     def tick(self, now: float, /) -> None:
-        """Let time pass."""
+        """Run the timers that are due."""
 
     def next_tick(self) -> float | None:
-        """When there is something to do next."""
+        """Return the time at which :meth:`tick` must next be called, or None."""
 
     def overdue(self, since: float, /) -> list[float]:
-        """When the operations were begun that are older than a time."""
+        """Return the start times of the unfinished operations that began at or before ``since``."""
 
 
 M = TypeVar("M", bound=Machine)
 
 
 class Driver(ABC, Generic[M]):
-    """The connections of one client to the first ``servers`` of a cluster; a subclass adds the operations."""
+    """One client's connections to the first ``servers`` servers of a cluster.  A subclass adds the operations."""
 
     _noun = "server"
-    """What the log calls those at the other end."""
+    """The word for a server in log messages."""
     _awake_s = _AWAKE_S
     follows = False
-    """This says whether operations go on at the new servers of a resize.  Otherwise :meth:`running` raises Moved."""
+    """Whether operations continue at the new servers after a resize.  If not, :meth:`running` raises Moved."""
     _tells_of_resize = True
 
     def __init__(self, cluster: Cluster, principal: Principal, client: M, servers: int) -> None:
@@ -116,39 +117,39 @@ class Driver(ABC, Generic[M]):
         self._connections: dict[int, Connection] = {}
         self._down: dict[int, str] = {}
         self._redial: dict[int, tuple[float, float]] = {}
-        """When to call a server next, and how long it waits between two calls by now."""
+        """Map from server to the time of its next connection attempt and its current retry delay."""
         self._reached: dict[int, float] = {}
-        """Since when a server has been connected."""
+        """Map from server to the time at which it was connected."""
         self._unmet: set[int] = set()
-        """Servers that have got other keys and have not been reached since."""
+        """Servers whose keys have changed and that have not been connected since."""
         self._waiters: dict[int, _Waiter] = {}
         self._bytes_closed = 0
         self._reported = WAIT_REPORT_S
         self._all_heard_of = trio.Event()
         self._sleeps_until: float | None = None
-        """None while the pump is awake."""
+        """Time until which the pump sleeps, or None while it is awake."""
         self._sleep = trio.CancelScope()
         self._turn_ends = 0.0
         self._yield_fd: int | None = None
         self._asked_last = -1
         self._has_processor = True
-        """Whether the servers on this machine leave one free."""
+        """True if this process has more CPUs than there are connected servers on this machine."""
         self._delays_sending = False
-        """Whether what is to be sent waits for what others are about to ask."""
+        """True while outgoing messages are held back, to be batched with those of tasks that were just woken."""
         self._runnable = run_queue()
         self._polls: dict[Connection | None, select.poll] = {None: self._poll_of(self._reactor.fileno())}
-        """What to sleep in until a connection has something, or (None) any has."""
+        """Map from a connection to the poll object that waits for its input.  The key None waits for any connection."""
 
     @asynccontextmanager
     async def running(self, outlasts_cancellation: bool = False, connect_s: float = _CONNECT_S) -> AsyncIterator[None]:
-        """Connected within the block, and closed after it.
+        """Keep the client connected inside an ``async with`` block, and close it afterwards.
 
-        ``outlasts_cancellation``: a block that is cancelled can still use the connections to clean up.
-        ``connect_s``: the block begins after so long, even if servers have neither answered nor refused.
+        With ``outlasts_cancellation``, a cancelled block can still use the connections to clean up.  The block starts
+        after at most ``connect_s`` seconds, even if some servers have neither accepted nor refused the connection.
         """
         pumping = trio.CancelScope(shield=outlasts_cancellation)
 
-        @trio.lowlevel.enable_ki_protection  # Ctrl-C is for the block
+        @trio.lowlevel.enable_ki_protection  # Ctrl-C must reach the caller's block, not the pump.
         async def pump() -> None:
             with pumping:
                 await self.pump()
@@ -170,16 +171,16 @@ class Driver(ABC, Generic[M]):
 
     @abstractmethod
     def _why_waiting(self, now: float, /) -> str:
-        """What overdue operations wait for."""
+        """Return a description of what the overdue operations are waiting for."""
 
     def _renewed(self, server: int, now: float) -> None:
-        """A server has other keys."""
+        """Handle a change of a server's keys."""
 
     def _moved(self, now: float) -> None:
-        """The cluster has other servers now, none of which is connected yet."""
+        """Handle a move to the new servers of a resize, none of which is connected yet."""
 
     def _malformed(self, server: int, why: str) -> None:
-        """A server has sent what no correct one sends."""
+        """Handle a malformed message from a server."""
 
     def _wire_bytes(self) -> int:
         return self._bytes_closed + sum(c.bytes_in + c.bytes_out for c in self._connections.values())
@@ -187,17 +188,17 @@ class Driver(ABC, Generic[M]):
     # ---- for services
 
     def yield_to(self, fd: int | None) -> None:
-        """Name the descriptor on which this process gets its other work, such as /dev/fuse."""
+        """Set the descriptor, such as /dev/fuse, whose input interrupts a task that blocks trio to wait for replies."""
         self._yield_fd = fd
         self._polls = {c: self._poll_of(c.fileno()) for c in self._connections.values()}
         self._polls[None] = self._poll_of(self._reactor.fileno())
 
     def fileno(self) -> int:
-        """Readable when a server has sent something."""
+        """Return a file descriptor that is readable when a server has sent something."""
         return self._reactor.fileno()
 
     def take_replies(self) -> bool:
-        """Handle what servers have sent without a pass through trio, if no task waits for them; whether it was so."""
+        """Handle pending replies without yielding to trio.  Return False, and do nothing, if a task is waiting."""
         if self._waiters:
             return False
         self._reactor.poll(0)
@@ -207,7 +208,7 @@ class Driver(ABC, Generic[M]):
         return True
 
     def waiting(self, longer_than_s: float = WAIT_REPORT_S) -> str | None:
-        """What operations have been waiting for longer than this, None when none has."""
+        """Describe the operations that have waited longer than ``longer_than_s``, and why, or return None."""
         now = time.monotonic()
         overdue = self._client.overdue(now - longer_than_s)
         if not overdue:
@@ -217,22 +218,22 @@ class Driver(ABC, Generic[M]):
 
     @property
     def cluster(self) -> Cluster:
-        """What this client goes by now."""
+        """The cluster configuration that this client currently uses."""
         return self._cluster
 
     def unreached(self) -> list[int]:
-        """The servers that there is no connection to."""
+        """Return the servers that are not connected."""
         return [s for s in self._servers if s not in self._connections]
 
     def why_unreached(self) -> dict[int, str]:
-        """By server why it was last out of reach, as far as anybody has said."""
+        """Return a map from each unconnected server to the reason for its last connection failure, where known."""
         return {server: self._down[server] for server in self.unreached() if server in self._down}
 
     def take_over(self, new: Cluster) -> None:
-        """Go on by another version of the cluster.  Raises LocalError when that cannot be; then nothing has changed.
+        """Apply a new version of the cluster configuration.  Raises LocalError, and changes nothing, if it cannot.
 
-        The connection to a server that has got other keys ends, for what it and the others issue to each other from now
-        on is not what the client holds.  It is called again until it answers by the new ones.
+        The connection to a server with new keys is closed, because the MACs that the client has cached for it are no
+        longer valid.  The client reconnects until the server answers with the new keys.
         """
         principal = new.client(self._principal.name)
         if principal.index != self._principal.index:
@@ -249,17 +250,21 @@ class Driver(ABC, Generic[M]):
             self._unmet.add(server)
             self._renewed(server, now)
         for server, (at, _) in self._redial.items():
-            if at != math.inf:  # else it is being called
+            if at != math.inf:  # Infinity means that a connection attempt is in progress.
                 self._redial[server] = (now, REDIAL_FIRST_S / 2)
         self._reactor.wake()
 
     def _call_again(self) -> None:
-        """Servers hear a caller's version of cluster.toml only when it calls, and a resize waits for all to have it."""
+        """Close all connections, so that reconnecting reports the new version of cluster.toml to the servers.
+
+        Servers see a client's version only when it connects, and a resize waits until all clients have the new one.
+        """
         for server, connection in list(self._connections.items()):
             self._down[server] = "it is being called again"
             connection.close(self._down[server])
 
     def _move(self, new: Cluster, principal: Principal) -> None:
+        """Switch to the new servers of a resize, or mark the client as left behind if it does not follow resizes."""
         if new.server_set < self._cluster.server_set:
             raise LocalError("it goes back to servers that a resize has left; restore the file")
         if not self.follows:
@@ -267,7 +272,9 @@ class Driver(ABC, Generic[M]):
             return
         tls = new.client_tls(principal.name)
         self._down = {server: self._down.get(server, "it is left") for server in self._servers}
-        for _ in range(2):  # A local call that is ended goes on by TCP, and must not be heard of after the move.
+        # Do this twice, because a cancelled local connection attempt falls back to TCP.  No event from it may arrive
+        # after the move.
+        for _ in range(2):
             self._reactor.renew(tls, new.peers, everyone=True)
             self._reactor.poll(0)
         self._after_activity()
@@ -280,17 +287,17 @@ class Driver(ABC, Generic[M]):
         log.info("client %s goes on with %d new %ss", principal.name, new.n, self._noun)
 
     def give_up(self, task: trio.lowlevel.Task) -> bool:
-        """Have a task that waits for servers get OperationGivenUp instead; whether it does wait."""
+        """Make a task that is waiting for servers raise OperationGivenUp.  Return whether it was waiting."""
         for waiter in self._waiters.values():
             if waiter.task is task and waiter.event is not None and waiter.completion is None:
                 waiter.event.set()
                 return True
         return False
 
-    # ---- what the reactor tells
+    # ---- callbacks from the reactor
 
     def on_connected(self, connection: Connection) -> None:
-        """A server has been reached."""
+        """Handle a new connection to a server."""
         server = connection.peer.index
         self._connections[server] = connection
         self._polls[connection] = self._poll_of(connection.fileno())
@@ -298,20 +305,21 @@ class Driver(ABC, Generic[M]):
         self._has_processor = sum(c.local for c in self._connections.values()) < len(os.sched_getaffinity(0))
         if self._down.pop(server, None) is not None:
             log.info("%s %d is back", self._noun, server)
-        if server in self._unmet and not connection.closed:  # as one is that it had by the old keys
+        # A connection that was made with the old keys is already closed.
+        if server in self._unmet and not connection.closed:
             self._unmet.discard(server)
             self._renewed(server, time.monotonic())
         self._client.connected(server, time.monotonic())
         self._heard_of_one()
 
     def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
-        """Replies of servers."""
+        """Pass a batch of server replies to the state machine."""
         now = time.monotonic()
         self._client.wall_ns = WALL.now()
         receive = self._client.receive
         malformed: set[int] = set()
         for connection, payload in batch:
-            if connection.peer.index in malformed:  # of nothing else that it said is anything believed
+            if connection.peer.index in malformed:  # Ignore the rest of a server's batch after a malformed message.
                 continue
             try:
                 receive(connection.peer.index, payload, now)
@@ -322,7 +330,7 @@ class Driver(ABC, Generic[M]):
                 connection.close(f"malformed message: {error}")
 
     def on_closed(self, connection: Connection, reason: str) -> None:
-        """The connection to a server is gone; call it again soon."""
+        """Handle a closed connection, and schedule a reconnect."""
         self._bytes_closed += connection.bytes_in + connection.bytes_out
         self._polls.pop(connection, None)
         server = connection.peer.index
@@ -332,7 +340,7 @@ class Driver(ABC, Generic[M]):
             self._client.disconnected(server, time.monotonic())
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
-        """A server could not be reached; call it again later."""
+        """Handle a failed connection attempt, and schedule a retry."""
         self._lost(peer.index, reason)
 
     def _lost(self, server: int, reason: str) -> None:
@@ -340,7 +348,8 @@ class Driver(ABC, Generic[M]):
             log.warning("%s %d cannot be reached: %s", self._noun, server, reason)
         self._down[server] = reason
         now = time.monotonic()
-        if now - self._reached.pop(server, now) > REDIAL_MAX_S:  # who hangs up at once gets no fresh start for it
+        # Reset the retry delay only if the connection lasted for a while.
+        if now - self._reached.pop(server, now) > REDIAL_MAX_S:
             self._redial.pop(server, None)
         _, wait = self._redial.get(server, (0.0, REDIAL_FIRST_S / 2))
         wait = min(REDIAL_MAX_S, 2 * wait)
@@ -355,7 +364,7 @@ class Driver(ABC, Generic[M]):
     # ---- the pump
 
     async def _finish(self, ticket: int, is_short: bool = True) -> Any:
-        """The result of an operation; only for a short one is trio kept waiting."""
+        """Wait for an operation and return its result.  The wait may block trio only if ``is_short`` is true."""
         if self._is_closed:
             raise OperationGivenUp("this client is closed: use it inside the block that has opened it")
         waiter = self._waiters[ticket] = _Waiter()
@@ -384,21 +393,25 @@ class Driver(ABC, Generic[M]):
         return completion.result
 
     def _wake_pump(self) -> None:
-        """Shorten the pump's sleep to what is due; when it is awake, it will look before it sleeps."""
+        """Shorten the pump's sleep to the next timer.  If the pump is awake, it checks the timers before it sleeps."""
         if self._sleeps_until is not None:
             self._wake_pump_by(self._client.next_tick())
 
     def _wake_pump_by(self, due: float | None) -> None:
         if self._sleeps_until is not None and due is not None and due < self._sleeps_until:
-            self._sleep.deadline -= self._sleeps_until - due  # a wake-up could be taken by whoever polls next
+            # Move the deadline, since a reactor wake-up could be consumed by another task that polls first.
+            self._sleep.deadline -= self._sleeps_until - due
             self._sleeps_until = due
 
     def _must_pass_by_trio(self) -> bool:
-        """For operations that wait for nothing: a loop of them must not keep the pump from renewing a lease."""
+        """Return whether a locally answered operation must take the ordinary path, which yields to trio.
+
+        A loop of such operations must not keep the pump from renewing a lease.
+        """
         return self._is_closed or time.monotonic() >= self._turn_ends
 
     async def _pass_by_trio(self) -> None:
-        """Let others run from time to time: a task can be taken for alone when others have not yet begun."""
+        """Yield to trio if the time slice is over, since a task can seem alone while others have yet to start."""
         if time.monotonic() < self._turn_ends:
             await trio.lowlevel.checkpoint_if_cancelled()
             return
@@ -410,10 +423,11 @@ class Driver(ABC, Generic[M]):
         self._turn_ends = time.monotonic() + _ALONE_MAX_S
 
     def _wait_alone(self, waiter: _Waiter) -> None:
-        """Take in replies until the operation is complete, the process has other work, or trio or the client is due.
+        """Block trio and handle replies until the operation completes, other work arrives, or a timer is due.
 
-        Servers on this machine compete for its processors, so sleep until the one that was asked last has replied.
-        Replies from other machines are parsed as they arrive, while the rest are on their way.
+        Blocking lasts for one time slice at most.  Servers on this machine compete for its CPUs, so sleep until the
+        server that was contacted last has replied.  Replies from other machines are parsed as they arrive, while the
+        rest are in transit.
         """
         until = time.monotonic() + _ALONE_MAX_S
         last = self._connections.get(self._asked_last)
@@ -432,11 +446,11 @@ class Driver(ABC, Generic[M]):
             ready = self._polls[None]
 
     def _may_stay_awake(self) -> bool:
-        """Return whether it pays to poll for replies without sleeping."""
+        """Return whether busy-polling for replies is worthwhile."""
         return self._has_processor
 
     def _poll_of(self, fd: int) -> select.poll:
-        """What a task that is alone sleeps in until a descriptor is readable, or the process gets other work."""
+        """Return a poll object that waits for input on ``fd`` or on the descriptor given to :meth:`yield_to`."""
         ready = select.poll()
         ready.register(fd, select.POLLIN)
         if self._yield_fd is not None:
@@ -444,9 +458,10 @@ class Driver(ABC, Generic[M]):
         return ready
 
     def _after_activity(self, may_delay: bool = False) -> None:
-        """Send what the client has to send and wake the tasks whose operations are complete.
+        """Send the state machine's outgoing messages, and wake the tasks whose operations are complete.
 
-        ``may_delay``: when several tasks are woken, the caller sends after they have asked their next.
+        With ``may_delay``, if several tasks are woken, the caller flushes the messages after those tasks have submitted
+        their next operations.
         """
         outgoing, completions = self._client.take_output()
         if may_delay:
@@ -465,7 +480,7 @@ class Driver(ABC, Generic[M]):
                     waiter.event.set()
 
     async def pump(self) -> None:
-        """Run the connections until cancelled."""
+        """Connect to the servers, then handle replies and timers until cancelled."""
         for server in self._servers:
             self._dial(server)
         while True:
@@ -477,10 +492,10 @@ class Driver(ABC, Generic[M]):
                 await self._send_together()
 
     async def _send_together(self) -> None:
-        """Let all tasks that have just been answered ask their next, then send: one message for less than several."""
+        """Let the woken tasks submit their next operations, then flush.  One batched send is cheaper than several."""
         try:
             await trio.lowlevel.checkpoint()
-            await trio.lowlevel.checkpoint()  # trio may have run this task before those that it has woken
+            await trio.lowlevel.checkpoint()  # Yield twice, since trio may run this task before the woken ones.
         finally:
             self._delays_sending = False
             self._reactor.flush()
@@ -508,9 +523,9 @@ class Driver(ABC, Generic[M]):
         self._report_waiting()
 
     async def watch_file(self) -> None:
-        """Reload cluster.toml whenever it changes, and follow a resize, until cancelled.  Raises Moved.
+        """Reload cluster.toml whenever it changes, and follow a resize, until cancelled.
 
-        A thread does the work, for that takes a while.
+        Reloading is slow, so it runs in a thread.  Raises Moved after a resize if the client does not follow it.
         """
         who = f"client {self._principal.name}"
         watcher = Watcher(who, log, lambda new: trio.from_thread.run_sync(self.take_over, new))
@@ -519,12 +534,16 @@ class Driver(ABC, Generic[M]):
             if watcher.is_due(self._cluster):
                 await trio.to_thread.run_sync(watcher.reload, self._cluster)
             if self._may_be_sealed_out():
-                with suppress(LocalError, OSError):  # It tries again, and the log says what operations wait for.
+                # The next iteration retries, and the log already reports what operations are waiting for.
+                with suppress(LocalError, OSError):
                     await self._look_for_new_servers()
         raise Moved
 
     def _may_be_sealed_out(self) -> bool:
-        """Once a quorum is sealed, more servers are out of reach than can be faulty."""
+        """Return whether a resize may have closed the old servers to this client.
+
+        Once a quorum of them is sealed, more servers are unreachable than can be faulty.
+        """
         cluster = self._cluster
         is_on_old_set = cluster.resize is not None and not cluster.is_new_set and not self._principal.moves
         return is_on_old_set and cluster.quorums.exceeds_faulty(mask_of(self.unreached()))
@@ -549,12 +568,12 @@ class Driver(ABC, Generic[M]):
         self._reactor.dial(Peer("server", server), entry.host, entry.port, self._cluster.local_directory(server))
 
     async def first_connections(self, timeout_s: float) -> None:
-        """Wait until every server is reached or known to be down, or the time is over."""
+        """Wait until every server is connected or known to be down, or until the timeout."""
         with trio.move_on_after(timeout_s):
             await self._all_heard_of.wait()
 
     def close(self) -> None:
-        """End all connections; tasks that still wait get OperationGivenUp."""
+        """Close all connections.  Tasks that are still waiting get OperationGivenUp."""
         self._is_closed = True
         for waiter in self._waiters.values():
             if waiter.event is not None:

@@ -1,7 +1,7 @@
-"""Waiting for what most likely comes at once: look again and again for a moment before going to sleep.
+"""Busy-poll briefly before sleeping, for input that is likely to arrive at once.
 
-Waking a sleeping processor takes longer than a replica needs for most requests, on virtual machines several times as
-long, and whoever sends to a process that is awake need not wake it.  The processor is offered to others between looks.
+Waking a sleeping CPU takes longer than a replica needs for most requests, and several times as long on virtual
+machines.  A sender also saves the cost of waking a process that is already awake.  The CPU is yielded between polls.
 """
 
 import os
@@ -10,7 +10,7 @@ import time
 
 
 def poll(ready: select.poll, timeout_s: float, awake_s: float) -> list[tuple[int, int]]:
-    """What ``ready.poll`` finds within ``timeout_s`` seconds, of which at most ``awake_s`` are spent awake."""
+    """Return the events of ``ready.poll`` within ``timeout_s`` seconds, busy-polling for the first ``awake_s``."""
     if not awake_s:
         return ready.poll(timeout_s * 1000)
     look, offer, now = ready.poll, os.sched_yield, time.monotonic

@@ -29,16 +29,19 @@ from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of
 
 REASONS_SHOWN: Final = 5
-"""Reasons for missing servers that fit into one line; ``qunfs status`` has the rest."""
+"""Maximum number of unreachable servers whose reasons are listed in one line.  ``qunfs status`` shows the rest."""
 
 _NEAR_S: Final = 0.001
-"""If queries take longer, no reply comes while the driver busy-polls for it."""
+"""Query time above which busy-polling is turned off, since no reply would arrive during it."""
 _FASTEST_KEPT_S: Final = 600.0
-"""Longer than most bursts of load; but a client may move."""
+"""How long the fastest query time is remembered.  It outlasts most load bursts, but a client may change networks."""
 
 
 class QuClient(Driver[Client]):
-    """The update core over the network; made by :func:`open_client` under trio.  Implements QueryUpdate."""
+    """A client that sends queries and updates to the replicas.  Implements QueryUpdate.
+
+    Create one with :func:`open_client` under trio.
+    """
 
     _machine: type[Client] = Client
     follows = True
@@ -56,7 +59,7 @@ class QuClient(Driver[Client]):
         """Called with the kind and duration of each operation sent to the replicas.  It costs less than an observer."""
         self._fastest_s, self._fastest_until = 0.0, 0.0
         self._greeted = [OLDEST] * cluster.n
-        """Each server has last greeted with this protocol.  The client's own file may be ahead of the servers'."""
+        """The protocol that each server announced when it last connected.  The client's cluster.toml may be newer."""
         self._use_limits()
         client.report_overtaking_to(self._log_overtaking)
 
@@ -70,13 +73,13 @@ class QuClient(Driver[Client]):
         return self._principal.index
 
     def server_count(self) -> int:
-        """Return how many servers the cluster has by now."""
+        """Return the current number of servers in the cluster."""
         return self._cluster.n
 
     async def query(self, *calls: Call) -> list[Answer]:
-        """Answers in the order of the calls.
+        """Run queries and return their answers in the order of the calls.  Waits until a quorum is available.
 
-        Raises OperationRefused, and OperationGivenUp after :meth:`give_up` or :meth:`close`; waits for a quorum.
+        Raises OperationRefused, and OperationGivenUp after :meth:`give_up` or :meth:`close`.
         """
         self._client.wall_ns = WALL.now()
         began, before = time.monotonic(), self._answered_locally()
@@ -91,24 +94,30 @@ class QuClient(Driver[Client]):
         return answers
 
     async def recheck(self, kept: Sequence[KeptAnswer]) -> tuple[list[KeptAnswer], set[int]]:
-        """Return the present answers, and the objects that need an ordinary query.  Raises like :meth:`query`."""
+        """Revalidate cached answers.  Return the current answers, and the objects that need an ordinary query.
+
+        Raises the same exceptions as :meth:`query`.
+        """
         self._client.wall_ns = WALL.now()
         present, doubtful = await self._finish(self._client.submit_recheck(kept, time.monotonic()))
         return present, doubtful
 
     async def flush_lease(self, credentials: Credentials, lease: bytes) -> bool:
-        """Wait until the replicas have what is queued under a lease.  Return whether the lease is over."""
+        """Wait until the replicas have the updates queued under a lease.  Return whether the lease is over."""
         self._client.wall_ns = WALL.now()
         return bool(await self._finish(self._client.submit_lease_flush(credentials, lease, time.monotonic())))
 
     def fastest_query_s(self) -> float:
-        """Of late, at the replicas; 0 before the first.  Slower ones show load rather than distance."""
+        """Return the duration of the fastest recent query to the replicas, or 0 before the first.
+
+        The fastest one measures distance, while slower ones reflect load.
+        """
         return self._fastest_s
 
     async def update(self, call: Call) -> bytes:
-        """The answer of an update that ran exactly once.
+        """Run an update exactly once and return its answer.  Waits until a quorum is available.
 
-        Raises OperationRefused, and OperationGivenUp after :meth:`give_up` or :meth:`close`; waits for a quorum.
+        Raises OperationRefused, and OperationGivenUp after :meth:`give_up` or :meth:`close`.
 
         A cancelled update may or may not take effect.
         """
@@ -119,7 +128,7 @@ class QuClient(Driver[Client]):
         return answer
 
     def use_view(self, view: View) -> None:
-        """Choose what queries see of other clients' queues."""
+        """Choose whether queries wait for updates in other clients' write-back queues."""
         self._client.use_view(view)
 
     def is_waiting_for_holder(self) -> bool:
@@ -127,15 +136,15 @@ class QuClient(Driver[Client]):
         return self._client.is_waiting_for_holder(time.monotonic())
 
     def removed(self, obj: int) -> None:
-        """An object is no more, so that its histories need not be kept."""
+        """Record that an object was removed, so that its histories can be evicted."""
         self._client.removed(obj)
 
     def can_update(self, obj: int) -> bool:
-        """Whether the histories are held that an update of an object must show."""
+        """Return whether the cached histories of an object allow an update without a read first."""
         return self._client.can_update(obj)
 
     async def _observed(self, kind: str, calls: Sequence[Call]) -> Any:
-        """Run an operation, and tell the observers how it went."""
+        """Run an operation, and report its outcome and duration to the observers."""
         client, began, before = self._client, time.monotonic(), self._answered_locally()
         ticket = client.submit_query(calls, began) if kind == "query" else client.submit_update(calls[0], began)
         is_local = self._answered_locally() > before
@@ -162,9 +171,10 @@ class QuClient(Driver[Client]):
     async def server_status(
         self, server: int, timeout_s: float = 2.0, chore: Chore = Chore.NONE
     ) -> dict[str, Any] | None:
-        """What a server says of itself, None when it does not answer in time.
+        """Return a server's own status report, or None if it does not reply in time.
 
-        ``clock_ahead_s`` is how far its clock is ahead of this client's.  It is asked for a ``chore`` first.
+        ``clock_ahead_s`` in the result is how far its clock is ahead of this client's.  ``chore`` is a maintenance task
+        to request of the server first.
         """
         asked = WALL.now()
         reply = await self.ask(server, StatusQuery(chore), timeout_s)
@@ -176,37 +186,40 @@ class QuClient(Driver[Client]):
         return {**reply.values, "clock_ahead_s": (wall_ns - (asked + WALL.now()) / 2) / 1e9}
 
     async def ask(self, server: int, question: Question, timeout_s: float) -> Reply | None:
-        """What a server, which may lie, replies to a question; None when it does not in time."""
+        """Send a request to one server and return its reply, which may be a lie, or None after the timeout."""
         with trio.move_on_after(timeout_s), suppress(Moved):
             reply: Reply = await self._finish(self._client.submit_question(server, question, time.monotonic()))
             return reply
         return None
 
     def statistics(self) -> dict[str, int]:
-        """Counters since the start: operations, round trips, repairs and so on."""
+        """Return the counters since the client started: operations, round trips, repairs and so on."""
         return {**self._client.counters, **self._client.rpc.counters, "wire_bytes": self._wire_bytes()}
 
     def findings(self) -> list[Finding]:
-        """What speaks against servers, by server."""
+        """Return the evidence of misbehaviour that this client has collected against each server."""
         return self._client.findings()
 
     def reconciled(self, server: int) -> None:
-        """A server went by another cluster.toml than others: that explains what they held against each other's MACs."""
+        """Forget the MAC disputes that involve a server, because it had a different cluster.toml than the others."""
         self._client.reconciled(server)
 
     def take_over(self, new: Cluster) -> None:
-        """Go on by another version of the cluster, its times included.  Raises LocalError; then nothing has changed."""
+        """Apply a new cluster configuration, including its time settings.
+
+        Raises LocalError, and changes nothing, if it cannot.
+        """
         super().take_over(new)
         self._use_limits()
 
     def on_connected(self, connection: Connection) -> None:
-        """A server has been reached."""
+        """Handle a new connection to a server, and record the protocol that it announces."""
         self._greeted[connection.peer.index] = connection.protocol
         self._use_limits()
         super().on_connected(connection)
 
     def _use_limits(self) -> None:
-        """Send in the latest protocol that a quorum admits, so that machines may get the file in any order."""
+        """Use the latest protocol that a quorum accepts, so that machines may get a new cluster.toml in any order."""
         limits, protocol = self._cluster.limits, PROTOCOL
         while protocol > OLDEST and not self._cluster.quorums.contains_quorum(
             mask_of([server for server, greeted in enumerate(self._greeted) if greeted >= protocol])
@@ -237,7 +250,10 @@ class QuClient(Driver[Client]):
 
 
 def no_quorum(quorums: QuorumSystem, missing: Mapping[int, str]) -> str | None:
-    """Why operations wait, from what is wrong with which servers; None when the others have a quorum."""
+    """Describe why there is no quorum, or return None if there is one.
+
+    ``missing`` maps each server that does not answer to the reason.
+    """
     answering = mask_of([s for s in range(quorums.n) if s not in missing])
     lacking = quorums.lacking(answering)
     if not lacking:
@@ -262,10 +278,12 @@ async def open_client(
     view: View = View.PRESENT,
     follows: bool = True,
 ) -> AsyncIterator[QuClient]:
-    """A client of the cluster under one of its client names (None: the first); it caches ``objects_kept`` objects.
+    """Connect to a cluster as client ``name`` (None for the first), and yield the ``QuClient``.
 
-    Raises LocalError for a name that the cluster does not have or keys that are missing.  A client that ``follows``
-    goes on at the new servers of a resize.  For any other the block then raises LocalError.
+    It caches the histories of ``objects_kept`` objects.  With ``follows`` it continues at the new servers after a
+    resize; otherwise the block then raises LocalError.
+
+    Raises LocalError if the cluster has no such client or its keys are missing.
     """
     client = QuClient(cluster, name, registry, objects_kept)
     client.follows = follows

@@ -1,4 +1,4 @@
-"""The client of a mount over the network: a QuClient that can hold delegations."""
+"""A mount's network client: a QuClient with delegations and write-back."""
 
 import logging
 import os
@@ -18,22 +18,29 @@ from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Credenti
 log = logging.getLogger("qunfs.client")
 
 HISTORIES_KEPT: Final = 16_384
-"""For mounts and NFS servers, which run for months: other clients' removals fill any cache in time."""
+"""History cache size for mounts and NFS servers.
+
+They run for months, so objects that other clients have removed would eventually fill a cache of any size.
+"""
 _LOOK_S: Final = 0.01
 
 
 class HoldingClient(QuClient):
-    """Use it as ``async with client.running(outlasts_cancellation=True)``, so that it can still resign."""
+    """A QuClient that can hold delegations.
+
+    Use it as ``async with client.running(outlasts_cancellation=True)``, so that :meth:`resign` works after a
+    cancellation.
+    """
 
     _machine = Holder
 
     @cached_property
     def holder(self) -> Holder:
-        """The state machine."""
+        """The protocol state machine, as a ``Holder``."""
         return cast(Holder, self._client)
 
     def delegate(self, mode: Mode, tag: bytes, backlog: Backlog) -> None:
-        """Begin to use delegations, and to send what an earlier mount has left in the backlog."""
+        """Enable delegations, and start sending any updates that an earlier mount left in the backlog."""
         self.holder.delegate(mode, tag, backlog, os.urandom(SESSION_BYTES), lambda line: log.error("%s", line))
         self.holder.tenure.on_overtaken = lambda: log.warning(
             "another client has stopped waiting for this mount and may have missed its queued changes; "
@@ -42,18 +49,18 @@ class HoldingClient(QuClient):
         self._wake_pump()
 
     def wake(self) -> None:
-        """A chain may have become due."""
+        """Reschedule the background task, because a queued batch of updates may have become due."""
         self._wake_pump()
 
     async def query(self, *calls: Call) -> list[Answer]:
-        """What the copies answer needs no ticket and no waiting."""
+        """Run queries, and answer them from the local copies without waiting where possible."""
         holder = self.holder
         holder.wall_ns = WALL.now()
         answers = None if self.observers or self._must_pass_by_trio() else holder.answer_here(calls, time.monotonic())
         return await super().query(*calls) if answers is None else answers
 
     async def update(self, call: Call) -> bytes:
-        """Nor does what is gathered."""
+        """Run an update, and queue it for write-back without waiting where possible."""
         holder, now = self.holder, time.monotonic()
         holder.wall_ns = WALL.now()
         answer = None if self.observers or self._must_pass_by_trio() else holder.gather_here(call, now)
@@ -68,22 +75,22 @@ class HoldingClient(QuClient):
         return answer
 
     def look_again(self) -> None:
-        """Return the lease if it is no longer needed."""
+        """Run the holder's pending work, which returns an ended lease that is no longer needed."""
         if not self._is_closed:
             self._after_activity()
             self._wake_pump()
 
     def stays_delegated(self, obj: int, seconds: float) -> bool:
-        """Whether no other client can change an object for so long, unless this one returns its lease."""
+        """Return whether no other client can change an object for ``seconds``, unless this one returns its lease."""
         tenure = self.holder.tenure
         return tenure.copies.has(obj) and tenure.is_valid(time.monotonic() + seconds, WALL.now() + int(seconds * 1e9))
 
     def is_queued(self, obj: int) -> bool:
-        """Whether an update of an object waits for write-back."""
+        """Return whether an object has an update in the write-back queue."""
         return obj in self.holder.backlog.last_of
 
     def lacks(self, directory: int, name: bytes, credentials: Credentials) -> bool:
-        """Whether a LOOKUP is known to find nothing."""
+        """Return whether the local copy of a directory shows that a LOOKUP of ``name`` would find nothing."""
         holder = self.holder
         holder.wall_ns = WALL.now()
         return not self.observers and holder.lacks(directory, name, credentials, time.monotonic())
@@ -97,13 +104,16 @@ class HoldingClient(QuClient):
         return holder.attributes_here(obj, credentials, 0, time.monotonic())
 
     def contents_here(self, obj: int, credentials: Credentials) -> tuple[bytes, bytes] | None:
-        """A file's attribute row and root, if they are known and may be read."""
+        """Return a file's attribute row and root hash from its local copy, or None if the copy cannot answer."""
         holder = self.holder
         holder.wall_ns = WALL.now()
         return None if self.observers else holder.contents_here(obj, credentials, time.monotonic())
 
     def gather_commit(self, call: Call, blocks: dict[bytes, bytes], appended: bytes) -> bytes | None:
-        """Its answer, unless it cannot be gathered.  It is not due before the caller has stored its blocks."""
+        """Queue a commit for write-back and return its answer, or None if it cannot be queued.
+
+        The commit is not sent until the caller has stored its blocks.
+        """
         holder, began = self.holder, time.monotonic()
         holder.wall_ns = WALL.now()
         answer = holder.gather_here(call, began, blocks, appended)
@@ -112,35 +122,38 @@ class HoldingClient(QuClient):
         return answer
 
     def hurry(self) -> None:
-        """Begin to send what was gathered: an update is coming that will wait for it."""
+        """Start sending the write-back queue now, because an upcoming update will have to wait for it."""
         self._client.wall_ns = WALL.now()
         self.holder.submit_flush(time.monotonic())
         self._after_activity()
         self._wake_pump()
 
     def _wait_alone(self, waiter: Any) -> None:
-        """Not while the backlog may wait for the block servers, whose replies come by trio."""
+        """Block trio to wait for replies, unless queued commits wait for block servers, whose replies need trio."""
         if not any(entry.is_held for entry in self.holder.backlog.entries):
             super()._wait_alone(waiter)
 
     async def flush(self, until: int | None = None) -> None:
-        """Wait until the replicas have all that was gathered, or so many entries.  Raises what keeps it away."""
+        """Wait until the replicas have all queued updates, or those up to entry number ``until``.
+
+        Raises the error that blocks the queue, if there is one.
+        """
         self._client.wall_ns = WALL.now()
         await self._finish(self.holder.submit_flush(time.monotonic(), until))
 
     async def ahead(self, call: Call) -> Any:
-        """What :meth:`update` or :meth:`query` returns, without waiting for what was gathered."""
+        """Run an update or query without waiting for the write-back queue, and return its result."""
         self._client.wall_ns = WALL.now()
         return await self._finish(self.holder.submit_ahead(call, time.monotonic()))
 
     async def update_ahead(self, call: Call) -> bytes:
-        """Send an update that may overtake the queue."""
+        """Run an update that may overtake the write-back queue, and return its answer."""
         answer: bytes = await (self.ahead(call) if self.holder.backlog.entries else self.update(call))
         return answer
 
     async def resign(self) -> None:
-        """Flush, and give the lease back."""
+        """Flush the write-back queue, and return the lease."""
         self.holder.resign(time.monotonic())
         await self.flush()
-        while self.holder.tenure.owed:  # noqa: ASYNC110 - once in a mount's life
+        while self.holder.tenure.owed:  # noqa: ASYNC110 - polling is fine, as this runs once per mount
             await trio.sleep(_LOOK_S)

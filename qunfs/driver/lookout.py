@@ -1,4 +1,4 @@
-"""A client that has lost its servers during a resize finds out here whether the new ones are open."""
+"""Check whether the new servers of a resize accept clients yet, for a client that has lost the old ones."""
 
 import time
 from contextlib import closing
@@ -16,7 +16,10 @@ _ANSWER_S: Final = 2.0
 
 
 class Lookout:
-    """A lookout calls the new replicas, one at a time until one admits the client.  Handshakes are costly."""
+    """A probe that connects to the new replicas of a resize to see whether they admit this client.
+
+    Handshakes are costly, so each check tries one replica, and the others only if that one admits the client.
+    """
 
     def __init__(self, new: Cluster, name: str) -> None:
         self.cluster, self._name = new, name
@@ -26,7 +29,7 @@ class Lookout:
         self._admitting: list[int] = []
 
     def is_open(self) -> bool:
-        """Return whether more servers admit the client than can lie.  This blocks, and raises LocalError."""
+        """Return whether more servers admit the client than can lie.  Blocks, and may raise LocalError."""
         self._admitting = []
         with closing(Reactor(self, self.cluster.client_tls(self._name), self.cluster.peers)) as reactor:
             self._call(reactor, {next(self._turns)})
@@ -50,10 +53,10 @@ class Lookout:
         self._awaited.discard(connection.peer.index)
 
     def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
-        """The greeting says all that matters."""
+        """Ignore messages, since a completed handshake is all that matters."""
 
     def on_closed(self, connection: Connection, reason: str) -> None:
-        """A server that has admitted the client once is open."""
+        """Ignore the close, since the server has already admitted the client."""
 
-    def on_dial_failed(self, peer: Peer, reason: str) -> None:  # noqa: ARG002 - the reactor gives it
+    def on_dial_failed(self, peer: Peer, reason: str) -> None:  # noqa: ARG002 - part of the reactor's interface
         self._awaited.discard(peer.index)

@@ -1,4 +1,4 @@
-"""A nursery for work in the background of a block."""
+"""A trio nursery for background tasks that last as long as an ``async with`` block."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -8,7 +8,10 @@ import trio
 
 @asynccontextmanager
 async def background() -> AsyncIterator[trio.Nursery]:
-    """Cancel the tasks when the block ends.  An error of the block itself comes as it is, and not in a group."""
+    """Open a nursery whose tasks are cancelled when the block ends.
+
+    An exception from the block itself is raised as it is, and not wrapped in an exception group.
+    """
     failure = None
     async with trio.open_nursery() as nursery:
         try:

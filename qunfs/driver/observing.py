@@ -1,4 +1,4 @@
-"""What a client tells those who watch its operations: metrics and traces."""
+"""Callbacks that observe a client's completed operations, for metrics and traces."""
 
 import logging
 from collections.abc import Callable, Sequence
@@ -8,22 +8,22 @@ from qunfs.protocol.model.operation import Answer, Call
 
 
 class Observed(NamedTuple):
-    """A query or update that has ended."""
+    """A completed query or update, with its outcome and duration."""
 
     kind: str
     calls: Sequence[Call]
     outcome: list[Answer] | bytes | BaseException
     seconds: float
     is_local: bool
-    """Answered under a delegation, without waiting for replicas."""
+    """True if the operation was answered under a delegation, without waiting for the replicas."""
 
 
 Observer = Callable[[Observed], None]
-"""Called in the task that asked for the operation."""
+"""A callback for completed operations.  It runs in the task that submitted the operation."""
 
 
 def tell(observers: Sequence[Observer], operation: Observed) -> None:
-    """A bug in an observer must not fail an operation that has taken effect."""
+    """Call each observer, and log its exceptions, since a bug there must not fail an operation that took effect."""
     for observer in observers:
         try:
             observer(operation)

@@ -18,12 +18,15 @@ from qunfs.registers.variants import Variant, u_dissemination
 __all__ = ["OperationRefused", "Registers", "Unsettled", "open_registers"]
 
 FLUSH_S: Final = 5.0
-"""How long writes are still delivered by default: time enough to call a server again that was restarted."""
+"""Default time to wait for pending writes to be delivered.  It is enough to reconnect to a restarted server."""
 _FLUSH_LOOK_S: Final = 0.001
 
 
 class Registers(Driver[RegisterClient]):
-    """The registers of one variant; made by :func:`open_registers`.  Any number of tasks may use it at once."""
+    """A client for the registers of one protocol variant.  Any number of tasks may use it concurrently.
+
+    Create one with :func:`open_registers`.
+    """
 
     def __init__(self, cluster: Cluster, variant: Variant, name: str | None = None, buffers: int | None = None) -> None:
         if variant.n > cluster.n:
@@ -39,19 +42,21 @@ class Registers(Driver[RegisterClient]):
         )
 
     async def read(self, name: str | bytes) -> bytes | None:
-        """A register's value; None when it was never written.  Waits while too few servers answer.
+        """Return a register's value, or None if it was never written.  Waits while too few servers answer.
 
-        Raises Unsettled when no value can be believed, OperationRefused, and LocalError for an impossible name.
+        Raises Unsettled if the replies support no value, OperationRefused, and LocalError for an invalid name.
         """
         value: bytes | None = await self._finish(self._open().submit_read(_bytes_of(name), time.monotonic()))
         return value
 
     async def write(self, name: str | bytes, value: bytes) -> None:
-        """Set a register.  Waits while too few servers answer.
+        """Set a register's value.  Waits while too few servers answer.
 
-        With a U- variant a quorum has stored it when this returns.  With the others it is on its way: this client sees
-        it at once, and all do after :meth:`flush`.  Raises OperationRefused, and LocalError for a name or value that is
-        too long.  A write that was cancelled or refused may still take effect.
+        With a U- variant, a quorum has stored the value when this returns.  With the other variants it may still be in
+        transit: this client sees it at once, and all clients do after :meth:`flush`.
+
+        Raises OperationRefused, and LocalError for a name or value that is too long.  A write that was cancelled or
+        refused may still take effect.
         """
         if not isinstance(value, bytes):
             raise TypeError(f"a register holds bytes, not {type(value).__name__}")
@@ -60,20 +65,20 @@ class Registers(Driver[RegisterClient]):
         await self._finish(self._open().submit_write(_bytes_of(name), value, time.monotonic()))
 
     async def flush(self, timeout_s: float = FLUSH_S) -> list[int]:
-        """Wait until all servers have the writes that are on their way; those that lack some when the time is over."""
+        """Wait until all servers have the pending writes.  Return the servers that still lack some at the timeout."""
         channels = self._client.channels
         last = channels.last
         with trio.move_on_after(timeout_s):
-            while channels.lacking(last):  # noqa: ASYNC110 - spares each acknowledgement a look for waiters
+            while channels.lacking(last):  # noqa: ASYNC110 - polling keeps acknowledgements cheap
                 await trio.sleep(_FLUSH_LOOK_S)
         return channels.lacking(last)
 
     def statistics(self) -> dict[str, int]:
-        """Counters since the start: operations, round trips, requests, bytes."""
+        """Return the counters since the client started: operations, round trips, requests and bytes."""
         return {**self._client.counters, "wire_bytes": self._wire_bytes()}
 
     def take_over(self, new: Cluster) -> None:
-        """Go on by another version of the cluster, and by its keys."""
+        """Apply a new version of the cluster configuration, including its signing keys."""
         super().take_over(new)
         self.signatures.take_over(new)
 
@@ -105,11 +110,13 @@ def _bytes_of(name: str | bytes) -> bytes:
 async def open_registers(
     cluster: Cluster, variant: Variant | None = None, client: str | None = None, buffers: int | None = None
 ) -> AsyncIterator[Registers]:
-    """The registers on a cluster's first ``variant.n`` servers; by default U-dissemination with the cluster's t as f.
+    """Connect to the registers on a cluster's first ``variant.n`` servers, and yield a ``Registers``.
 
-    ``client`` is one of the cluster's client names (None: the first), and ``buffers`` the paper's β.  However the block
-    ends, writes that are on their way get :data:`FLUSH_S` more.  Raises LocalError when the cluster is too small, or
-    lacks that client or its keys.
+    The default variant is U-dissemination with the cluster's t as f.  ``client`` is one of the cluster's client names
+    (None for the first), and ``buffers`` is the paper's β.  However the block ends, pending writes get up to
+    :data:`FLUSH_S` more seconds to be delivered.
+
+    Raises LocalError if the cluster is too small, or lacks that client or its keys.
     """
     registers = Registers(cluster, variant or u_dissemination(cluster.t), client, buffers)
     try:
@@ -124,4 +131,5 @@ async def open_registers(
     except BaseExceptionGroup as group:
         if len(group.exceptions) > 1:
             raise
-        raise group.exceptions[0] from group.exceptions[0].__cause__  # the caller has opened no nursery
+        # Unwrap it, as the caller opened no nursery and expects no group.
+        raise group.exceptions[0] from group.exceptions[0].__cause__

@@ -1,4 +1,4 @@
-"""How many of trio's tasks could run now: what somebody who keeps trio waiting must ask before each time."""
+"""Cheap access to the number of runnable trio tasks, which a task must check each time before it blocks trio."""
 
 from collections.abc import Sized
 from contextvars import ContextVar
@@ -14,14 +14,17 @@ The run queue does not show tasks that trio has already taken for its current ba
 
 
 class _Counted:
-    """By trio's statistics, which count everything else too: a dozen calls for one number."""
+    """A fallback that gets the run queue's length from trio's statistics, which cost about a dozen calls."""
 
     def __len__(self) -> int:
         return trio.lowlevel.current_statistics().tasks_runnable
 
 
 def run_queue() -> Sized:
-    """What has the length of the run queue of the present trio run; the queue itself where this trio has it there."""
+    """Return an object whose ``len()`` is the number of runnable tasks in the current trio run.
+
+    It is trio's private run queue if this version of trio has one, and a slower fallback otherwise.
+    """
     try:
         from trio._core._run import GLOBAL_RUN_CONTEXT
 

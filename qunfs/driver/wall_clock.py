@@ -1,35 +1,35 @@
-"""The wall clock that a client stamps all its changes with, so that what it does later never looks older."""
+"""The wall clock that timestamps a client's changes, so that a later change never looks older than an earlier one."""
 
 import time
 from typing import Final
 
 _CLOCK_REALTIME_COARSE: Final = 5
-"""The clock that the kernel takes its "now" in a request from, clock_gettime(2); some ms behind the exact one."""
+"""The clock that the kernel uses for "now" in a request; see clock_gettime(2).  It lags the exact one by some ms."""
 _TICK_NS: Final = 10_000_000
-"""The longest tick that Linux has: a time further ahead is another client's, or this clock has been set back."""
+"""The longest Linux clock tick.  A time further ahead is from another client, or this clock was set back."""
 _STEPS_MAX_NS: Final = 100_000
-"""Within one tick, each change of an object makes its time a nanosecond later."""
+"""Maximum lead that ``catch_up`` follows.  Within a tick, each change of an object adds a nanosecond to its time."""
 
 
 class WallClock:
-    """As the kernel's ticks show it: what is made and then touched must not look older for it."""
+    """A wall clock with the kernel's coarse ticks, so that touching a new file never makes it look older."""
 
     def __init__(self) -> None:
         self._last = 0
-        """The latest time that has been given out ahead of the clock."""
+        """The latest time that was handed out, or caught up with, ahead of the kernel's clock."""
 
     def now(self) -> int:
-        """Nanoseconds since 1970; many calls within a tick give the same."""
+        """Return the nanoseconds since 1970.  Calls within one tick may return the same value."""
         now = time.clock_gettime_ns(_CLOCK_REALTIME_COARSE)
         return self._last if now < self._last <= now + _TICK_NS else now
 
     def catch_up(self, moment: int) -> None:
-        """Never again return less than a time that the replicas have set just ahead of this clock."""
+        """Advance the clock to ``moment``, a time that the replicas have set, if that is only slightly ahead."""
         if 0 < moment - self.now() < _STEPS_MAX_NS:
             self._last = moment
 
     def after(self, moment: int) -> int:
-        """The same, and later than something that has happened before."""
+        """Return the current time, advanced if necessary to be later than ``moment``."""
         now = self.now()
         if now > moment:
             return now
@@ -38,4 +38,4 @@ class WallClock:
 
 
 WALL: Final = WallClock()
-"""That of this process."""
+"""The wall clock shared by this process."""
