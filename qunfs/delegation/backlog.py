@@ -44,7 +44,7 @@ class Journal(Protocol):
         """Replace all records with ``records``."""
 
 
-class _Sending(NamedTuple):
+class _ChainInFlight(NamedTuple):
     """The chain that is being sent, and so may have taken effect.
 
     If ``home`` or ``since`` is 0, it is taken from the first member.  Journal formats 1 and 2 have no ``home``.
@@ -127,7 +127,7 @@ class Backlog:
         """Total size in bytes of the queued blocks."""
         self.last_of: Final[dict[int, int]] = {}
         """Map from object to the number of its last entry that is still queued."""
-        self._sending: _Sending | None = None
+        self._sending: _ChainInFlight | None = None
         self._sequence = 0
         self._written = 0
         self._is_outdated = True
@@ -140,7 +140,7 @@ class Backlog:
         if fields[0] == _UPDATE or fields[0] == _COMMIT:
             self._enter(_entry_of(fields))
         elif fields[0] == _SENDING:
-            self._sending = _Sending(*fields[1:])
+            self._sending = _ChainInFlight(*fields[1:])
         elif fields[0] == _FOLDED:
             self._replace_last(_entry_of(msgpack.unpackb(fields[1])))
         elif fields[0] == _REPEATED:
@@ -155,7 +155,7 @@ class Backlog:
         if not self._record(_record_of(entry)):
             return False
         last, member = self.last_unsent(), entry.sent
-        if last is None or not (_travel_together(last.member, member, n) and self._tail.add(member, entry.fresh)):
+        if last is None or not (_can_share_chain(last.member, member, n) and self._tail.add(member, entry.fresh)):
             self._tail, entry.load = Group(), 1
             self._tail.add(member, entry.fresh)
         self._enter(entry)
@@ -218,17 +218,19 @@ class Backlog:
             if (
                 entry.is_barred
                 or entry.is_held
-                or not (_travel_together(first, entry.member, n) and group.add(entry.sent, entry.fresh))
+                or not (_can_share_chain(first, entry.member, n) and group.add(entry.sent, entry.fresh))
             ):
                 break
         self._sequence += 1
-        sending = _Sending(session, self._sequence, len(group.members), home_of_chains(first.lease, first.home, n))
+        sending = _ChainInFlight(
+            session, self._sequence, len(group.members), home_of_chains(first.lease, first.home, n)
+        )
         if not self._record(pack((_SENDING, *sending))) and not self._do_without_journal():
             return None
         self._sending = sending
         return _call_of(group, sending, True)
 
-    def _same_chain(self, sending: _Sending) -> Call:
+    def _same_chain(self, sending: _ChainInFlight) -> Call:
         group = Group()
         for place in range(sending.length):
             group.add(self.entries[place].sent, self.entries[place].fresh)
@@ -302,7 +304,7 @@ class Backlog:
         return not self._is_outdated
 
 
-def _call_of(group: Group, sending: _Sending, is_first_try: bool) -> Call:
+def _call_of(group: Group, sending: _ChainInFlight, is_first_try: bool) -> Call:
     call = group.call(CHAIN, sending.session, sending.sequence)
     objects = (*call.objects, (sending.home, LEASE_TYPE)) if sending.home else call.objects
     home, since = sending.home or call.home, sending.since or call.since
@@ -333,7 +335,7 @@ def _record_of(entry: Entry) -> bytes:
     return pack((_UPDATE, entry.member.wire, list(entry.fresh), entry.mtime))
 
 
-def _travel_together(first: Operation, other: Operation, n: int) -> bool:
+def _can_share_chain(first: Operation, other: Operation, n: int) -> bool:
     """Return whether two updates can share a chain: they have the same credentials and preferred quorum.
 
     Replicas refuse a whole chain for one user's credentials, and would have to fetch another quorum's objects.

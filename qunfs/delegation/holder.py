@@ -80,7 +80,7 @@ class Holder(StandIn):
         self._sent: dict[int, _Request] = {}
         self._own: dict[int, Callable[[Completion], None]] = {}
         """Map from ticket to completion callback, for operations that the holder started itself."""
-        self._holding = self._stepping = self._beating = self._returning = 0
+        self._lease_ticket = self._step_ticket = self._heartbeat_ticket = self._return_ticket = 0
         """Tickets of the running lease renewal loop, stage change, heartbeat and lease return, or 0."""
         self._updates_of: dict[int, int] = {}
         self._made: deque[int] = deque(maxlen=_MADE_MAX)
@@ -128,10 +128,10 @@ class Holder(StandIn):
         """Stop using delegations: send the queued updates, return the lease, and open no other."""
         self._mode = Mode.NONE
         self.tenure.end()
-        if self._holding:
-            del self._own[self._holding]
-            super().cancel(self._holding, now)
-            self._holding = 0
+        if self._lease_ticket:
+            del self._own[self._lease_ticket]
+            super().cancel(self._lease_ticket, now)
+            self._lease_ticket = 0
 
     def afterwards(self, obj: int, action: Callable[[], None]) -> None:
         """Call ``action`` once the replicas have all queued updates of an object, or never if they refuse one."""
@@ -174,7 +174,7 @@ class Holder(StandIn):
 
     def overdue(self, since: float) -> list[float]:
         began = super().overdue(since)
-        holding = self._works.get(self._holding)
+        holding = self._works.get(self._lease_ticket)
         if holding is not None and holding.began <= since:
             began.remove(holding.began)
         return began + [request.began for request in self._held_back if request.began <= since]
@@ -283,7 +283,7 @@ class Holder(StandIn):
                     copies.drop(obj)
         if self._mode is not Mode.NONE and call.method != TAKE:
             self._note_made(call, answer)
-            self._ask_for_more(call)
+            self._request_delegations(call)
         return Completion(completion.ticket, answer, None)
 
     def _count_busy(self, call: Call, change: int) -> None:
@@ -308,12 +308,12 @@ class Holder(StandIn):
 
     # ---- operations that the holder starts itself
 
-    def _ask_for_more(self, call: Call) -> None:
+    def _request_delegations(self, call: Call) -> None:
         """Count a completed update, then open a lease or request the delegation of an object that is changed often."""
         self.tenure.written_through += 1
-        if not self._holding and self.tenure.wants_lease(self._now, self._mode is Mode.ASYNC):
-            self._holding = self._submit(self.tenure.hold(call.credentials, self._mode is Mode.ASYNC), self._now)
-            self._own[self._holding] = self._lease_ended
+        if not self._lease_ticket and self.tenure.wants_lease(self._now, self._mode is Mode.ASYNC):
+            self._lease_ticket = self._submit(self.tenure.hold(call.credentials, self._mode is Mode.ASYNC), self._now)
+            self._own[self._lease_ticket] = self._lease_ended
         if not self.tenure.lease or self.tenure.copies.has(call.home):
             return
         if len(self._updates_of) > _COUNTED_MAX:
@@ -339,7 +339,7 @@ class Holder(StandIn):
         self._own[self._write_through(take)] = lambda _: None
 
     def _lease_ended(self, _completion: Completion) -> None:
-        self._holding = 0
+        self._lease_ticket = 0
         self._updates_of.clear()
         self.tenure.end()
         self.tenure.pause(self._now)
@@ -355,35 +355,37 @@ class Holder(StandIn):
         due = self._heartbeat_due()
         if due is not None and due <= self._now:
             first = self.backlog.entries[0].member
-            self._beating = self._submit(self.tenure.heartbeat(first.lease, first.credentials), self._now, at_once=True)
-            self._own[self._beating] = self._heartbeat_ended
-        if not self._stepping and self.tenure.wants_step(not self.backlog.entries):
-            self._stepping = self._submit(self.tenure.step(), self._now, at_once=True)
-            self._own[self._stepping] = self._stepped
-        if self.tenure.owed and not self._returning and self._may_give_back():
-            self._returning = self._submit(self.tenure.give_back(), self._now, at_once=True)
-            self._own[self._returning] = self._given_back
+            self._heartbeat_ticket = self._submit(
+                self.tenure.heartbeat(first.lease, first.credentials), self._now, at_once=True
+            )
+            self._own[self._heartbeat_ticket] = self._heartbeat_ended
+        if not self._step_ticket and self.tenure.wants_step(not self.backlog.entries):
+            self._step_ticket = self._submit(self.tenure.step(), self._now, at_once=True)
+            self._own[self._step_ticket] = self._stepped
+        if self.tenure.owed and not self._return_ticket and self._may_give_back():
+            self._return_ticket = self._submit(self.tenure.give_back(), self._now, at_once=True)
+            self._own[self._return_ticket] = self._given_back
 
     def _heartbeat_due(self) -> float | None:
         """Return when to send the next heartbeat, or None.
 
         None is sent while the queue is stuck, since other clients should not wait for an operator to unblock it.
         """
-        if self._beating or not self.backlog.entries or self.sender.obstacle is not None:
+        if self._heartbeat_ticket or not self.backlog.entries or self.sender.obstacle is not None:
             return None
         return self.tenure.heartbeat_due()
 
     def _heartbeat_ended(self, _completion: Completion) -> None:
-        self._beating = 0
+        self._heartbeat_ticket = 0
 
     def _stepped(self, _completion: Completion) -> None:
-        self._stepping = 0
+        self._step_ticket = 0
 
     def _may_give_back(self) -> bool:
         return not self.tenure.lease and not self.is_lease_needed() and not self.backlog.entries
 
     def _given_back(self, _completion: Completion) -> None:
-        self._returning, self.tenure.owed = 0, b""
+        self._return_ticket, self.tenure.owed = 0, b""
 
     def _send_chain(self) -> None:
         chain, began = self.sender.next_chain(self._now), self._now

@@ -176,8 +176,8 @@ class StandIn(Client):
     def _may_gather(self, call: Call) -> bool:
         if not self.tenure.may_queue(self._now) or (self._mode is not Mode.ASYNC and call.home not in self.deferred):
             return False
-        has_room = not self.is_full() and not self._context.shortage.prevents_growth(self.rpc.here)
-        return has_room and not call.everyone and self._knows(call)
+        has_space = not self.is_full() and not self._context.shortage.prevents_growth(self.rpc.here)
+        return has_space and not call.everyone and self._knows(call)
 
     def is_full(self) -> bool:
         """Return whether the backlog can take no more updates until a chain completes."""

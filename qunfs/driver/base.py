@@ -40,7 +40,7 @@ REDIAL_MAX_S: Final = 1.0
 """Maximum delay between reconnection attempts, so that operations resume within 2 s of a server's return."""
 WAIT_REPORT_S: Final = 3.0
 """How long operations may wait for servers before a warning is logged.  It repeats at every tenfold wait."""
-_FOLLOW_S: Final = 0.2
+_RESIZE_POLL_S: Final = 0.2
 """Interval at which a client checks, during a resize, whether to move to the new servers."""
 _CONNECT_S: Final = 2.0
 """How long a starting client waits for servers that neither accept nor refuse its connection."""
@@ -120,16 +120,16 @@ class Driver(ABC, Generic[M]):
         """Map from server to the time of its next connection attempt and its current retry delay."""
         self._reached: dict[int, float] = {}
         """Map from server to the time at which it was connected."""
-        self._unmet: set[int] = set()
+        self._rekeyed: set[int] = set()
         """Servers whose keys have changed and that have not been connected since."""
         self._waiters: dict[int, _Waiter] = {}
         self._bytes_closed = 0
         self._reported = WAIT_REPORT_S
-        self._all_heard_of = trio.Event()
+        self._all_tried = trio.Event()
         self._sleeps_until: float | None = None
         """Time until which the pump sleeps, or None while it is awake."""
         self._sleep = trio.CancelScope()
-        self._turn_ends = 0.0
+        self._slice_ends = 0.0
         self._yield_fd: int | None = None
         self._asked_last = -1
         self._has_processor = True
@@ -244,17 +244,17 @@ class Driver(ABC, Generic[M]):
         renewed, now = renewed_servers(self._cluster, new), time.monotonic()
         self._reactor.renew(new.client_tls(principal.name), new.peers)
         if self._tells_of_resize and new.resize is not None and self._cluster.resize is None:
-            self._call_again()
+            self._reconnect_all()
         self._cluster, self._principal = new, principal
         for server in renewed:
-            self._unmet.add(server)
+            self._rekeyed.add(server)
             self._renewed(server, now)
         for server, (at, _) in self._redial.items():
             if at != math.inf:  # Infinity means that a connection attempt is in progress.
                 self._redial[server] = (now, REDIAL_FIRST_S / 2)
         self._reactor.wake()
 
-    def _call_again(self) -> None:
+    def _reconnect_all(self) -> None:
         """Close all connections, so that reconnecting reports the new version of cluster.toml to the servers.
 
         Servers see a client's version only when it connects, and a resize waits until all clients have the new one.
@@ -279,7 +279,7 @@ class Driver(ABC, Generic[M]):
             self._reactor.poll(0)
         self._after_activity()
         self._cluster, self._principal, self._servers = new, principal, range(new.n)
-        self._down, self._reached, self._unmet = {}, {}, set()
+        self._down, self._reached, self._rekeyed = {}, {}, set()
         self._redial = dict.fromkeys(self._servers, (0.0, REDIAL_FIRST_S / 2))
         self._moved(time.monotonic())
         self._after_activity()
@@ -306,11 +306,11 @@ class Driver(ABC, Generic[M]):
         if self._down.pop(server, None) is not None:
             log.info("%s %d is back", self._noun, server)
         # A connection that was made with the old keys is already closed.
-        if server in self._unmet and not connection.closed:
-            self._unmet.discard(server)
+        if server in self._rekeyed and not connection.closed:
+            self._rekeyed.discard(server)
             self._renewed(server, time.monotonic())
         self._client.connected(server, time.monotonic())
-        self._heard_of_one()
+        self._check_all_tried()
 
     def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
         """Pass a batch of server replies to the state machine."""
@@ -355,11 +355,11 @@ class Driver(ABC, Generic[M]):
         wait = min(REDIAL_MAX_S, 2 * wait)
         self._redial[server] = (now + wait, wait)
         self._wake_pump_by(now + wait)
-        self._heard_of_one()
+        self._check_all_tried()
 
-    def _heard_of_one(self) -> None:
+    def _check_all_tried(self) -> None:
         if len(self._connections.keys() | self._down.keys()) == len(self._servers):
-            self._all_heard_of.set()
+            self._all_tried.set()
 
     # ---- the pump
 
@@ -378,7 +378,7 @@ class Driver(ABC, Generic[M]):
                 waiter.event, waiter.task = trio.Event(), trio.lowlevel.current_task()
                 await waiter.event.wait()
             else:
-                await self._pass_by_trio()
+                await self._yield_to_trio()
         finally:
             del self._waiters[ticket]
             if waiter.completion is None and not self._is_closed:
@@ -408,11 +408,11 @@ class Driver(ABC, Generic[M]):
 
         A loop of such operations must not keep the pump from renewing a lease.
         """
-        return self._is_closed or time.monotonic() >= self._turn_ends
+        return self._is_closed or time.monotonic() >= self._slice_ends
 
-    async def _pass_by_trio(self) -> None:
+    async def _yield_to_trio(self) -> None:
         """Yield to trio if the time slice is over, since a task can seem alone while others have yet to start."""
-        if time.monotonic() < self._turn_ends:
+        if time.monotonic() < self._slice_ends:
             await trio.lowlevel.checkpoint_if_cancelled()
             return
         await trio.lowlevel.checkpoint()
@@ -420,7 +420,7 @@ class Driver(ABC, Generic[M]):
 
     def note_checkpoint(self) -> None:
         """Record that other tasks have had a chance to run, so that operations need not yield to them for a while."""
-        self._turn_ends = time.monotonic() + _ALONE_MAX_S
+        self._slice_ends = time.monotonic() + _ALONE_MAX_S
 
     def _wait_alone(self, waiter: _Waiter) -> None:
         """Block trio and handle replies until the operation completes, other work arrives, or a timer is due.
@@ -530,7 +530,7 @@ class Driver(ABC, Generic[M]):
         who = f"client {self._principal.name}"
         watcher = Watcher(who, log, lambda new: trio.from_thread.run_sync(self.take_over, new))
         while not self._is_left_behind:
-            await trio.sleep(LOOK_S if self._cluster.resize is None else _FOLLOW_S)
+            await trio.sleep(LOOK_S if self._cluster.resize is None else _RESIZE_POLL_S)
             if watcher.is_due(self._cluster):
                 await trio.to_thread.run_sync(watcher.reload, self._cluster)
             if self._may_be_sealed_out():
@@ -570,7 +570,7 @@ class Driver(ABC, Generic[M]):
     async def first_connections(self, timeout_s: float) -> None:
         """Wait until every server is connected or known to be down, or until the timeout."""
         with trio.move_on_after(timeout_s):
-            await self._all_heard_of.wait()
+            await self._all_tried.wait()
 
     def close(self) -> None:
         """Close all connections.  Tasks that are still waiting get OperationGivenUp."""

@@ -22,7 +22,7 @@ HISTORIES_KEPT: Final = 16_384
 
 They run for months, so objects that other clients have removed would eventually fill a cache of any size.
 """
-_LOOK_S: Final = 0.01
+_POLL_S: Final = 0.01
 
 
 class HoldingClient(QuClient):
@@ -156,4 +156,4 @@ class HoldingClient(QuClient):
         self.holder.resign(time.monotonic())
         await self.flush()
         while self.holder.tenure.owed:  # noqa: ASYNC110 - polling is fine, as this runs once per mount
-            await trio.sleep(_LOOK_S)
+            await trio.sleep(_POLL_S)

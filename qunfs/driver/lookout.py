@@ -24,7 +24,7 @@ class Lookout:
     def __init__(self, new: Cluster, name: str) -> None:
         self.cluster, self._name = new, name
         first = randbelow(new.n)
-        self._turns = cycle([*range(first, new.n), *range(first)])
+        self._server_cycle = cycle([*range(first, new.n), *range(first)])
         self._awaited: set[int] = set()
         self._admitting: list[int] = []
 
@@ -32,15 +32,15 @@ class Lookout:
         """Return whether more servers admit the client than can lie.  Blocks, and may raise LocalError."""
         self._admitting = []
         with closing(Reactor(self, self.cluster.client_tls(self._name), self.cluster.peers)) as reactor:
-            self._call(reactor, {next(self._turns)})
+            self._connect(reactor, {next(self._server_cycle)})
             if self._admitting and not self._is_proven():
-                self._call(reactor, set(range(self.cluster.n)).difference(self._admitting))
+                self._connect(reactor, set(range(self.cluster.n)).difference(self._admitting))
         return self._is_proven()
 
     def _is_proven(self) -> bool:
         return self.cluster.quorums.exceeds_malevolent(mask_of(self._admitting))
 
-    def _call(self, reactor: Reactor, servers: set[int]) -> None:
+    def _connect(self, reactor: Reactor, servers: set[int]) -> None:
         self._awaited, until = set(servers), time.monotonic() + _ANSWER_S
         for server in servers:
             address = self.cluster.servers[server]

@@ -19,7 +19,7 @@ __all__ = ["OperationRefused", "Registers", "Unsettled", "open_registers"]
 
 FLUSH_S: Final = 5.0
 """Default time to wait for pending writes to be delivered.  It is enough to reconnect to a restarted server."""
-_FLUSH_LOOK_S: Final = 0.001
+_FLUSH_POLL_S: Final = 0.001
 
 
 class Registers(Driver[RegisterClient]):
@@ -70,7 +70,7 @@ class Registers(Driver[RegisterClient]):
         last = channels.last
         with trio.move_on_after(timeout_s):
             while channels.lacking(last):  # noqa: ASYNC110 - polling keeps acknowledgements cheap
-                await trio.sleep(_FLUSH_LOOK_S)
+                await trio.sleep(_FLUSH_POLL_S)
         return channels.lacking(last)
 
     def statistics(self) -> dict[str, int]:

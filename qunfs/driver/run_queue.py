@@ -13,7 +13,7 @@ The run queue does not show tasks that trio has already taken for its current ba
 """
 
 
-class _Counted:
+class _RunQueueFromStatistics:
     """A fallback that gets the run queue's length from trio's statistics, which cost about a dozen calls."""
 
     def __len__(self) -> int:
@@ -30,5 +30,5 @@ def run_queue() -> Sized:
 
         queue: object = GLOBAL_RUN_CONTEXT.runner.runq
     except (ImportError, AttributeError):
-        return _Counted()
-    return queue if isinstance(queue, Sized) else _Counted()
+        return _RunQueueFromStatistics()
+    return queue if isinstance(queue, Sized) else _RunQueueFromStatistics()

@@ -141,7 +141,7 @@ _REPLIES: Final[dict[type[Any], type[Any]]] = {
 }
 
 
-class _Ask(Phase):
+class _SingleServerPhase(Phase):
     """A phase that sends one request to one server and ends with its reply, which is not verified."""
 
     __slots__ = ("_question", "_wanted")
@@ -168,4 +168,4 @@ class _Ask(Phase):
 
 def ask(server: int, question: Question) -> Running:
     """Send a request to one server and return its reply, which may be a lie.  There is no timeout."""
-    return (yield _Ask(server, question))
+    return (yield _SingleServerPhase(server, question))

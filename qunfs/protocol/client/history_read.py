@@ -69,11 +69,11 @@ class Reading(Phase):
             if told.likes & bit and told.changes == changes and told.chosen == chosen:
                 break
         else:
-            told = self._tell(server, chosen)
+            told = self._group_for(server, chosen)
         told.servers |= bit
         return told.payload or self._packed(told)
 
-    def _tell(self, server: int, chosen: bool) -> Told:
+    def _group_for(self, server: int, chosen: bool) -> Told:
         """Find or create the group whose message matches the histories that are now cached for ``server``."""
         claims = tuple([to_claim(held, server, self._want_auth) for held in self._held])
         for told in self._told:

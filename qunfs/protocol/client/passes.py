@@ -20,7 +20,7 @@ FLUSHES_SHARE: Final = 0.5
 """Fraction of the time allowed for waiting on flushes.  It is higher, as even correct holders are asked often."""
 EXTENSION_MAX_S: Final = 60.0
 """Maximum time by which one client's heartbeats may extend the waits for its leases in a burst."""
-_FOR_GOOD: Final = -1
+_PERMANENT: Final = -1
 
 
 class View(Enum):
@@ -71,7 +71,7 @@ class ReadPasses:
 
     def grant_for_good(self, lease: bytes) -> None:
         """Grant a pass that never expires, so that no query waits for this lease again."""
-        self._keep(lease, _FOR_GOOD, inf, inf)
+        self._keep(lease, _PERMANENT, inf, inf)
 
     def _keep(self, lease: bytes, steps: int, until: float, until_ns: float) -> None:
         obj = object_of(lease)

@@ -28,7 +28,7 @@ def require_answers(items: list[Item]) -> None:
     for item in items:
         code = Code.OK if item.result is None else item.result.code
         if code is not Code.OK and code is not Code.FAILED:
-            text = f"replicas refused the query: {_why(code, item.operation)}"
+            text = f"replicas refused the query: {_describe_refusal(code, item.operation)}"
             raise WrongType(text) if code is Code.WRONG_TYPE else OperationRefused(text)
 
 
@@ -47,7 +47,7 @@ def fetch_all(context: ClientContext, items: list[Item]) -> Running:
         yield from fetch_all(context, [item for item in items if item.result is None])
 
 
-def _why(code: Code, operation: Operation) -> str:
+def _describe_refusal(code: Code, operation: Operation) -> str:
     """Describe a refusal code.  Replicas use the same code for a bad argument and for forbidden credentials."""
     if code is not Code.BAD_ARGUMENT:
         return code.name.lower().replace("_", " ")

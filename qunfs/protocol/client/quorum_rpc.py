@@ -37,7 +37,7 @@ SETTLE_MIN_S: Final = 0.01
 
 The wait is half the time that the quorum took, if that is longer.
 """
-_HASTY_MAX: Final = 7
+_WAIT_DOUBLINGS_MAX: Final = 7
 """Maximum number of doublings of SETTLE_MIN_S, which takes it just past PROBE_MAX_S."""
 SLOW_FOR_S: Final = 2.0
 """How long a server is contacted last after it misses a probe deadline or is too often much slower than others."""
@@ -205,7 +205,7 @@ class QuorumRpc:
         self._round_trip = _FIRST_ROUND_TRIP_S
         self._ended_without: set[int] = set()
         """Servers that had not replied when a phase reached its final verdict."""
-        self._hasty = 0
+        self._wait_doublings = 0
         """Number of doublings of the wait before a final verdict.  Replies that arrive too late raise it."""
         self.outgoing: list[tuple[int, bytes]] = []
         self.finished: list[tuple[Phase, Any]] = []
@@ -366,7 +366,7 @@ class QuorumRpc:
 
         The wait grows when replies arrive too late, as those of distant servers do.
         """
-        return min(PROBE_MAX_S, SETTLE_MIN_S * (1 << self._hasty))
+        return min(PROBE_MAX_S, SETTLE_MIN_S * (1 << self._wait_doublings))
 
     def _final(self, phase: Phase, now: float) -> bool:
         """Return whether every reachable server was contacted, and has replied or is too slow to wait for."""
@@ -375,7 +375,7 @@ class QuorumRpc:
                 return False
             if phase.replied >> server & 1:
                 continue
-            if self._slow.get(server, 0.0) <= now or (self._hasty and server not in self._silent):
+            if self._slow.get(server, 0.0) <= now or (self._wait_doublings and server not in self._silent):
                 return False
         return True
 
@@ -394,8 +394,8 @@ class QuorumRpc:
             outcome = phase.judge(True)
             if outcome is not None:
                 self._ended_without.update(server for server in phase.asked if not phase.replied >> server & 1)
-        elif outcome is not None and self._hasty and phase.replies <= phase.sufficient:
-            self._hasty -= 1
+        elif outcome is not None and self._wait_doublings and phase.replies <= phase.sufficient:
+            self._wait_doublings -= 1
         if outcome is not None:
             del self._phases[phase.number]
             self.finished.append((phase, outcome))
@@ -431,23 +431,23 @@ class QuorumRpc:
         Raises MalformedMessage; the driver then closes the connection.
         """
         if self._silent and server in self._silent:
-            self._speaks_again(server, now)
+            self._end_silence(server, now)
         phase = self._phases.get(number_untrusted(payload))
         asked_at = None if phase is None else phase.asked.get(server)
         if phase is None or asked_at is None:
             reply_head_untrusted(payload)
             if server in self._ended_without:
                 self._ended_without.discard(server)
-                self._hasty = min(_HASTY_MAX, self._hasty + 1)
+                self._wait_doublings = min(_WAIT_DOUBLINGS_MAX, self._wait_doublings + 1)
             return
         replies = phase.replies
         phase.take_untrusted(server, payload, self._quorums.n)
         if phase.replies > replies and not phase.is_for_one:
-            self._note_time(phase, server, now - asked_at, now)
+            self._record_reply_time(phase, server, now - asked_at, now)
         if phase.replies >= phase.sufficient or phase.replies >= len(phase.asked):
             self._judge(phase, now)
 
-    def _speaks_again(self, server: int, now: float) -> None:
+    def _end_silence(self, server: int, now: float) -> None:
         """Handle a message from a server that was silent.  After a short pause it regains its usual rank at once."""
         self._forgive_common_silence(now)
         self._silent.discard(server)
@@ -468,7 +468,7 @@ class QuorumRpc:
         for server in self._silent:
             self._missed[server] += together_s
 
-    def _note_time(self, phase: Phase, server: int, taken: float, now: float) -> None:
+    def _record_reply_time(self, phase: Phase, server: int, taken: float, now: float) -> None:
         """Update the estimated round-trip time, or mark the server as slow.
 
         The typical time is that of reply number q - b, which b lying servers cannot delay.

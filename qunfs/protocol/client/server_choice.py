@@ -17,7 +17,7 @@ from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
-_PATIENCE: Final = 6
+_ATTEMPTS_PER_EXPLANATION: Final = 6
 """Attempts per explanation.  Enough for a barrier, a copy and a method, each with one failure."""
 _LATE_US: Final = DEFAULT_LIMITS.time_ahead_max - DEFAULT_LIMITS.client_time_window_ns // 1000
 """Lead over this clock beyond which a timestamp is *late*: a correct server with a slow clock may refuse it."""
@@ -73,7 +73,7 @@ class Trust:
         """Like ``_reporters``, but cleared when no explanation fits.  One server of each such pair is lying."""
         self._refusing = 0
         """Bitmap of the servers that refused a request without a reason that their replies or histories support."""
-        self._late_ones = self._late_before = 0
+        self._silent_last = self._silent_ever = 0
         """Bitmaps of the servers that did not reply to the last request, and to any request.
 
         They are faulty, or busy fetching a version.
@@ -82,7 +82,7 @@ class Trust:
         """Bitmaps of the agreeing servers in the recent rounds in which at least one correct server agreed."""
         self._unexplained = 0
         """Number of consecutive times that servers were silent which every explanation needs."""
-        self._learnt = False
+        self._has_new_facts = False
         """True if there are new observations since the explanations were computed."""
         self._explanations: list[tuple[int, ...]] = [()]
         """Sets of servers that may be the faulty ones, the most plausible first."""
@@ -176,7 +176,7 @@ class Trust:
         disputed = self._disputes.get(issuer, 0)
         if not disputed >> reporter & 1:
             self._disputes[issuer] = disputed | 1 << reporter
-            self._learnt = True
+            self._has_new_facts = True
         self.complained(issuer, reporter)
         self.suspect(issuer)
 
@@ -202,26 +202,26 @@ class Trust:
 
         A complaint about a MAC or a later record in the server's history would be a valid reason.
         """
-        if servers & ~self._refusing or late & ~self._late_before:
-            self._learnt = True
+        if servers & ~self._refusing or late & ~self._silent_ever:
+            self._has_new_facts = True
         self._refusing |= servers
-        self._late_ones = late
-        self._late_before |= late
+        self._silent_last = late
+        self._silent_ever |= late
 
     def agreed(self, servers: int) -> None:
         """Record that ``servers`` agreed to a request.  Under contention this is a better signal than refusals are."""
         if self._quorums.exceeds_malevolent(servers):
             self._agreed = [*self._agreed[1 - _ROUNDS_WEIGHED :], servers]
-            self._learnt = True
+            self._has_new_facts = True
 
     def met_rival(self) -> None:
         """Forget the recent refusals and failed attempts, because contention with another client may explain them."""
-        self._refusing = self._late_ones = self._late_before = self._futile = 0
-        self._learnt = True
+        self._refusing = self._silent_last = self._silent_ever = self._futile = 0
+        self._has_new_facts = True
 
     def withheld(self, servers: int) -> None:
         """Record as a refusal that ``servers`` sent histories without the MACs that were requested."""
-        self._learnt |= servers & ~self._refusing != 0
+        self._has_new_facts |= servers & ~self._refusing != 0
         self._refusing |= servers
 
     def missed(self, servers: int) -> None:
@@ -234,7 +234,7 @@ class Trust:
         self._unexplained = 0 if is_explained else self._unexplained + 1
         if self._unexplained >= _UNEXPLAINED_MAX:
             self._drop_doubts()
-            self._explain_anew()
+            self._reset_explanations()
 
     def denied(self, server: int) -> None:
         """Record that a server claimed to accept a record that its histories do not contain."""
@@ -277,10 +277,10 @@ class Trust:
         another client contends.  Any other explanation that fails reveals a new fact about a liar: a dispute over MACs
         that involves it, or that it refuses regardless.  There are few such facts (docs/internals/protocol.md).
         """
-        if self._learnt:
-            self._learnt = False
+        if self._has_new_facts:
+            self._has_new_facts = False
             self._go_by(self._explain())
-        if self._futile and self._futile % (_PATIENCE * self._tried()) == 0:
+        if self._futile and self._futile % (_ATTEMPTS_PER_EXPLANATION * self._tried()) == 0:
             self._drop_doubts()
         if not self._futile:
             self._attempts.clear()
@@ -288,7 +288,7 @@ class Trust:
         self._attempts[self._doubted] = self._attempts.get(self._doubted, 0) + in_vain
         self._futile += in_vain
         self._preferences.clear()
-        self._late.failed(_PATIENCE, self.met_late, self._wall_ns())
+        self._late.failed(_ATTEMPTS_PER_EXPLANATION, self.met_late, self._wall_ns())
         self.met_late = False
 
     def _next_explanation(self) -> tuple[int, ...]:
@@ -296,7 +296,7 @@ class Trust:
 
         Attempts are counted per explanation and not per rank, because lying servers can change the ranking.
         """
-        return min(self._explanations, key=lambda servers: self._attempts.get(servers, 0) // _PATIENCE)
+        return min(self._explanations, key=lambda servers: self._attempts.get(servers, 0) // _ATTEMPTS_PER_EXPLANATION)
 
     def _tried(self) -> int:
         return min(_EXPLANATIONS_TRIED, len(self._explanations))
@@ -319,12 +319,12 @@ class Trust:
         """
         self._reporters.clear()
         self._disputes.clear()
-        self._late_before = self._unexplained = 0
+        self._silent_ever = self._unexplained = 0
         self._refusing, self._futile, self._explanations = 0, 0, [()]
 
     def _presumed_refusing(self) -> list[int]:
         """Return guesses at the servers that will not accept requests, as bitmaps, the most pessimistic first."""
-        return [self._refusing | self._late_before, self._refusing | self._late_ones, self._refusing, 0]
+        return [self._refusing | self._silent_ever, self._refusing | self._silent_last, self._refusing, 0]
 
     def _trusted_without(self, servers: int) -> Iterator[int]:
         """Yield the bitmaps that could be the set of correct servers, assuming that ``servers`` are all faulty."""
@@ -346,7 +346,7 @@ class Trust:
             found = sorted({tuple(servers_of(everyone & ~each)) for each in trusted}, key=self._plausibility)
             if found:
                 self._refusing &= refusing  # If no explanation covers all refusals, another client caused some.
-                self._late_before &= refusing
+                self._silent_ever &= refusing
                 return found
         self._disputes.clear()  # Either more servers are faulty than tolerated, or keys have changed.
         return [()]
@@ -422,7 +422,7 @@ class Trust:
                 known[issuer] &= ~(1 << server)
                 if not known[issuer]:
                     del known[issuer]
-        self._explain_anew()
+        self._reset_explanations()
 
     def reconciled(self, server: int) -> None:
         """Forget the MAC disputes that involve a server, because they came from a temporary mismatch of keys."""
@@ -440,10 +440,10 @@ class Trust:
             if not self._disputes[issuer]:
                 del self._disputes[issuer]
         self._refusing &= ~(1 << server)
-        self._explain_anew()
+        self._reset_explanations()
 
-    def _explain_anew(self) -> None:
-        self._learnt, self._futile, self._explanations, self._doubted = True, 0, [()], ()
+    def _reset_explanations(self) -> None:
+        self._has_new_facts, self._futile, self._explanations, self._doubted = True, 0, [()], ()
         self._preferences.clear()
 
     def _plausibility(self, servers: tuple[int, ...]) -> tuple[int, int, tuple[int, ...]]:

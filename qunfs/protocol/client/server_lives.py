@@ -14,7 +14,7 @@ from typing import Final
 from qunfs.protocol.model.messages import LivesReply
 from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
 
-_GIVE_UP_S: Final = 1.0
+_ADOPT_AFTER_S: Final = 1.0
 """How long a quorum must report other incarnations before the client adopts them.  Reports take time to spread."""
 
 
@@ -64,19 +64,21 @@ class Renewals:
 
     def give_up(self, now: float) -> bool:
         """Adopt a quorum's incarnations if they have differed from the known ones for a while.  Return True if so."""
-        tellers: dict[tuple[int, ...], int] = {}
+        reporters: dict[tuple[int, ...], int] = {}
         for server, told in self._told.items():
-            tellers[told] = tellers.get(told, 0) | 1 << server
-        others = next((told for told, mask in tellers.items() if self._quorums.contains_quorum(mask)), self._known)
+            reporters[told] = reporters.get(told, 0) | 1 << server
+        others = next((told for told, mask in reporters.items() if self._quorums.contains_quorum(mask)), self._known)
         if others != self._others:
             self._others, self._since = others, now
-        return others != self._known and now >= self._since + _GIVE_UP_S and self._go_by(others)
+        return others != self._known and now >= self._since + _ADOPT_AFTER_S and self._go_by(others)
 
     def _credible(self, server: int) -> int:
         """Return the latest incarnation of a server that more servers report, or exceed, than can lie."""
         told = self._told
-        teller = completing(self._quorums.exceeds_malevolent, sorted(told, key=lambda s: told[s][server], reverse=True))
-        return 0 if teller is None else told[teller][server]
+        reporter = completing(
+            self._quorums.exceeds_malevolent, sorted(told, key=lambda s: told[s][server], reverse=True)
+        )
+        return 0 if reporter is None else told[reporter][server]
 
     def _judge(self) -> None:
         self.apart = mask_of([server for server, said in self._told.items() if said != self._known])

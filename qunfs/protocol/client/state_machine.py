@@ -38,7 +38,7 @@ BUFFERS: Final = 4096
 """Size of a client's pool of request buffers.  Even at n=26 it is enough for a FUSE mount's operations."""
 
 
-class _Work:
+class _RunningOperation:
     """An operation in progress."""
 
     __slots__ = (
@@ -69,8 +69,8 @@ class _Work:
         """The call, if this is an update that a caller has submitted."""
         self.has_asked = False
         """True once the operation has started a round trip."""
-        self.members: list[_Work] = []
-        self.group: _Work | None = None
+        self.members: list[_RunningOperation] = []
+        self.group: _RunningOperation | None = None
 
 
 class Completion:
@@ -130,12 +130,12 @@ class Client:
         """The servers that have been connected at least once."""
         self._renewals = Renewals(quorums)
         self._next_ticket = 1
-        self._works: dict[int, _Work] = {}
-        self._by_phase: dict[Phase, _Work] = {}
-        self._queues: dict[int, list[_Work]] = {}
+        self._works: dict[int, _RunningOperation] = {}
+        self._by_phase: dict[Phase, _RunningOperation] = {}
+        self._queues: dict[int, list[_RunningOperation]] = {}
         self._buffers = buffers
-        self._for_buffers: deque[_Work] = deque()
-        self._ready: deque[_Work] = deque()
+        self._for_buffers: deque[_RunningOperation] = deque()
+        self._ready: deque[_RunningOperation] = deque()
         self._admitted: set[Credentials] = set()
         """Credentials for which the replicas have run an update since they last refused an operation."""
         self.completions: list[Completion] = []
@@ -275,22 +275,22 @@ class Client:
         """Handle a message from a server.  Raises MalformedMessage; the driver then closes the connection."""
         self._now = now
         if payload and payload[0] == _LIVES:
-            self._hear_of_lives(server, payload, now)
+            self._handle_incarnations(server, payload, now)
         elif not self._renewals.apart >> server & 1 or self.rpc.is_for_one(payload):
             self.rpc.receive(server, payload, now)
         if self.rpc.finished:
             self._settle()
 
-    def _hear_of_lives(self, server: int, payload: bytes, now: float) -> None:
+    def _handle_incarnations(self, server: int, payload: bytes, now: float) -> None:
         _, lives = parse_reply_untrusted(payload)
         if not isinstance(lives, LivesReply) or len(lives.numbers) != self._quorums.n:
             raise MalformedMessage("not the lives of all servers")
         self._context.shortage.told(server, lives.is_short)
         if self._renewals.told(server, lives):
-            self._go_by_other_lives(now)
+            self._reset_for_new_incarnations(now)
         self._listen(now)
 
-    def _go_by_other_lives(self, now: float) -> None:
+    def _reset_for_new_incarnations(self, now: float) -> None:
         """Discard all cached histories and replies, because the known incarnations have changed."""
         self.counters["renewals"] += 1
         while self._renewals.begun:
@@ -311,7 +311,7 @@ class Client:
         """Run the timers that are due: probes, resends and the ends of pauses."""
         self._now = now
         if self._renewals.apart and self._renewals.give_up(now):
-            self._go_by_other_lives(now)
+            self._reset_for_new_incarnations(now)
             self._listen(now)
         self.rpc.tick(now)
         while self.rpc.silent_again:
@@ -354,7 +354,7 @@ class Client:
         for.
         """
         self._now = now
-        work = _Work(ticket or self._new_ticket(), run, now)
+        work = _RunningOperation(ticket or self._new_ticket(), run, now)
         work.call = call
         self._works[work.ticket] = work
         self.counters["operations"] += 1
@@ -371,7 +371,7 @@ class Client:
         """Return whether enough buffers are free to start an operation, which needs one for each server."""
         return self._buffers >= self._quorums.n
 
-    def _begin(self, work: _Work) -> None:
+    def _begin(self, work: _RunningOperation) -> None:
         self._buffers -= self._quorums.n
         work.waits_for_buffers = False
         self._advance(work, None)
@@ -395,7 +395,7 @@ class Client:
             else:
                 return
 
-    def _advance(self, work: _Work, value: Any, thrown: Moved | None = None) -> None:
+    def _advance(self, work: _RunningOperation, value: Any, thrown: Moved | None = None) -> None:
         """Run an operation's generator until it has to wait or is complete."""
         while True:
             try:
@@ -422,7 +422,7 @@ class Client:
                 self._by_phase[step] = work
                 return
 
-    def _complete(self, work: _Work, completion: Completion) -> None:
+    def _complete(self, work: _RunningOperation, completion: Completion) -> None:
         if isinstance(completion.error, OperationRefused) or len(self._admitted) > _ADMITTED_KEPT:
             self._admitted.clear()
         elif work.call is not None and completion.error is None:
@@ -433,7 +433,7 @@ class Client:
             self.completions.append(completion)
         self._end(work)
 
-    def _end(self, work: _Work) -> None:
+    def _end(self, work: _RunningOperation) -> None:
         del self._works[work.ticket]
         if work.phase is not None:
             self._by_phase.pop(work.phase, None)
@@ -446,14 +446,14 @@ class Client:
 
     # ---- groups
 
-    def _start_with_followers(self, first: _Work) -> None:
+    def _start_with_followers(self, first: _RunningOperation) -> None:
         """Resume an operation that is now first in its queues, batched with any updates behind it that can join it."""
         call = first.call
         if call is None or len(self._queues[call.home]) == 1:
             self._advance(first, None)
             return
         group = Group()
-        members: list[_Work] = []
+        members: list[_RunningOperation] = []
         for work in self._queues[call.home]:
             if not (self._is_next(work, members) and self._joins(work, call.home, group)):
                 break
@@ -461,7 +461,7 @@ class Client:
         if len(members) <= 1:
             self._advance(first, None)
             return
-        together = _Work(self._new_ticket(), update_together(self._context, group), self._now)
+        together = _RunningOperation(self._new_ticket(), update_together(self._context, group), self._now)
         together.members, together.queued = members, tuple(group.types)
         self._works[together.ticket] = together
         for member in members:
@@ -472,7 +472,7 @@ class Client:
             self._queues[obj].insert(0, together)
         self._begin(together)
 
-    def _is_next(self, work: _Work, members: list[_Work]) -> bool:
+    def _is_next(self, work: _RunningOperation, members: list[_RunningOperation]) -> bool:
         """Return whether an operation is first, or directly behind one of ``members``, in each of its queues."""
         for obj in work.queued:
             queue = self._queues[obj]
@@ -481,7 +481,7 @@ class Client:
                 return False
         return True
 
-    def _joins(self, work: _Work, home: int, group: Group) -> bool:
+    def _joins(self, work: _RunningOperation, home: int, group: Group) -> bool:
         """Add an operation to the group if it is an update that can be batched, and return whether it was added."""
         call = work.call
         if call is None or work.has_asked or call.home != home or call.everyone or call.sequence or call.members:
@@ -499,7 +499,7 @@ class Client:
         """
         return call.credentials in self._admitted
 
-    def _complete_members(self, group: _Work, completion: Completion) -> None:
+    def _complete_members(self, group: _RunningOperation, completion: Completion) -> None:
         for place, member in enumerate(group.members):
             if member.ticket in self._works:
                 result = completion.result[place] if completion.error is None else completion.error
@@ -511,7 +511,7 @@ class Client:
 
     # ---- queues
 
-    def _enter_queues(self, work: _Work, objects: tuple[int, ...]) -> bool:
+    def _enter_queues(self, work: _RunningOperation, objects: tuple[int, ...]) -> bool:
         """Join the queues of all the objects at once, which prevents deadlock.  Return whether it is first in all."""
         for obj in objects:
             queue = self._queues.get(obj)
@@ -522,13 +522,13 @@ class Client:
         work.queued += objects
         return self._is_first(work)
 
-    def _is_first(self, work: _Work) -> bool:
+    def _is_first(self, work: _RunningOperation) -> bool:
         for obj in work.queued:  # noqa: SIM110 - faster than all() with a generator
             if self._queues[obj][0] is not work:
                 return False
         return True
 
-    def _leave_queues(self, work: _Work, only: int = 0) -> None:
+    def _leave_queues(self, work: _RunningOperation, only: int = 0) -> None:
         if not work.queued or (only and only not in work.queued):
             return
         left = [only] if only else list(work.queued)

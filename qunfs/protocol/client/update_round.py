@@ -171,15 +171,15 @@ class UpdateRound(Phase):
             usable = [history for history, vector in reply.histories if history is not None and vector]
             if len(usable) == len(self.candidate.objects):
                 servers |= mask
-        return servers & (self.later | self.unknown) & (self._saying(Status.FAIL) | self.agreed & ~self.outvoted())
+        return servers & (self.later | self.unknown) & (self._with_status(Status.FAIL) | self.agreed & ~self.outvoted())
 
     def outvoted(self) -> int:
         """Return the bitmap of the minority that replied ANSWERED where a correct server accepted, or the reverse."""
-        answered = self._saying(Status.ANSWERED)
+        answered = self._with_status(Status.ANSWERED)
         few = [side for side in (answered, self.agreed & ~answered) if not self._quorums.exceeds_malevolent(side)]
         return few[0] if len(few) == 1 else 0
 
-    def _saying(self, status: Status) -> int:
+    def _with_status(self, status: Status) -> int:
         return sum([servers for reply, servers in self.update_replies() if reply.status is status])
 
     def taken_back(self) -> int:
@@ -254,7 +254,7 @@ class UpdateRound(Phase):
         return [(m.reply, m.servers) for m in self.alike if isinstance(m.reply, UpdateReply)]
 
 
-class _Request(UpdateRound):
+class _RequestRound(UpdateRound):
     """A round that sends a METHOD, BARRIER or COPY.  Each server gets the same body plus the MACs that it can check."""
 
     __slots__ = ("_body", "_head", "_request", "_vectors")
@@ -306,7 +306,7 @@ Sending = Generator[Step, Any, tuple[Outcome, UpdateRound]]
 
 def send(context: ClientContext, prepared: Prepared, home: int, everyone: bool) -> Sending:
     """Send a METHOD, BARRIER or COPY to the preferred quorum of object ``home``, or to all servers."""
-    return _run(context, _Request(context, prepared, home, everyone))
+    return _run(context, _RequestRound(context, prepared, home, everyone))
 
 
 def adopt(context: ClientContext, plan: Inline, home: int, everyone: bool) -> Sending:
