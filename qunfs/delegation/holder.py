@@ -212,7 +212,7 @@ class Holder(StandIn):
     def _send(self, request: _Request) -> None:
         self._sent[request.ticket] = request
         if request.is_update and self._names_a_loss(request.calls[0]):
-            error = BytesLost("a file has lost bytes and gets no new name: write it anew, or copy it")
+            error = BytesLost("cannot rename or link a file that has lost bytes: rewrite it, or copy it")
             self.completions.append(Completion(request.ticket, None, error))
         elif request.is_update:
             self._submit(update(self._context, request.calls[0]), self._now, request.calls[0], request.ticket)

@@ -237,7 +237,7 @@ class Driver(ABC, Generic[M]):
         """
         principal = new.client(self._principal.name)
         if principal.index != self._principal.index:
-            raise LocalError(f"client {principal.name} was removed and another one has its name now: mount anew")
+            raise LocalError(f"client {principal.name} was removed and a new client has its name: mount again")
         if new.server_set != self._cluster.server_set:
             self._move(new, principal)
             return
@@ -260,18 +260,18 @@ class Driver(ABC, Generic[M]):
         Servers see a client's version only when it connects, and a resize waits until all clients have the new one.
         """
         for server, connection in list(self._connections.items()):
-            self._down[server] = "it is being called again"
+            self._down[server] = "reconnecting"
             connection.close(self._down[server])
 
     def _move(self, new: Cluster, principal: Principal) -> None:
         """Switch to the new servers of a resize, or mark the client as left behind if it does not follow resizes."""
         if new.server_set < self._cluster.server_set:
-            raise LocalError("it goes back to servers that a resize has left; restore the file")
+            raise LocalError("it names the servers from before a resize; restore the file")
         if not self.follows:
             self._is_left_behind = True
             return
         tls = new.client_tls(principal.name)
-        self._down = {server: self._down.get(server, "it is left") for server in self._servers}
+        self._down = {server: self._down.get(server, "replaced by a resize") for server in self._servers}
         # Do this twice, because a cancelled local connection attempt falls back to TCP.  No event from it may arrive
         # after the move.
         for _ in range(2):
@@ -284,7 +284,7 @@ class Driver(ABC, Generic[M]):
         self._moved(time.monotonic())
         self._after_activity()
         self._reactor.wake()
-        log.info("client %s goes on with %d new %ss", principal.name, new.n, self._noun)
+        log.info("client %s continues with %d new %ss", principal.name, new.n, self._noun)
 
     def give_up(self, task: trio.lowlevel.Task) -> bool:
         """Make a task that is waiting for servers raise OperationGivenUp.  Return whether it was waiting."""
@@ -560,7 +560,7 @@ class Driver(ABC, Generic[M]):
             log.warning("%s", text)
             self._reported *= 10
         elif self._reported > WAIT_REPORT_S and self.waiting() is None:
-            log.info("operations go on")
+            log.info("operations have resumed")
             self._reported = WAIT_REPORT_S
 
     def _dial(self, server: int) -> None:

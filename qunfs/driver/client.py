@@ -235,7 +235,7 @@ class QuClient(Driver[Client]):
             why += f"; if the cluster was resized, bring its newest {FILE_NAME} to {self._cluster.directory}"
         if not why and self.is_waiting_for_holder():
             return "another mount is slow to send its queued changes; this takes a minute at most"
-        return why or "enough servers answer; others contend, or repairs are under way"
+        return why or "enough servers answer; other clients are contending, or repairs are in progress"
 
     def _moved(self, now: float) -> None:
         self._greeted = [self._cluster.protocol] * self._cluster.n

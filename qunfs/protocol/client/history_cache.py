@@ -102,9 +102,9 @@ class HistoryCache:
                     if one.servers >> server & 1:
                         break
                 else:
-                    raise LocalError("a request shows a history that is not held")
+                    raise LocalError("a request includes a history that is not cached")
                 if not one.vectors or (one.history is not history and one.history != history):
-                    raise LocalError("a request shows a history that is not held with MACs")
+                    raise LocalError("a request includes a history that is not cached with MACs")
                 vector = one.vectors[server]
                 vectors.append(vector if len(vector) == size else vector[one.at : one.at + size])
         return vectors

@@ -284,7 +284,7 @@ class Client:
     def _handle_incarnations(self, server: int, payload: bytes, now: float) -> None:
         _, lives = parse_reply_untrusted(payload)
         if not isinstance(lives, LivesReply) or len(lives.numbers) != self._quorums.n:
-            raise MalformedMessage("not the lives of all servers")
+            raise MalformedMessage("incarnation report does not cover all servers")
         self._context.shortage.told(server, lives.is_short)
         if self._renewals.told(server, lives):
             self._reset_for_new_incarnations(now)
