@@ -6,7 +6,8 @@ Read ``holder`` first.  Its ``Holder`` extends the protocol's ``Client``, and li
 * ``stand_in`` runs queries and updates on those copies.
 * ``backlog`` is the journalled write-back queue, and ``sender`` sends it to the replicas in *chains*: batches that stop
   at their first failure.
-* ``folding`` merges queued updates, ``commits`` timestamps queued commits, and ``conflicts`` handles refused updates.
+* ``folding`` merges queued updates, and ``commits`` stamps queued commits.
+* ``conflicts`` handles the queued updates that the replicas refuse.
 
 In identifiers, to *gather* an update means to queue it for write-back.  See docs/internals/delegations.md for the
 rules.

@@ -1,6 +1,6 @@
 """A mount's protocol client, which holds leases and decides what to send to the replicas and when (delegations.md).
 
-Operations that cannot be answered or queued locally (stand_in.py) go to the replicas, whose reply to an update also
+Operations that the base class cannot answer or queue locally go to the replicas, whose reply to an update also
 refreshes the local copies.  Each such operation first waits for the queued updates that it could overtake.
 """
 

@@ -97,7 +97,7 @@ class StandIn(Client):
     ) -> bytes | None:
         """Try to queue an update for write-back.  Return its answer if it was queued or failed locally, else None.
 
-        A commit is queued only if its new ``blocks`` are given, which the caller must then store (commits.py).
+        A commit is queued only if its new ``blocks`` are given, which the caller then stores (commits.py).
         """
         self._now = now
         answer = self._gather(call, blocks, appended) if self._may_gather(call) else None
