@@ -1,14 +1,18 @@
-"""When a METHOD, BARRIER or COPY may be accepted, and what that does to histories (Figure 3, lines 1007, 1024-1029).
+"""Rules for accepting a METHOD, BARRIER or COPY record into object histories (Figure 3, lines 1007, 1024-1029).
 
 ``Replica._update`` checks a request, runs its method, and then calls :func:`accept`.
 
-A record takes the place of the *head*, what was accepted last, on all its objects together, and stands there with what
-it *follows*: a METHOD with the record that it builds on, which becomes the base; a COPY with its barrier.  So a replica
-that has accepted something never takes anything that was current before that.  What is learnt reaches siblings too:
+A METHOD or COPY replaces the *head*, the last such record accepted, on all its objects at once.  It is stored with the
+record that it *follows*: a METHOD with the record that it builds on, which becomes the *base* (the established record
+of the history), and a COPY with its barrier.  So after accepting a record, a replica rejects every request that was
+current before it.
 
-- the *proof rule*: ``bot`` of a METHOD or COPY is established; it becomes the base wherever it stands;
-- the *skip rule*: a COPY proves that a head which began after ``bot``, and is not what is copied, can never be
-  established; it leaves all its objects.
+Two rules also update *siblings*, the other objects of a multi-object record.  ``bot`` is the established version that a
+record's version builds on.
+
+- The *proof rule*: ``bot`` of a METHOD or COPY is established, so it becomes the base wherever it is the head.
+- The *skip rule*: a COPY proves that a head which began after ``bot``, and is not the copied version, can never be
+  established.  That head is removed from all its objects.
 """
 
 from collections.abc import Sequence
@@ -23,17 +27,17 @@ _METHOD: Final = Kind.METHOD
 
 
 def histories_of(store: StoreView, record: Candidate) -> list[ReplicaHistory]:
-    """This replica's histories of a record's objects, in their order: ``own`` in the functions below."""
+    """Return this replica's history of each object of a record, in order.  The functions below call it ``own``."""
     return [store.history(obj) for obj in record.objects]
 
 
 def is_in_all(record: Candidate, own: list[ReplicaHistory]) -> bool:
-    """Whether the histories of all objects of a record hold it; usually it is later than anything in them."""
+    """Return whether the record is already in the history of every one of its objects."""
     return record.lt <= own[0].latest.lt and all(record in history for history in own)
 
 
 def is_current(record: Candidate, own: list[ReplicaHistory]) -> bool:
-    """Whether a record may still be accepted on every one of its objects."""
+    """Return whether a record may still be accepted on every one of its objects."""
     for place, history in enumerate(own):
         if _is_overtaken(record, place, history) or _goes_back(record, place, history):
             return False
@@ -41,17 +45,21 @@ def is_current(record: Candidate, own: list[ReplicaHistory]) -> bool:
 
 
 def _is_overtaken(record: Candidate, place: int, history: ReplicaHistory) -> bool:
-    """Whether the history of the object at ``place`` goes beyond the record's LT_current (Figure 3, line 1007)."""
+    """Return whether the history of the object at ``place`` is later than its LT_current (Figure 3, line 1007)."""
     return history.latest.lt > record.cur[place]
 
 
 def _goes_back(record: Candidate, place: int, history: ReplicaHistory) -> bool:
-    """Whether a record builds on an older version than one that is known to be established."""
+    """Return whether a record builds on a version older than the base, which is known to be established."""
     return record.kind is not _BARRIER and history.base.src > record.lt_co[place]
 
 
 def may_adopt(record: Candidate, own: list[ReplicaHistory]) -> bool:
-    """An adopted record comes without those that it follows, so they must be the latest here; a barrier needs none."""
+    """Return whether this replica may adopt a record that its peers have accepted.
+
+    An adopted record arrives without its predecessors, so they must already be the latest records here.  A barrier
+    needs no predecessor.
+    """
     if not is_current(record, own):
         return False
     return record.kind is _BARRIER or [history.latest.lt for history in own] == [*record.cur]
@@ -66,12 +74,15 @@ def accept(
     answer: bytes,
     home: int = 0,
 ) -> list[ReplicaHistory]:
-    """Accept a record on all its objects with every side effect; the caller has checked that it may.
+    """Accept a record on all its objects and return their new histories.  The caller has checked that this is allowed.
 
-    ``own`` are the histories of its objects, ``follows`` the records at its ``cur``, which a barrier has no use for.
-    ``redo`` is what each new version changes against the one it builds on; it is empty for a barrier or a renewal,
-    which make none, and for an adoption, whose versions are in the store.  The answer is kept with the version of
-    the object at place ``home`` alone.  Gives the new histories.
+    Siblings are updated too, by the proof rule and the skip rule.
+
+    ``own`` holds the current histories of the record's objects.  ``follows`` holds its predecessors (the records at
+    ``record.cur``) and is unused for a barrier.  ``redo`` holds the changes of each new version relative to its parent.
+    It is empty for a barrier or a renewal (a COPY of an existing version), which create no version, and for an
+    adoption, whose versions are already stored.  ``answer`` is stored only with the version of the object at index
+    ``home``.
     """
     objects, kind = record.objects, record.kind
     for place, changes in enumerate(redo):
@@ -96,52 +107,58 @@ def accept(
 
 
 def _with_method(history: ReplicaHistory, method: Candidate, built_on: Candidate) -> ReplicaHistory:
-    """What a METHOD builds on becomes the base, even where this replica had missed it."""
+    """Return the history after a METHOD.  The record it builds on becomes the base, even if this replica missed it."""
     latest = history.latest
     return ReplicaHistory((latest if latest == built_on else built_on, method))
 
 
 def _with_barrier(history: ReplicaHistory, barrier: Candidate) -> ReplicaHistory:
-    """A BARRIER replaces the older barrier and nothing else."""
+    """Return the history after a BARRIER, which replaces the previous barrier and nothing else."""
     return ReplicaHistory([r for r in history.records if r.kind is not _BARRIER] + [barrier])
 
 
 def _with_copy(history: ReplicaHistory, copy: Candidate, barrier: Candidate, obj: int) -> ReplicaHistory:
-    """A COPY replaces the head.  Its barrier stays, so that it still keeps others out if the copy is skipped."""
+    """Return the history after a COPY, which replaces the head.
+
+    The barrier is kept, so that it still blocks older requests if the copy is skipped later.
+    """
     return ReplicaHistory((_base(history, copy, obj), barrier, copy))
 
 
 def _base(history: ReplicaHistory, copy: Candidate, obj: int) -> Candidate:
-    """Proof rule for a COPY: the head becomes the base if the copy proves its version."""
+    """Return the base after a COPY: the old head if the copy proves its version (proof rule), else the old base."""
     return history.head if _proves(copy, history.head.src, obj) else history.base
 
 
 def _proves(copy: Candidate, version: LogicalTimestamp, obj: int) -> bool:
-    """A COPY proves that ``bot`` is established, and so is what it copies on just one of several objects."""
+    """Return whether a COPY proves that ``version`` of an object is established.
+
+    It proves its ``bot``.  It also proves the copied version if it covers just one of that version's several objects.
+    """
     return version == copy.bottom(obj) or (copy.whole != copy.objects and version == copy.src)
 
 
 def prove_elsewhere(store: StoreView, objects: tuple[int, ...], proof: Candidate) -> None:
-    """The version that a new base of some objects stands for is established on its other objects too."""
+    """Apply the proof rule to siblings: ``proof``, the new base of ``objects``, is established on its other objects."""
     for sibling in proof.whole:
         if sibling not in objects:
             _prove_on(store, sibling, proof)
 
 
 def _prove_on(store: StoreView, sibling: int, proof: Candidate) -> None:
-    """A sibling's head becomes its base if it stands for the proven version, even by another record."""
+    """Make a sibling's head its base if the head has the proven version, even through a different record."""
     history = history_of_sibling(store, sibling)
     if history.head.src == proof.src and history.base is not history.head:
         _set(store, sibling, based_on_head(history))
 
 
 def based_on_head(history: ReplicaHistory) -> ReplicaHistory:
-    """A history once its head is known to be established; a later barrier stays."""
+    """Return the history with its head, now known to be established, as the base.  A later barrier is kept."""
     return ReplicaHistory([r for r in history.records if r.lt >= history.head.lt])
 
 
 def _skip_elsewhere(store: StoreView, accepted: Candidate, history: ReplicaHistory, obj: int, base: Candidate) -> None:
-    """Skip rule for a head that a COPY has replaced."""
+    """Apply the skip rule: if the head that a COPY replaced can never be established, remove it from its siblings."""
     dead = history.head
     if dead is base or not _is_unproven_head(dead, history) or not _began_after_bot(dead, accepted, obj):
         return
@@ -153,17 +170,20 @@ def _skip_elsewhere(store: StoreView, accepted: Candidate, history: ReplicaHisto
 
 
 def _is_unproven_head(record: Candidate, history: ReplicaHistory) -> bool:
-    """A base is established, and so is never skipped."""
+    """Return whether a record is the head but not the base.  A base is established, so it is never skipped."""
     return history.head == record and history.base != record
 
 
 def _began_after_bot(record: Candidate, copy: Candidate, obj: int) -> bool:
-    """Only such a record is a rival of what is copied; an earlier one may be established."""
+    """Return whether a record's version began after the established version that the COPY builds on.
+
+    Only such a record competes with the copied version.  An earlier one may be established.
+    """
     return record.src > copy.bottom(obj)
 
 
 def history_of_sibling(store: StoreView, obj: int) -> ReplicaHistory:
-    """A sibling's history; a damaged sibling is out of use and counts as empty."""
+    """Return a sibling object's history, or the empty history if the object is damaged and therefore out of use."""
     try:
         return store.history(obj)
     except ObjectDamaged:
@@ -171,7 +191,7 @@ def history_of_sibling(store: StoreView, obj: int) -> ReplicaHistory:
 
 
 def _set(store: StoreView, obj: int, history: ReplicaHistory) -> None:
-    """Set one history: if its object turns out to be damaged, the other objects must still get theirs."""
+    """Store one object's history.  Ignore damage to that object, because the other objects must still be updated."""
     try:  # noqa: SIM105 - contextlib.suppress takes ten times as long, and this is done for every update
         store.set_history(obj, history)
     except ObjectDamaged:

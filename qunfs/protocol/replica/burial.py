@@ -1,7 +1,10 @@
-"""Burial: a replica asks the others about its objects, a page at a time, and keeps only tombstones of the dead ones.
+"""Reaping ("burial") of removed objects: replace each by a tombstone once enough peers confirm the removal.
 
-It goes often through the objects that it holds as removed, and seldom through all: it may have missed a removal.
-docs/internals/protocol.md, "Dead objects", has the argument.  Nothing waits here: replies and ticks move it on.
+The replica queries its peers about one page of objects at a time.  It scans the objects that it knows to be removed
+often.  It scans all objects rarely, in case it missed a removal. For the safety argument, see
+docs/internals/protocol.md, "Dead objects".
+
+Nothing here blocks.  Replies and timer ticks drive the work.
 """
 
 from collections.abc import Callable, Mapping
@@ -21,21 +24,21 @@ from qunfs.protocol.replica.learning_rule import history_in
 from qunfs.protocol.store.interface import StoreView
 
 PAGE: Final = 64
-"""Objects asked about at once: a few milliseconds for each replica."""
+"""Maximum number of objects in one request to the peers.  A page costs each replica a few milliseconds."""
 _LOOKED_AT: Final = 512
-"""Removed objects of which one step reads the time."""
+"""Maximum number of removed objects whose removal time is checked in one step."""
 _PASSES: Final = 10
-"""Passes through the removed objects within ``bury_after_s``."""
+"""Number of scans of the removed objects per ``bury_after_s``."""
 _ALL_EVERY: Final = 24
-"""A pass through all objects begins after so many times ``bury_after_s``."""
+"""Interval between scans of all objects, as a multiple of ``bury_after_s``."""
 _ALL_PAUSE_S: Final = 0.5
-"""Between its pages: a million objects take two hours."""
+"""Pause between pages in a scan of all objects.  A million objects take two hours."""
 _LATE_S: Final = 2.0
-"""How long others have to reply.  One that is later is not waited for beyond a quorum, until it has replied again."""
+"""Timeout for peer replies.  Until a peer that missed it replies again, it is awaited only to complete a quorum."""
 
 
 class _Pass:
-    """One way through the objects by ascending id."""
+    """The state of one scan over the objects, in order of id."""
 
     def __init__(self) -> None:
         self.after = 0
@@ -48,7 +51,11 @@ class _Pass:
 
 
 class Burial:
-    """``lives()`` are those that this server has noted.  ``outgoing`` is drained by the replica after every call."""
+    """The background task that replaces removed objects by tombstones.
+
+    ``lives()`` returns the incarnation numbers that this server has confirmed.  The replica drains ``outgoing`` after
+    every call.
+    """
 
     def __init__(
         self, server: int, quorums: QuorumSystem, store: StoreView, lives: Callable[[], tuple[int, ...]]
@@ -63,27 +70,31 @@ class Burial:
         self._replies: dict[int, RecallReply] = {}
         self._late = 0
         self._is_counted = False
-        """Whether the end of the present passes is still to be counted."""
+        """True while the current scans have yet to be counted in ``passes``."""
         self.passes = 0
-        """How often it has come to the end of the removed objects, and if it was hurried of all."""
+        """Number of completed scans of the removed objects.
+
+        After :meth:`hurry`, a scan counts only once the scan of all objects has ended too.
+        """
         self.promises = 0
-        """How often an object was closed or buried here.  Others rely on that as on an acceptance."""
+        """Number of times an object was closed or reaped here.  Peers rely on each as they do on an accepted record."""
         self.outgoing: list[tuple[int, bytes]] = []
 
     @property
     def is_busy(self) -> bool:
-        """Whether it wants ticks."""
+        """True while a scan is in progress and needs calls to :meth:`tick`."""
         return len(self._page) > 0 or self._removed.is_on or self._all.is_on or self._is_counted
 
     def hurry(self) -> None:
-        """Go through everything now."""
-        for one in (self._removed, self._all) if self._others else (self._removed,):  # alone, it has missed nothing
+        """Start both scans now and run them without pauses."""
+        # A single server cannot have missed a removal.
+        for one in (self._removed, self._all) if self._others else (self._removed,):
             one.begin()
             one.is_hurried = True
         self._is_counted = True
 
     def begin_what_is_due(self, limits: Limits, now: float) -> None:
-        """Begin the passes whose time has come.  The first of each comes soon after a start."""
+        """Start the scans that are due.  The first scan of each kind is due soon after startup."""
         often_s = limits.bury_after_s / _PASSES
         for one, every_s in ((self._removed, often_s), (self._all, limits.bury_after_s * _ALL_EVERY)):
             one.begins_at = now + often_s if one.begins_at is None else min(one.begins_at, now + every_s)
@@ -93,7 +104,7 @@ class Burial:
         self._is_counted = self._is_counted or self._removed.is_on
 
     def tick(self, limits: Limits, now: float, wall_ns: int) -> None:
-        """Judge the page at hand if nobody else is waited for, and ask about the next."""
+        """Process the current page once enough peers have replied, then request the next page."""
         before_ns = due_before(limits, wall_ns)
         if self._page:
             if not self._has_heard_enough(now):
@@ -108,14 +119,14 @@ class Burial:
             self._is_counted = False
 
     def told(self, server: int, number: int, reply: RecallReply) -> bool:
-        """Another server's reply; whether the next page is wanted without waiting for a tick."""
+        """Record a peer's reply.  Return whether the caller should tick now instead of waiting for the timer."""
         self._late &= ~(1 << server)
         if not self._page or number != INQUIRIES + self._number:
             return False
         self._replies[server] = reply
         return self._removed.is_on or self._all.is_hurried
 
-    # ---- asking
+    # ---- querying peers
 
     def _next_page(self, before_ns: int, now: float) -> tuple[int, ...]:
         if self._removed.is_on:
@@ -139,10 +150,14 @@ class Burial:
         is_quorum = self._quorums.contains_quorum(replied | 1 << self._server)
         return (is_quorum and not self._others & ~replied & ~self._late) or now >= self._asked_at + _LATE_S
 
-    # ---- judging
+    # ---- evaluating replies
 
     def _judge(self, before_ns: int) -> None:
-        """What a server has said in an earlier life, or before it knew of another's new one, counts for nothing."""
+        """Close and reap the objects of the current page, as far as the replies allow.
+
+        A reply counts only if its sender has confirmed the same incarnations as this server.  That excludes replies
+        from an earlier incarnation, and replies sent before the peer knew of a new one.
+        """
         lives = self._lives()
         replies = {server: reply for server, reply in self._replies.items() if reply.lives == lives}
         witnesses = Witnesses(self._quorums, replies)
@@ -157,7 +172,7 @@ class Burial:
                 self.promises += 1
 
     def _close(self, obj: int, shown: Mapping[int, Mapping[int, bytes]], before_ns: int) -> None:
-        """Make a final head the base, here and on its siblings, if others show that it is established."""
+        """Make an object's removal its base record, here and on its siblings, if the peers prove it established."""
         own = self._store.history(obj)
         if own.base.src == own.head.src or not is_due(self._store, obj, own, before_ns):
             return
@@ -173,7 +188,7 @@ class Burial:
 
 
 def _page_of(way: _Pass, ahead: list[tuple[int, bool]], more: bool) -> tuple[int, ...]:
-    """The first objects that are worth asking about; the pass goes on behind them."""
+    """Return up to one page of the wanted objects in ``ahead``, and advance the scan past them."""
     page: list[int] = []
     for obj, is_wanted in ahead:
         if len(page) == PAGE:

@@ -1,4 +1,8 @@
-"""Closed and buried objects: what a replica says of them, and what others conclude."""
+"""Predicates that decide when a removed object may be replaced by a tombstone.
+
+The version that removes an object is *final*.  A replica has *closed* the object once that version is established and
+``bury_after_s`` has passed.  It has *buried* (reaped) the object once only a tombstone remains.
+"""
 
 from collections.abc import Mapping
 
@@ -14,18 +18,18 @@ from qunfs.protocol.store.interface import StoreView
 
 
 def due_before(limits: Limits, wall_ns: int) -> int:
-    """What was removed before this time may be closed."""
+    """Return the cutoff time in nanoseconds: objects removed before it may be closed."""
     return wall_ns - int(limits.bury_after_s * 1e9)
 
 
 def is_due(store: StoreView, obj: int, history: ReplicaHistory, before_ns: int) -> bool:
-    """Whether an object's head is final, and old enough."""
+    """Return whether the object's newest version removes it, with a removal time before ``before_ns``."""
     time = removed_at(store.open(obj, history.head.src))
     return time is not None and time < before_ns
 
 
 def is_closed(store: StoreView, obj: int, before_ns: int) -> bool:
-    """Whether an object's base is final, and old enough.  A base is established, so the object is dead for good."""
+    """Return whether the object was removed before ``before_ns`` and the removal is established, hence permanent."""
     try:
         history = store.history(obj)
         return history.base.src == history.head.src and is_due(store, obj, history, before_ns)
@@ -34,9 +38,10 @@ def is_closed(store: StoreView, obj: int, before_ns: int) -> bool:
 
 
 def take_missed_removals(store: StoreView, made: Setup, own: list[ReplicaHistory]) -> int:
-    """A current METHOD has had no effect: the final versions that it ran on become bases, as if it had built on them.
+    """Record the removals that this replica missed, as revealed by a current METHOD that had no effect.
 
-    No later update brings them to a replica that has missed them.  Says how many they were.
+    Each final version that the METHOD ran on becomes its object's base, as if the METHOD had built on it.  No later
+    update would bring that version here.  Return the number of objects updated.
     """
     taken = 0
     for place, obj in enumerate(made.candidate.objects):
@@ -49,7 +54,7 @@ def take_missed_removals(store: StoreView, made: Setup, own: list[ReplicaHistory
 
 
 class Witnesses:
-    """By object, the servers that say they have closed it and those that say they have buried it."""
+    """A tally, per object, of the servers that report having closed it and those that report having reaped it."""
 
     def __init__(self, quorums: QuorumSystem, replies: Mapping[int, RecallReply]) -> None:
         self._quorums = quorums
@@ -63,17 +68,17 @@ class Witnesses:
                     self._buried[obj] = self._buried.get(obj, 0) | 1 << server
 
     def add_closed(self, obj: int, server: int) -> None:
-        """One more has closed an object."""
+        """Record that ``server`` has closed an object."""
         self._closed[obj] = self._closed.get(obj, 0) | 1 << server
 
     def closed(self, obj: int) -> int:
-        """Those that have closed an object."""
+        """Return the bit mask of the servers that have closed an object."""
         return self._closed.get(obj, 0)
 
     def allow_burial(self, obj: int) -> bool:
-        """Whether a quorum has closed an object, or a correct server has seen that."""
+        """Return whether to reap an object: a quorum has closed or reaped it, or a correct server has reaped it."""
         return self._quorums.contains_quorum(self.closed(obj) | self._buried.get(obj, 0)) or self.show_burial(obj)
 
     def show_burial(self, obj: int) -> bool:
-        """Whether a correct server has buried an object."""
+        """Return whether enough servers report a tombstone for an object that at least one of them is correct."""
         return self._quorums.exceeds_malevolent(self._buried.get(obj, 0))

@@ -1,8 +1,8 @@
-"""A clock that the correct replicas of a cluster have in common, whatever their wall clocks say.
+"""A synchronized clock on which the correct replicas agree even if their wall clocks differ.
 
-This is approximate agreement, after Welch and Lynch (A New Fault-Tolerant Algorithm for Clock Synchronization).  Each
-replica reads the clocks of the others, leaves out the lowest and the highest as far as faulty ones may be among them,
-and moves to the middle of the rest.
+It uses approximate agreement, after Welch and Lynch (A New Fault-Tolerant Algorithm for Clock Synchronization).  Each
+replica reads its peers' clocks, discards the lowest and highest readings, which may be faulty, and moves to the
+midpoint of the rest.
 """
 
 from typing import Final
@@ -10,37 +10,37 @@ from typing import Final
 from qunfs.protocol.model.quorum import QuorumSystem
 
 _LATE_S: Final = 1.0
-"""A clock whose reading took longer says too little."""
+"""Maximum round-trip time of a usable clock reading."""
 _AGREED_S: Final = 0.002
 _CHECKED_EVERY_S: Final = 1.0
-"""How often the other clocks are read while they agree; otherwise as soon as they have replied."""
+"""Interval between readings of the peers' clocks while they agree.  Otherwise they are reread after each adjustment."""
 _AGAIN_S: Final = 10.0
-"""How long an unreachable server is left alone."""
+"""Delay before an unreachable server is queried again."""
 _NUMBERS: Final = 1 << 32
 
 
 class CommonClock:
-    """One replica's.  It runs as fast as the monotonic clock; its first time is that of the wall clock."""
+    """One replica's synchronized clock.  It starts at the wall clock's time and runs at the monotonic clock's rate."""
 
     def __init__(self, server: int, quorums: QuorumSystem) -> None:
         self._server, self._quorums = server, quorums
         self._ahead: float | None = None
-        """Seconds ahead of the monotonic clock; the other servers' clocks are kept in the same way."""
+        """Offset of this clock from the monotonic clock, in seconds."""
         self._others: dict[int, float] = {}
-        """By server, since the last move."""
+        """Map from server to its clock's offset from the local monotonic clock, as read since the last adjustment."""
         self._unreachable: dict[int, float] = {}
         self._next_round = 0.0
 
     def read(self, now: float, wall_ns: int) -> float:
-        """The time in seconds; ``now`` is the monotonic clock."""
+        """Return the synchronized time in seconds.  ``now`` is the monotonic time."""
         if self._ahead is None:
             self._ahead = wall_ns / 1e9 - now
         return now + self._ahead
 
     def round(self, now: float, wall_ns: int) -> list[int]:
-        """Move to where the others are, as far as they have replied, and name the servers to ask now.
+        """Adjust the clock from the readings received so far, and return the servers to query now.
 
-        To be called every 50 ms or so while the time matters to anybody.
+        Call this about every 50 ms while the synchronized time is in use.
         """
         mine = self.read(now, wall_ns) - now
         moved = self._middle(mine)
@@ -55,25 +55,26 @@ class CommonClock:
         return [s for s in range(self._quorums.n) if s != self._server and self._unreachable.get(s, now) <= now]
 
     def number(self, now: float) -> int:
-        """The number for a question asked now: the reply repeats it, which shows how long it took."""
+        """Return the number for a request sent now.  It encodes the time, so the reply reveals the round-trip time."""
         return int(now * 1e6) % _NUMBERS
 
     def told(self, server: int, number: int, time_us: int, now: float) -> None:
-        """What another server's clock showed when it was asked."""
+        """Record a peer's clock reading, corrected by half the round-trip time, unless the reply took too long."""
         took = (self.number(now) - number) % _NUMBERS / 1e6
         if took <= _LATE_S:
             self._others[server] = time_us / 1e6 + took / 2 - now
 
     def unreachable(self, server: int, now: float) -> None:
-        """A server is not to be called again and again."""
+        """Stop querying an unreachable server for a while."""
         self._unreachable[server] = now + _AGAIN_S
 
     def _middle(self, mine: float) -> float | None:
-        """The middle of what is left without the earliest and the latest clocks, as many as are no repairable set.
+        """Return the midpoint of the clock offsets after discarding outliers, or None without a quorum of readings.
 
-        That lies within the clocks of correct replicas, as a repairable set has one.  A quorum is no union of two sets
-        that are not repairable: so some correct clock lies within what everybody has left, and what correct ones are
-        apart is halved at least.
+        At each end, as many readings are discarded as possible without forming a repairable set.  A repairable set
+        includes a correct replica, so the result lies within the range of the correct clocks.  A quorum cannot be split
+        into two sets that are not repairable, so some correct clock lies within the range that every replica keeps.
+        Each round therefore at least halves the spread of the correct clocks.
         """
         clocks = sorted([(ahead, server) for server, ahead in self._others.items()] + [(mine, self._server)])
         heard = 0
@@ -84,7 +85,7 @@ class CommonClock:
         return (self._reached(clocks) + self._reached(clocks[::-1])) / 2
 
     def _reached(self, clocks: list[tuple[float, int]]) -> float:
-        """The first clock that is not dropped."""
+        """Return the first offset that is not discarded: the one at which the servers so far form a repairable set."""
         before = 0
         for ahead, server in clocks:
             before |= 1 << server

@@ -1,6 +1,7 @@
-"""Which of the histories in a request a replica cannot believe (Figure 3, lines 1001-1002).
+"""Find the histories in a request that have a bad MAC or an impossible timestamp (Figure 3, lines 1001-1002).
 
-The paper culls them and goes on.  Here the request is refused: docs/internals/protocol.md, "Views of exactly a quorum".
+The paper drops ("culls") such histories and continues.  Here the whole request is refused; see
+docs/internals/protocol.md, "Views of exactly a quorum".
 """
 
 from qunfs.protocol.model.authenticator import MAC_BYTES, Authenticator
@@ -11,7 +12,10 @@ from qunfs.protocol.model.quorum import servers_of
 
 
 def invalid_in(request: Request, column: bytes, authenticator: Authenticator, time_max: int) -> tuple[Culled, ...]:
-    """Check views and evidence alike; ``column`` holds this replica's MAC of each history, in order."""
+    """Return the invalid histories among a request's views and evidence.
+
+    ``column`` holds the MAC of each history that is addressed to this replica, in order.
+    """
     culled: list[Culled] = []
     at = 0
     for histories in (*request.views, *request.evidence) if request.evidence else request.views:
@@ -31,7 +35,7 @@ def _check(
     macs: bytes,
     culled: list[Culled],
 ) -> None:
-    """Add to ``culled`` the issuers whose MAC fails, and the others too if the history's time is beyond the bound."""
+    """Append to ``culled`` the issuers whose MAC is bad, and all other issuers if the history is after ``time_max``."""
     invalid = authenticator.invalid(obj, history, issuers, macs)
     if invalid:
         culled += [Culled(obj, server, False) for server in invalid]

@@ -1,15 +1,14 @@
-"""The duplicate cache: what makes an update run at most once (docs/internals/protocol.md, "Exactly once").
+"""The duplicate-request cache, which makes an update run at most once (docs/internals/protocol.md, "Exactly once").
 
-It lies in the state of the update's home object, so only updates change it, and all replicas change it alike.
+The cache is stored in the update's session object (its ``home``).  So only updates change it, and every replica changes
+it in the same way.  It has two kinds of rows:
 
-==========================  ==========================================================================
-NUL ``d`` client session    an *entry*: sequence number, stamp and answer of the session's last update
-NUL ``h`` client lasting    a *horizon*: the latest stamp among the entries that were dropped
-==========================  ==========================================================================
+    NUL "d" client session    an entry: sequence number, timestamp and answer of the session's last update
+    NUL "h" client lasting    a horizon: the latest timestamp of any evicted entry
 
-An entry's *stamp* is no earlier than ``since``, which is the same in all attempts at its update.  So an update without
-an entry has not run if its ``since`` lies beyond the horizon.  That holds whatever any clock says: clocks only decide
-when entries go.
+An entry's timestamp is never earlier than the update's ``since``, which is the same in every retry.  So an update that
+has no entry has not run if its ``since`` is later than the horizon.  This holds however wrong the clocks are, because
+clocks only decide when entries are evicted.
 """
 
 import struct
@@ -19,17 +18,20 @@ from typing import Final
 from qunfs.protocol.model.operation import SESSION_BYTES, Code, ObjectView, Operation
 
 KEPT_US: Final = 3600 * 1_000_000
-"""Far longer than the 20 minutes by which two admitted clocks can differ."""
+"""Lifetime of an ordinary entry.  It is far longer than the 20 minutes by which two admitted clocks can differ."""
 LASTING_US: Final = 30 * 24 * KEPT_US
-"""For a chain in the journal of a mount that was killed."""
+"""Lifetime of a lasting entry, which covers write-back updates that are resent from a killed mount's journal."""
 SWEEP_US: Final = 600 * 1_000_000
-"""How often a session looks for what is old in its home."""
+"""Interval at which a session scans its session object for expired entries."""
 CLIENT_BYTES_MAX: Final = 64 * 1024
-"""For the entries of one client, of either kind, beyond the few that ``Limits.sessions_per_client`` grants it."""
+"""Size limit of one client's entries of each kind (ordinary or lasting).
+
+A client always keeps ``Limits.sessions_per_client`` entries, whatever their size.
+"""
 ENTRY_BYTES_MIN: Final = 256
-"""What an entry counts for at least."""
+"""Minimum size that an entry is charged against that limit."""
 SWEPT_MAX: Final = 512
-"""Entries that one update looks at."""
+"""Maximum number of entries that one update checks for expiry."""
 
 _ENTRIES: Final = b"\x00d"
 _AFTER_ENTRIES: Final = b"\x00e"
@@ -38,8 +40,10 @@ _CLIENT: Final = struct.Struct(">I")
 _CLIENT_END: Final = len(_ENTRIES) + _CLIENT.size
 _AFTER_ALL_SESSIONS: Final = b"\xff" * (SESSION_BYTES + 1)
 _HEAD: Final = struct.Struct(">Qq")
-"""The sequence number, and the complement of twice the stamp in µs, plus one if the entry is lasting.  In an entry of
-storage format 4 or earlier the second is a logical time, which is not negative."""
+"""Entry header: the sequence number, then ``~(2 * timestamp_us + lasting)``.
+
+In entries of storage format 4 or earlier, the second field is a logical time, which is never negative.
+"""
 _HEAD_BYTES: Final = _HEAD.size
 _STAMP: Final = struct.Struct(">Q")
 _UNSTAMPED: Final = -1
@@ -51,12 +55,16 @@ _Rows = list[tuple[bytes, bytes]]
 
 
 def key_of(client: int, session: bytes) -> bytes:
-    """Each session of each client has its own entry."""
+    """Return the row key of the cache entry for a client's session."""
     return _ENTRIES + _pack_client(client) + session
 
 
 def recall(home: ObjectView, key: bytes, entry: bytes | None, operation: Operation) -> tuple[Code, bytes] | None:
-    """The outcome of an update that has run, is overtaken or may be forgotten; None for one that is new."""
+    """Look up an update in the cache, and return its result code and answer, or None if it is new.
+
+    The code is OK if the update has already run, STALE if a later one of its session has, and FORGOTTEN if its entry
+    may have been evicted.
+    """
     if entry is not None:
         last: int = _head_of(entry)[0]
         if last == operation.sequence:
@@ -71,7 +79,7 @@ def recall(home: ObjectView, key: bytes, entry: bytes | None, operation: Operati
 def remember(
     home: ObjectView, key: bytes, entry: bytes | None, operation: Operation, answer: bytes, sessions: int
 ) -> bool:
-    """Keep the answer of an update in place of ``entry``; whether it was time to sweep, as it mostly is not."""
+    """Cache an update's answer, replacing ``entry``.  Return whether expired entries were also swept, which is rare."""
     stamp = max(operation.since, operation.client_time) // 1000
     sweeps = entry is None or _stamp_of(entry) // SWEEP_US != stamp // SWEEP_US
     is_crowded = not sweeps or _sweep(home, key, operation.client_time // 1000) >= sessions
@@ -82,7 +90,7 @@ def remember(
 
 
 def outdated_bytes(home: ObjectView, now_ns: int) -> int:
-    """The size of the entries that an update at this time would drop, or stamp to be dropped later."""
+    """Return the total size of the cache entries that have expired by ``now_ns`` or have no timestamp yet."""
     now = now_ns // 1000
     rows = home.scan(_ENTRIES, _AFTER_ENTRIES)
     return sum([len(key) + len(entry) for key, entry in rows if _stamp_of(entry) == _UNSTAMPED or _is_old(entry, now)])
@@ -98,7 +106,11 @@ def _stamp_of(entry: bytes) -> int:
 
 
 def _is_lasting(entry: bytes) -> bool:
-    """An unstamped entry does not say; it is if its answer is a chain's: a small count and a digest of 16 bytes."""
+    """Return whether an entry has the long lifetime.
+
+    An old-format entry has no flag for this.  It is lasting if its answer looks like that of a write-back chain: a
+    small count and a 16-byte digest.
+    """
     word: int = _head_of(entry)[1]
     if word < 0:
         return ~word % 2 == 1
@@ -120,15 +132,16 @@ def _horizon(home: ObjectView, horizon_key: bytes) -> int:
 
 
 def _drop(home: ObjectView, key: bytes, entry: bytes) -> None:
+    """Evict an entry and raise its client's horizon to the entry's timestamp."""
     horizon_key = _horizon_key(key, _is_lasting(entry))
     home.put(horizon_key, _STAMP.pack(max(_stamp_of(entry), _horizon(home, horizon_key))))
     home.delete(key)
 
 
 def _sweep(home: ObjectView, own: bytes, now: int) -> int:
-    """Drop the old entries of all clients; how many were looked at."""
+    """Evict expired entries of all clients, timestamp old-format entries, and return how many were examined."""
     rows: _Rows = list(islice(home.scan(_ENTRIES, _AFTER_ENTRIES), SWEPT_MAX))
-    if len(rows) == SWEPT_MAX:  # each session takes those that follow its own, so that all get their turn
+    if len(rows) == SWEPT_MAX:  # Each session starts at its own key, so that every entry is examined eventually.
         rows = [*islice(home.scan(own, _AFTER_ENTRIES), SWEPT_MAX), *[row for row in rows if row[0] < own]][:SWEPT_MAX]
     for key, entry in rows:
         if _stamp_of(entry) == _UNSTAMPED:
@@ -139,7 +152,7 @@ def _sweep(home: ObjectView, own: bytes, now: int) -> int:
 
 
 def _make_room(home: ObjectView, own: bytes, lasting: bool, sessions: int) -> None:
-    """Drop the least recent sessions of one client so that a new or longer entry fits; other clients are untouched."""
+    """Evict one client's oldest sessions so that a new or longer entry fits.  Other clients are not affected."""
     size, others = 0, [row for row in _newest_first(home, own[:_CLIENT_END], lasting) if row[0] != own]
     for newer, (key, entry) in enumerate(others, start=1):
         size += max(len(entry), ENTRY_BYTES_MIN)

@@ -1,4 +1,4 @@
-"""The store of a replica that has lost what it knew, as others may see it: without what it has not learnt anew."""
+"""A store wrapper that hides the objects that a replica has not yet rebuilt after losing its data."""
 
 from collections.abc import Iterable
 
@@ -12,15 +12,16 @@ from qunfs.protocol.store.row_log import RowLog
 
 
 class GuardedStore:
-    """A :class:`StoreView` that raises ObjectDamaged for every object of which the replica does not know its past.
+    """A :class:`StoreView` that raises ObjectDamaged for every object that the replica has yet to rebuild.
 
-    So the replica does without such an object as if what is stored of it were damaged.
+    The replica then treats the object like one whose stored data is damaged, and does not serve it.
     """
 
     def __init__(self, store: StoreView, beginning: Beginning) -> None:
         self._store, self._beginning = store, beginning
 
     def _check(self, obj: int) -> None:
+        """Raise ObjectDamaged if the object has not been rebuilt, and have it rebuilt ahead of the others."""
         if not self._beginning.knows(obj):
             self._beginning.want(obj)
             raise ObjectDamaged(obj)

@@ -6,20 +6,20 @@ from typing import Final
 from qunfs.protocol.model.news import HOLD_S
 
 SHARE: Final = 0.02
-"""The long-term share of the time for the holds of all clients together."""
+"""Long-term fraction of the time during which updates may be held, for all clients together."""
 BURST_S: Final = 5.0
-"""The most budget that can be saved up."""
+"""Maximum hold time, in seconds, that the budget can accumulate."""
 
 
 class Holds:
-    """The current hold and the budget for further ones.  Times are monotonic seconds."""
+    """The current pause of updates (a hold) and the time budget for further pauses.  Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self.link: int | None = None
         """The connection that asked for the current hold, or None if there is no hold."""
         self._began = self._next = -inf
         self._budget_s = BURST_S
-        """The budget at the start of the last hold, less that hold once it has ended."""
+        """Budget in seconds when the last hold began.  The hold's duration is subtracted when it ends."""
 
     def begin(self, link: int, now: float) -> None:
         """Begin a hold if the limits allow it.  A hold is never extended."""
@@ -33,6 +33,6 @@ class Holds:
 
     def end(self, now: float) -> None:
         """End the hold.  Updates then run for at least as long as it has lasted."""
-        held_s = min(now - self._began, 2 * HOLD_S)  # A stopped process must not use up the budget of hours.
+        held_s = min(now - self._began, 2 * HOLD_S)  # The cap keeps a suspended process from using up hours of budget.
         self.link, self._next = None, now + held_s
         self._budget_s -= held_s

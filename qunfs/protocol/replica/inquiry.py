@@ -1,4 +1,4 @@
-"""A question from one server to others, asked again until they have replied."""
+"""A request that one server sends to its peers and retries until they reply."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -6,15 +6,15 @@ from typing import Final
 from qunfs.protocol.model.messages import Begin, Recall
 
 NUMBER_MAX: Final = 0xFFFFFFFF
-"""The highest number that a message can carry."""
+"""Highest request number that a message can carry."""
 INQUIRIES: Final = 1 << 31
-"""The numbers of these questions stay below; those of a burial begin here."""
+"""Upper bound on the request numbers of an :class:`Inquiry`.  Tombstone reaping uses the numbers from here up."""
 ASK_AGAIN_S: Final = 0.25
-"""How long another server may take before it is asked again."""
+"""Time to wait for a peer's reply before the request is resent."""
 
 
 class Inquiry:
-    """Who has been asked the present question; replies to an earlier one do not count."""
+    """Tracker of which peers were sent the current request, and when.  Replies to earlier requests do not count."""
 
     def __init__(self) -> None:
         self._number = 0
@@ -22,26 +22,26 @@ class Inquiry:
 
     @property
     def has_begun(self) -> bool:
-        """Whether anybody has been asked."""
+        """True once the current request has been sent to any peer."""
         return len(self._asked) > 0
 
     def begin_anew(self) -> None:
-        """Another question begins."""
+        """Start a new request, so that replies to the previous one are ignored."""
         self._number = (self._number + 1) % INQUIRIES
         self._asked.clear()
 
     def ask(
         self, question: Begin | Recall, servers: Iterable[int], now: float, patience_s: float = ASK_AGAIN_S
     ) -> list[tuple[int, bytes]]:
-        """Ask those that have not been asked for a while; what to send to whom."""
+        """Return the (server, payload) pairs to send, skipping servers asked within the last ``patience_s``."""
         due = [server for server in servers if self._asked.get(server, -patience_s) + patience_s <= now]
         self._asked.update(dict.fromkeys(due, now))
         return [(server, question.pack(self._number)) for server in due]
 
     def expects(self, server: int, number: int) -> bool:
-        """Whether a reply with this number is one to the present question."""
+        """Return whether a server's reply with this number answers the current request."""
         return number == self._number and server in self._asked
 
     def forget(self, server: int) -> None:
-        """Ask a server again: what it has said is void."""
+        """Forget that a server was sent the request, so that it is asked again.  Use this when its reply is invalid."""
         self._asked.pop(server, None)

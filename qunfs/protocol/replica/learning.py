@@ -1,9 +1,10 @@
-"""Learning anew: a server that has lost what it had accepted takes it over from the others, object by object.
+"""Rebuild ("learning"): a server that has lost its data fetches it from its peers, object by object.
 
-Until it knows an object it is, as far as that object goes, a server that is down.  :mod:`learning_rule` says what may
-be taken over; docs/internals/protocol.md has the argument.
+Until an object is rebuilt, the server acts as if it were down for that object.  An object is *unsettled* while it has
+been listed but its history could not be applied yet.  :mod:`learning_rule` decides which history to apply.  For the
+safety argument, see docs/internals/protocol.md, "Rebuilding".
 
-Nothing waits here: replies and ticks move it on.
+Nothing here blocks.  Replies and timer ticks drive the work.
 """
 
 from collections import deque
@@ -32,33 +33,34 @@ from qunfs.protocol.replica.learning_rule import (
 from qunfs.protocol.store.interface import StoreView
 
 PAGE: Final = 256
-"""Objects whose histories are asked for at once."""
+"""Maximum number of object histories in one request."""
 AT_ONCE: Final = 64
-"""Objects whose contents are fetched at once."""
+"""Limit on the number of object versions that are fetched concurrently."""
 _WANTED_MAX: Final = PAGE
-"""Objects that clients ask for, to be learnt before others."""
+"""Maximum number of objects queued for priority rebuild because clients requested them."""
 _END: Final = (1 << 64) - 1
 WHOLE: Final = -1
-"""In place of the last object that has been learnt: there is nothing to learn."""
+"""Value of ``learnt_to`` that means there is nothing left to rebuild."""
 _AFTER_UNSETTLED_S: Final = 0.5
 _PATIENCE_S_MAX: Final = 8.0
 _GONE_ON_KEPT: Final = 65_536
-"""Entries of ``Learning._gone_on``.  Forgetting one only means that its siblings are asked for twice."""
+"""Maximum size of ``Learning._gone_on``.  Losing an entry only means that the object's siblings are requested twice."""
 _TOGETHER_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
 
 _UNSETTLED_TOLD: Final = 65_536
-"""A server that lacks more objects than this does not help others to learn."""
+"""Maximum number of unsettled objects with which a rebuilding server still serves its peers' rebuilds."""
 
 Group = dict[int, Found]
-"""Objects that are taken over together."""
+"""Map from object to the history chosen for it, for objects that must be rebuilt together."""
 
 
 def answer_recall(
     store: StoreView, question: Recall, lacking: Collection[int] | None, before_ns: int = 0
 ) -> RecallReply:
-    """What a server has accepted of some objects, and which it has closed: those removed before ``before_ns``.
+    """Answer a request for object histories, and list which of the objects are closed (removed before ``before_ns``).
 
-    Objects that it is ``lacking`` itself get empty bytes; ``lacking`` is None if it does not yet know which they are.
+    Objects in ``lacking``, which this server has yet to rebuild itself, get empty bytes.  If ``lacking`` is None, the
+    server does not yet know which objects it lacks, and the reply carries no histories.
     """
     if lacking is None:
         return RecallReply(False)
@@ -70,7 +72,8 @@ def answer_recall(
     if lacking:
         end = listed[-1][0] if more else _END
         listed = sorted({**dict(listed), **{obj: b"" for obj in lacking if question.after < obj <= end}}.items())
-    final = dict(store.ended(question.after, question.most)[0])  # so that the others need not be loaded
+    # List the removed objects first, so that live objects need not be loaded.
+    final = dict(store.ended(question.after, question.most)[0])
     return RecallReply(True, tuple(listed), more, _closed(store, [one for one in listed if one[0] in final], before_ns))
 
 
@@ -88,10 +91,10 @@ def _wire_of(store: StoreView, obj: int) -> bytes:
 
 
 class Learning:
-    """What one server still lacks.  ``outgoing`` is drained by whoever drives it.
+    """The state of one server's rebuild.  The caller drains ``outgoing``.
 
-    ``fetch(obj, version, hosts, now)`` has a version fetched, if there is room for it; :meth:`fetched` is told what
-    came of it.
+    ``fetch(obj, version, hosts, now)`` starts fetching a version, or returns False if too many fetches are running.
+    The caller calls :meth:`fetched` when the fetch ends.
     """
 
     def __init__(
@@ -105,41 +108,41 @@ class Learning:
     ) -> None:
         self._quorums, self._store, self._fetch = quorums, store, fetch
         self.learnt_to = learnt_to
-        """Up to which id every object has been looked at."""
+        """Object id up to which the scan has examined every object."""
         self.unsettled: dict[int, LogicalTimestamp] = dict.fromkeys(unsettled, ZERO.lt)
-        """The objects of which no record could be taken over yet, each with the least time that one needs."""
+        """Map from each object that could not be rebuilt yet to the minimum timestamp that its history must reach."""
         self.learnt = learnt
         self._noted = self._worth_noting()
-        """What was to be noted the last time, and how much of it."""
+        """The progress counters as they were last persisted."""
         self._pages = 0
-        """How many were dealt with since then."""
+        """Number of pages processed since the progress was last persisted."""
         self._hosts = 0
         self._inquiry = Inquiry()
         self._recalls: dict[int, RecallReply] = {}
         self._quorum_since = -1.0
-        """When enough had replied to go on."""
+        """Time at which a quorum had replied to the current request, or -1."""
         self._patience_s = ASK_AGAIN_S
-        """How long to wait for the others then, if these do not suffice."""
+        """Time to wait for the remaining peers if the quorum's replies are not sufficient."""
         self._ids: tuple[int, ...] = ()
-        """The objects that are being asked for by name; else it is the next ones."""
+        """Objects that the current request names explicitly.  If empty, it asks for the next page of the scan."""
         self._wanted: dict[int, None] = {}
         self._is_for_clients = False
-        """Whether it is the turn of what clients ask for."""
+        """True if the current request gives priority to objects that clients asked for.  It alternates."""
         self._together: dict[int, tuple[int, ...]] = {}
-        """By object those that it can only be taken over with."""
+        """Map from an object to the objects that must be rebuilt together with it."""
         self._gone_on: dict[int, LogicalTimestamp] = {}
-        """By object when the latest version began that was known to be established before the present question."""
+        """Map from object to the start time of its newest version known to be established before this request."""
         self._at_once: dict[int, None] = {}
-        """Those of them that have not been asked for together yet."""
+        """Objects in ``_together`` that have not yet been requested along with their siblings."""
         self._plans: deque[Group] = deque()
         self._fetching: dict[tuple[int, LogicalTimestamp], Group] = {}
         self._end = 0
-        """How far the page at hand goes."""
+        """Last object id of the page being processed, or 0 if there is none."""
         self._again_at = 0.0
         self.outgoing: list[tuple[int, bytes]] = []
 
     def knows(self, obj: int) -> bool:
-        """Whether this server knows what it has ever accepted of an object."""
+        """Return whether an object needs no rebuilding (any more).  A damaged object counts as needing none."""
         if self.learnt_to == WHOLE or (obj <= self.learnt_to and obj not in self.unsettled):
             return True
         try:
@@ -148,7 +151,7 @@ class Learning:
             return True
 
     def _is_damaged(self, obj: int) -> bool:
-        """Whether this server does without an object, whatever it has learnt of it."""
+        """Return whether the stored object is damaged, so that this server cannot serve it even after a rebuild."""
         try:
             self._store.history(obj)
         except ObjectDamaged:
@@ -156,12 +159,15 @@ class Learning:
         return False
 
     def want(self, obj: int) -> None:
-        """Somebody asks for an object that is not known: learn it before others."""
+        """Rebuild an object ahead of the others, because a request needs it."""
         if len(self._wanted) < _WANTED_MAX:
             self._wanted[obj] = None
 
     def lacking(self, among: tuple[int, ...] = ()) -> Collection[int] | None:
-        """Those of some objects, or of all, that are not known; None if there may be others."""
+        """Return the objects in ``among`` (default: all) that are not rebuilt yet.
+
+        Return None if the scan is incomplete or too many objects are unsettled.
+        """
         if self.learnt_to < _END or len(self.unsettled) > _UNSETTLED_TOLD:
             return None
         objects: Iterable[int] = among if among else self.unsettled
@@ -171,37 +177,38 @@ class Learning:
         return self.learnt_to, self.learnt, len(self.unsettled)
 
     def is_worth_noting(self) -> bool:
-        """Whether to write how far it is: the longer the list of what is not settled, the less often.
+        """Return whether the progress should be persisted now.  The more objects are unsettled, the less often it is.
 
-        Restarting from an older note only means that some objects are asked for twice.
+        Restarting from older progress only means that some objects are requested twice.
         """
         if self._worth_noting() == self._noted:
             return False
         return self.learnt_to == WHOLE or self._pages * PAGE >= len(self.unsettled)
 
     def noted(self) -> None:
-        """It has been written."""
+        """Record that the progress has just been persisted."""
         self._noted, self._pages = self._worth_noting(), 0
 
     def progress(self) -> dict[str, str | int | float]:
-        """How far it is, for people."""
+        """Return the progress counters for the status report."""
         return {
             "objects_learnt": self.learnt,
             "objects_unsettled": len(self.unsettled),
-            "learnt_part": min(1.0, self.learnt_to / _END),  # ids are random
+            # Ids are random, so the position in the id space estimates the progress.
+            "learnt_part": min(1.0, self.learnt_to / _END),
         }
 
     def some_unsettled(self) -> tuple[int, ...]:
-        """Some of the objects of which no record could be taken over yet."""
+        """Return up to one page of the objects that could not be rebuilt yet."""
         return tuple(islice(self.unsettled, PAGE))
 
-    # ---- asking
+    # ---- querying peers
 
     def go_on(self, hosts: int, now: float) -> None:
-        """Ask what is to be asked of some servers, and fetch what is to be fetched.
+        """Advance the rebuild: request histories from ``hosts``, and fetch the versions that they refer to.
 
-        Only those count as hosts that know of this server's life: what they accept from then on does not count with
-        what it said before.
+        ``hosts`` must contain only servers that have confirmed this server's new incarnation.  Records that they accept
+        from then on cannot form a quorum with replies from its previous incarnation.
         """
         self._hosts = hosts
         while self.learnt_to != WHOLE:
@@ -228,19 +235,23 @@ class Learning:
             self._take_page()
 
     def told(self, server: int, number: int, reply: RecallReply) -> None:
-        """What another server has accepted of some objects."""
+        """Record a peer's reply with object histories, if it answers the current request."""
         is_as_asked = self._ids or not reply.histories or reply.histories[0][0] > self.learnt_to
         if self._inquiry.expects(server, number) and reply.known and is_as_asked:
             self._recalls[server] = reply
 
     def forget(self, server: int) -> None:
-        """Another server lives another life: what it has said in this one is void."""
+        """Discard a peer's reply, because the peer has begun a new incarnation."""
         self._recalls.pop(server, None)
         self._inquiry.forget(server)
 
     def _choose(self, now: float) -> None:
-        """What to ask for next: what clients want and the next page in turn, or what could not be settled."""
-        self._is_for_clients = not self._is_for_clients  # else they could keep it from all the rest
+        """Choose the objects of the next request.
+
+        Every other request is for objects that clients need.  Otherwise it is for unsettled objects that are due for a
+        retry or, failing that, for the next page of the scan.
+        """
+        self._is_for_clients = not self._is_for_clients  # Alternate, or client requests could starve the scan.
         wanted: list[int] = []
         if self._is_for_clients:
             wanted = [obj for obj in self._wanted if not self.knows(obj)]
@@ -253,12 +264,12 @@ class Learning:
         elif not wanted and self.unsettled and now >= self._again_at:
             self._again_at = now + _AFTER_UNSETTLED_S
             self._ids = self._with_others(self.unsettled)
-            for obj in self._ids:  # the others come first next time
+            for obj in self._ids:  # Move these objects to the back of the queue.
                 if obj in self.unsettled:
                     self.unsettled[obj] = self.unsettled.pop(obj)
 
     def _awaits_more(self, now: float) -> bool:
-        """Whether to wait for more replies, because those at hand leave an object open or cover too few objects."""
+        """Return whether to wait for more replies, because those so far leave an object undecided or cover too few."""
         if self._quorum_since < 0:
             self._quorum_since = now
         if len(self._recalls) == self._hosts.bit_count():
@@ -279,15 +290,15 @@ class Learning:
         return not self._ids and self._lists_hardly_any()
 
     def _wait_longer_next_time(self) -> None:
-        """The servers that did not reply in time may be slow but correct."""
+        """Double the timeout, because the servers that missed it may be slow but correct."""
         self._patience_s = min(_PATIENCE_S_MAX, 2 * self._patience_s)
 
     def _reach(self) -> dict[int, int]:
-        """By server up to which object it has listed all."""
+        """Return a map from server to the object id up to which its reply is complete."""
         return {s: reply.histories[-1][0] if reply.more else _END for s, reply in self._recalls.items()}
 
     def _listed_by_quorum(self, reach: Mapping[int, int]) -> int:
-        """Up to which object a quorum has listed all."""
+        """Return the highest object id up to which the replies of a quorum are complete."""
         return next(
             end
             for end in sorted(reach.values(), reverse=True)
@@ -295,7 +306,7 @@ class Learning:
         )
 
     def _lists_hardly_any(self) -> bool:
-        """Whether more than can lie have listed much more than can be dealt with now."""
+        """Return whether, in b+1 replies, less than half of the objects lie in the range that a quorum has covered."""
         end = self._listed_by_quorum(self._reach())
         ahead = []
         for server, reply in self._recalls.items():
@@ -304,7 +315,7 @@ class Learning:
         return self._quorums.exceeds_malevolent(mask_of(ahead))
 
     def _with_others(self, objects: Iterable[int]) -> tuple[int, ...]:
-        """As many of some objects as can be asked for at once, each with those that it is to be taken over with."""
+        """Return as many of ``objects`` as fit in one request, each with the siblings that must be rebuilt with it."""
         ids: dict[int, None] = {}
         for obj in objects:
             ids.update(dict.fromkeys(self._together.get(obj, (obj,))))
@@ -312,10 +323,10 @@ class Learning:
                 break
         return tuple(ids)
 
-    # ---- taking over
+    # ---- applying the peers' histories
 
     def _take_page(self) -> None:
-        """Sort out what a quorum of the others has shown of some objects."""
+        """Process a quorum's replies: store tombstones, and choose and queue a history for each other object."""
         shown = {server: dict(reply.histories) for server, reply in self._recalls.items()}
         self._end = max(1, self.learnt_to)
         ids: Iterable[int] = self._ids
@@ -337,7 +348,7 @@ class Learning:
                 found[obj] = settled
         for obj in ids:
             if self.knows(obj):
-                self.unsettled.pop(obj, None)  # or it is damaged
+                self.unsettled.pop(obj, None)  # The object is either rebuilt or damaged.
             elif obj in found:
                 self._plan(obj, found)
         self._note_gone_on(found)
@@ -346,10 +357,14 @@ class Learning:
         self._quorum_since = -1.0
 
     def _settled(self, obj: int, histories: Mapping[int, ReplicaHistory]) -> Found | None:
-        """A history to take over: whatever may count on this server's earlier word is in it."""
+        """Return a history that includes everything this server may have helped to establish before it lost its data.
+
+        If none qualifies yet, return None and mark an object that still needs rebuilding as unsettled.
+        """
         least, found = self.unsettled.get(obj, ZERO.lt), None
         if self._quorums.contains_quorum(mask_of(list(histories))):
-            # what showed a later time may have lost since: then there need never be anything as late again
+            # Keep the earliest bound.  The record behind a later one may have lost since, and then no history might
+            # ever reach that time again.
             now_least = least_time(self._quorums, histories)
             least = now_least if least == ZERO.lt else min(least, now_least)
             found = found_in(self._quorums, histories, least)
@@ -358,10 +373,10 @@ class Learning:
         return found
 
     def _plan(self, obj: int, found: Mapping[int, Found]) -> None:
-        """Have an object taken over.
+        """Queue an object for rebuilding, or defer it until its siblings can be rebuilt too.
 
-        A head that may still lose is taken over on all its objects at once: this server must not
-        hold it on one, and refuse it on another.
+        A head that is not yet established is applied to all its objects at once.  This server must not hold it on one
+        object and refuse it on another.
         """
         self.unsettled.setdefault(obj, ZERO.lt)
         group, head = {obj: found[obj]}, found[obj].history.head
@@ -376,10 +391,10 @@ class Learning:
         self._plans.append(group)
 
     def _is_proven(self, head: Candidate, found: Mapping[int, Found]) -> bool:
-        """Whether a record is established, as others show or this server has learnt of any of its objects.
+        """Return whether a record is established, according to the peers or to local data on any of its objects.
 
-        It is, too, where an object had gone on before others were asked: had it lost there, no repairable set would
-        have shown it on another one.
+        It also counts as established if one of its objects had a later established version before the peers were asked.
+        Had the record lost on that object, no repairable set would have shown it on another.
         """
         for obj in head.objects:
             shown = found.get(obj)
@@ -390,11 +405,11 @@ class Learning:
         return any(self.knows(obj) and history_of_sibling(self._store, obj).holds(head.src) for obj in head.whole)
 
     def _had_gone_on(self, obj: int, record: Candidate) -> bool:
-        """Whether a later version of an object was known to be established before the present question was asked."""
+        """Return whether the object had an established version later than ``record`` before the current request."""
         return record.lt < self._gone_on.get(obj, ZERO.lt)
 
     def _note_gone_on(self, found: Mapping[int, Found]) -> None:
-        """What is known of the objects that others can only be learnt with, for the questions that come."""
+        """Remember, for later requests, the newest established version of each object of a multi-object record."""
         for other in found.values():
             for obj in other.history.head.objects if len(other.history.head.objects) > 1 else ():
                 latest = self._gone_on.get(obj, ZERO.lt)
@@ -408,10 +423,10 @@ class Learning:
                 self._gone_on[obj] = latest
 
     def _begin_fetching(self, group: Group, now: float) -> bool:
-        """Fetch what a plan needs; whether there was room for that."""
+        """Start fetching the versions that a group needs.  Return False if too many fetches are running."""
         try:
             return self._fetch_for(group, now)
-        except ObjectDamaged:  # this server does without it
+        except ObjectDamaged:  # Skip the group, because this server does not serve a damaged object.
             return True
 
     def _fetch_for(self, group: Group, now: float) -> bool:
@@ -427,14 +442,14 @@ class Learning:
         return True
 
     def fetched(self, obj: int, version: LogicalTimestamp) -> None:
-        """A version has come, or nobody has it any more."""
+        """Handle the end of a fetch, successful or not.  Apply the group if this was its last outstanding fetch."""
         group = self._fetching.pop((obj, version), None)
         if group is not None and not any(other is group for other in self._fetching.values()):
             with suppress(ObjectDamaged):
                 self._take_over(group)
 
     def _take_over(self, group: Group) -> None:
-        """From now on this server has accepted what is in these histories; or it tries once more later."""
+        """Store the group's histories as accepted here.  If that fails, the objects stay unsettled for a retry."""
         needed = [(obj, lt) for obj, found in group.items() for lt in versions_of(found.history)]
         if not all(self._store.has_version(obj, lt) for obj, lt in needed):
             return
@@ -450,7 +465,7 @@ class Learning:
             self._together.pop(obj, None)
 
     def _accept(self, group: Group) -> bool:
-        """Accept a record on all its objects, as any server that has what it follows; whether that could be."""
+        """Accept the group's head record on all its objects by the normal rules.  Return False if they forbid it."""
         head = next(iter(group.values())).history.head
         shown = [group[obj].history for obj in head.objects]
         own = [self._before(obj, head, shown[place]) for place, obj in enumerate(head.objects)]
@@ -464,13 +479,13 @@ class Learning:
         return True
 
     def _before(self, obj: int, head: Candidate, shown: ReplicaHistory) -> ReplicaHistory:
-        """What this server has of an object, or what others had that have shown it, before they accepted a record."""
+        """Return an object's history before ``head``: the local one if rebuilt, else the peers' without ``head``."""
         if self.knows(obj):
             return self._store.history(obj)
         return ReplicaHistory([record for record in shown.records if record != head])
 
     def _proven_by_siblings(self, history: ReplicaHistory) -> ReplicaHistory:
-        """What this server knows to be established of another object is so here too."""
+        """Return the history with its head as the base, if a local sibling shows that the head is established."""
         head = history.head
         for sibling in head.whole:
             if self.knows(sibling) and history_of_sibling(self._store, sibling).base.src == head.src:

@@ -1,6 +1,6 @@
-"""What a server that has lost its past may take over, judged by the histories that a quorum of the others shows.
+"""Rules for choosing the history that a rebuilding server applies, given the histories of a quorum of its peers.
 
-docs/internals/protocol.md, "Rebuilding", has the argument.
+For the safety argument, see docs/internals/protocol.md, "Rebuilding".
 """
 
 from collections.abc import Mapping
@@ -26,17 +26,20 @@ from qunfs.protocol.replica.acceptance import based_on_head
 
 
 class Found(NamedTuple):
-    """A history to take over."""
+    """The history chosen for an object that is being rebuilt."""
 
     history: ReplicaHistory
     holders: int
-    """The servers that have its head."""
+    """Bit mask of the servers that hold the history's head record."""
     is_proven: bool
-    """Whether that is established."""
+    """True if the head record is known to be established."""
 
 
 def history_in(listed: Mapping[int, bytes], obj: int) -> ReplicaHistory | None:
-    """What a server has shown of an object; None when it does without it, or lies."""
+    """Return an object's history from a server's reply, or None if the server lacks it or sent a malformed one.
+
+    An object that the reply does not list has the empty history.
+    """
     wire = listed.get(obj)
     if wire is None:
         return ZERO_HISTORY
@@ -47,14 +50,14 @@ def history_in(listed: Mapping[int, bytes], obj: int) -> ReplicaHistory | None:
 
 
 def least_time(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory]) -> LogicalTimestamp:
-    """The latest time that a repairable set shows, or something later than that."""
+    """Return the latest timestamp that a repairable set of servers has reached or passed."""
     latest = sorted(histories, key=lambda s: histories[s].latest.lt, reverse=True)
     server = completing(quorums.contains_repairable, latest)
     return ZERO.lt if server is None else histories[server].latest.lt
 
 
 def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], least: LogicalTimestamp) -> Found | None:
-    """A history whose latest record is not earlier than ``least``, if there is one to be believed and gone by."""
+    """Return a trustworthy history whose latest record is no earlier than ``least``, or None if there is none."""
     shown_by: dict[ReplicaHistory, int] = {}
     for server, history in histories.items():
         shown_by[history] = shown_by.get(history, 0) | 1 << server
@@ -66,15 +69,15 @@ def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], lea
             continue
         if latest is not head:
             holders = _holders_as_head(histories, head)
-            if quorums.contains_quorum(holders):  # what comes after that has lost
+            if quorums.contains_quorum(holders):  # The head is established, and any later version has lost.
                 return Found(ReplicaHistory((head, latest)), holders, True)
             continue
         holders = _holders(histories, head)
-        if quorums.contains_quorum(holders):  # established, whatever it is based on
+        if quorums.contains_quorum(holders):  # The head is established, so its base does not matter.
             return Found(ReplicaHistory((head,)), holders, True)
         if _is_credible(quorums, shown_by[history]):
             bases = mask_of([s for s, other in histories.items() if other.base.segment == head.segment])
-            if quorums.exceeds_malevolent(bases):  # this server may have been one of them
+            if quorums.exceeds_malevolent(bases):  # This server may also have had the head as its base.
                 return Found(based_on_head(history), holders, True)
             return Found(history, holders, False)
     return None
@@ -83,7 +86,7 @@ def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], lea
 def found_closed(
     quorums: QuorumSystem, obj: int, histories: Mapping[int, ReplicaHistory], closers: int
 ) -> Found | None:
-    """The final version of an object, if more servers than can lie have closed it.  Others may have buried it."""
+    """Return a history with the object's final version if b+1 servers have closed it.  Others may have reaped it."""
     holders: dict[Segment, int] = {}
     for server, history in histories.items():
         if closers >> server & 1:
@@ -96,9 +99,10 @@ def found_closed(
 
 
 def _renewal(obj: int, shown: Candidate) -> Candidate:
-    """A record of the same version, made of its segment only: each closer may have another, and any may be a liar's.
+    """Build a new COPY record of the version in ``shown``, using only the fields that identify that version.
 
-    It follows a barrier that nobody has, so nobody can be made to adopt it.
+    Each server that closed the object may hold a different record, and any one of them may be forged.  The new record
+    follows a barrier that no server has, so no server can be made to adopt it.
     """
     version = shown.src
     digest = blake2b(version.digest + pack_ids((obj,)), digest_size=DIGEST_BYTES).digest()
@@ -107,12 +111,12 @@ def _renewal(obj: int, shown: Candidate) -> Candidate:
 
 
 def newest_established(found: Found) -> LogicalTimestamp:
-    """The newest version known to be established: when it began, for a later renewal of it may still lose."""
+    """Return the start time of the newest version known to be established.  A later copy of it may still lose."""
     return found.history.head.src if found.is_proven else found.history.base.src
 
 
 def versions_of(history: ReplicaHistory) -> list[LogicalTimestamp]:
-    """Those that a history stands on, the older one first."""
+    """Return the versions that a history refers to, oldest first."""
     return [record.src for record in history.records if record.kind is not Kind.BARRIER and record != ZERO]
 
 
@@ -121,10 +125,10 @@ def _holders(histories: Mapping[int, ReplicaHistory], record: Candidate) -> int:
 
 
 def _holders_as_head(histories: Mapping[int, ReplicaHistory], record: Candidate) -> int:
-    """The holders that have accepted no later version."""
+    """Return the bit mask of the servers whose head is this record, which have accepted no later version."""
     return mask_of([server for server, history in histories.items() if history.head == record])
 
 
 def _is_credible(quorums: QuorumSystem, shown_by: int) -> bool:
-    """A history's base is believed only if more servers than can lie show the very same history."""
+    """Return whether b+1 servers show an identical history, which is required to trust its base."""
     return quorums.exceeds_malevolent(shown_by)

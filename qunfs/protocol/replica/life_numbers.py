@@ -1,4 +1,4 @@
-"""How a server's lives and starts are numbered (:mod:`lives`)."""
+"""Numbering of a server's incarnations ("lives") and of its starts within an incarnation (see :mod:`lives`)."""
 
 from typing import Final, NamedTuple
 
@@ -6,10 +6,10 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 
 
 class Life(NamedTuple):
-    """A server's life, and its latest start in that.  Every server's first life is 0.
+    """A server's incarnation number and its latest start in that incarnation.  The first incarnation is 0.
 
-    A start is a number of two halves: how many there were, and what tells it from one on another disk that has counted
-    as many.
+    The upper half of ``start`` counts the starts.  The lower half is a tag that distinguishes two copies of the disk
+    with the same count.
     """
 
     number: int
@@ -18,34 +18,37 @@ class Life(NamedTuple):
 
 UNKNOWN: Final = Life(0, 0)
 LIFE_STEP: Final = 10_000_000
-"""A life's number is a time in microseconds, and a multiple of this.  So a server that lies can begin one every ten
-seconds, and those at once that are not too far ahead of the clock: all clients ask anew each time."""
+"""Granularity of incarnation numbers, which are times in microseconds.
+
+Each new incarnation makes all clients resend their requests.  This step limits a Byzantine server to one incarnation
+every ten seconds, after an initial burst of the numbers that are not too far ahead of the clock.
+"""
 MARK_BITS: Final = 32
 _MARK: Final = (1 << MARK_BITS) - 1
-"""The half of a start's number that tells it from others."""
+"""Mask for the lower half of a start number, the tag that distinguishes starts with the same count."""
 
 
 def life_after(latest: int, wall_ns: int) -> int:
-    """The number of a new life."""
+    """Return the number for a new incarnation, later than both ``latest`` and the wall clock."""
     return (max(wall_ns // 1000, latest) // LIFE_STEP + 1) * LIFE_STEP
 
 
 def is_of_now(number: int, wall_ns: int, clocks: int = 1) -> bool:
-    """Whether a life of this number may have just begun, allowing for the error of so many clocks."""
+    """Return whether this incarnation number is close to the current time, given the skew of ``clocks`` clocks."""
     off = abs(wall_ns // 1000 - number)
     return number % LIFE_STEP == 0 and off <= clocks * (DEFAULT_LIMITS.client_time_window_ns // 1000 + LIFE_STEP)
 
 
 def start_after(start: int, now: float) -> int:
-    """The next start.  Its lower half comes from the clock, to tell it from one that another disk has counted."""
+    """Return the next start number.  Its tag comes from the clock, to differ from that of any copy of the disk."""
     return (count_of(start) + 1) << MARK_BITS | int(now * 1e6) & _MARK | 1
 
 
 def count_of(start: int) -> int:
-    """How many starts there were."""
+    """Return the count of starts that a start number encodes."""
     return start >> MARK_BITS
 
 
 def is_told_apart(start: int) -> bool:
-    """Whether more is known of a start than how many there were."""
+    """Return whether a start number includes its tag, and not just the count."""
     return start & _MARK != 0

@@ -1,7 +1,8 @@
-"""How much a client may leave on ids that hold nothing (docs/internals/protocol.md, "The limit on litter").
+"""Rate limit on the abandoned records ("litter") that a client leaves on object ids that hold no data.
 
-A record on an unused id stays for good.  So a replica takes :data:`ALLOWANCE` such ids from a client, and then one a
-second.  It refuses with BUSY, which promises nothing, so replicas need not agree on the count.
+A record on an unused id is kept forever.  So a replica allows each client :data:`ALLOWANCE` such ids, and then one per
+second.  It refuses the excess with BUSY, which promises nothing, so replicas need not agree on the count.  See
+docs/internals/protocol.md, "The limit on litter".
 """
 
 from collections.abc import Mapping, Sequence
@@ -20,40 +21,46 @@ from qunfs.protocol.store.interface import Overlay, StoreView
 ALLOWANCE: Final = 1000
 _EVERY_MS: Final = 1000
 _FORGIVEN_MS: Final = 86_400
-"""A thousand ids a day are nothing to speak of."""
+"""Time after which one abandoned id stops counting towards a warning.  This tolerates a thousand ids a day."""
 _NAMED_MS: Final = ALLOWANCE // 2 * _FORGIVEN_MS
 _NAMED_MS_MAX: Final = 4 * _NAMED_MS
 _OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
-"""Of one request, which may overdraw the allowance."""
+"""Maximum number of objects in one request, and so the most by which a client can overdraw its allowance."""
 _NOTE: Final = b"litter"
 _NOTED_EVERY: Final = 128
-"""A crash forgets no more requests than this.  To write a note at once costs a checkpoint."""
+"""Number of charges between forced writes of the accounts, and so the most that a crash can lose.
+
+Each forced write costs a checkpoint.
+"""
 _REFUNDABLE: Final = 4096
 
 
 class _Account(NamedTuple):
-    """The times are in ms of the wall clock, so that a restart changes nothing."""
+    """One client's count of abandoned ids.  Times are wall-clock milliseconds, so they stay valid across a restart."""
 
     objects: int
     paid_at: int
-    """When the client has all its allowance again."""
+    """Time at which the client has its full allowance again."""
     forgiven_at: int
 
 
 class LitterLimit:
-    """Counts, by client, the ids that get their first record here and stay empty."""
+    """A per-client limit on object ids that get their first record at this replica but stay empty."""
 
     def __init__(self, quorums: QuorumSystem, registry: Registry, store: StoreView) -> None:
         self._quorums, self._registry, self._store = quorums, registry, store
         self._accounts: dict[int, _Account] = _noted(store)
         self._charged: dict[int, int] = {}
-        """By recent id, the client that has paid for it: a creation that lost a race is sent again."""
+        """Map from a recent id to the client charged for it, to refund a creation that lost a race and is retried."""
         self._unnoted = 0
 
     def admits(
         self, request: Request, own: Sequence[ReplicaHistory], changes: Mapping[int, Overlay], wall_ns: int
     ) -> bool:
-        """Charge for a request that is about to be accepted, unless it must wait.  A repair has no ``changes``."""
+        """Charge for a request that is about to be accepted, or return False if the client is over its limit.
+
+        ``changes`` is empty for a repair.
+        """
         littered: list[int] = []
         for place, view in enumerate(request.views):
             obj = view.obj
@@ -76,22 +83,25 @@ class LitterLimit:
         return True
 
     def told(self) -> list[tuple[int, int, int]]:
-        """For each client: its number, the ids that it has littered, and until when (ns) that is worth a word."""
+        """Return (client, number of abandoned ids, time in ns until which to warn about it) for each client."""
         accounts = sorted(self._accounts.items())
         return [(client, one.objects, (one.forgiven_at - _NAMED_MS) * 1_000_000) for client, one in accounts]
 
     def _fills(self, obj: int, changes: Overlay | None) -> bool:
-        """Whether a method has made an object of this id, even if it has removed it again."""
+        """Return whether the method's changes create a real object with this id, even if they also remove it."""
         if changes is None:
             return False
         for key in changes.writes:
-            if key[0]:  # not one of the protocol's
+            if key[0]:  # Keys that start with NUL belong to the protocol and do not count.
                 place = self._registry.places.get(key)
                 return place is None or place[0] <= obj < place[1]
         return False
 
     def _is_used(self, view: ObjectHistorySet) -> bool:
-        """Whether the id is in genesis, or a correct server has a record of it, which was counted there if need be."""
+        """Return whether the id is in the initial file system, or a correct server already has a record of it.
+
+        In the second case, that server has charged for the id if necessary.
+        """
         users = sum([mask for history, mask in view.groups if history != ZERO_HISTORY])
         if self._quorums.exceeds_malevolent(users):
             return True
@@ -112,12 +122,12 @@ class LitterLimit:
 
 
 def _later(time: int, by: int, now: int, most: int) -> int:
-    """It lies at most so far ahead, even after the clock was set back."""
+    """Return ``time`` advanced by ``by``, but at most ``most`` ahead of ``now``, even if the clock was set back."""
     return min(max(time, now) + by, now + most)
 
 
 def _noted(store: StoreView) -> dict[int, _Account]:
-    """A damaged note only gives the clients their allowance again."""
+    """Load the persisted accounts.  If they are damaged, return none, which only resets the clients' allowances."""
     try:
         rows = msgpack.unpackb(store.note(_NOTE))
         return {int(client): _Account(int(count), int(paid), int(forgiven)) for client, count, paid, forgiven in rows}

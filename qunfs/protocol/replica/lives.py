@@ -1,12 +1,15 @@
-"""Which life each server lives.  One that has lost what it knew begins another: what it said before binds nobody.
+"""Track each server's incarnation ("life").  A server begins a new incarnation when it loses its data.
 
-The MACs of histories bind the lives of all servers that their issuer knows of (:mod:`authenticator`).  So nobody takes
-what a server has forgotten together with what others show since they know that.
+Its replies from earlier incarnations then no longer count.  The MAC of a history covers all incarnation numbers that
+its issuer has confirmed (:mod:`authenticator`).  So a history that a server has since forgotten cannot be combined with
+histories issued after the loss became known.
 
-Either all correct servers note a life or none does.  Else a liar could tell one of them of a new life, and clients, who
-believe in it when more tell of it than can lie, would not listen to that one any more.  So servers tell each other what
-they have *heard*, from the server itself or from more than can lie, and *note* what a repairable set of the others has
-heard, as in Bracha's reliable broadcast.
+Either all correct servers confirm an incarnation or none does.  Otherwise a Byzantine server could announce one to a
+single peer, and clients, which need b+1 reports to believe it, would stop listening to that peer.  So incarnations
+spread in two steps, as in Bracha's reliable broadcast:
+
+1. A server has *heard* of an incarnation once its owner or b+1 servers report it.  It then tells its peers.
+2. A server *confirms* ("notes") the incarnation once a repairable set, not counting the owner, has heard of it.
 """
 
 import operator
@@ -23,49 +26,54 @@ from qunfs.protocol.store.interface import StoreView
 
 _LIFE: Final = struct.Struct(">QQ")
 WANTS_REPLY: Final = 1
-"""The number of a LivesReply whose receiver is to answer with the lives that it has heard of."""
+"""Message number of a LivesReply that asks the receiver to send back the incarnations it has heard of."""
 _YOUNGER: Final = b"lives are younger"
 _TELL_AGAIN_S: Final = 1.0
 
 
 class Lives:
-    """What one server has noted of the others.  ``outgoing`` is drained by the replica after every call."""
+    """One server's knowledge of every server's incarnation.  The replica drains ``outgoing`` after every call."""
 
     def __init__(self, server: int, quorums: QuorumSystem, store: StoreView, authenticator: Authenticator) -> None:
         self._server, self._quorums, self._store, self._authenticator = server, quorums, store, authenticator
         self.are_younger: bool = store.note(_YOUNGER) != b""
-        """Whether the data is from before lives were noted."""
+        """True if some of the cluster's data predates the tracking of incarnations."""
         self.are_new = False
-        """Whether some life has begun that this server does not go by yet."""
+        """True if an incarnation has been confirmed that the MACs do not cover yet."""
         self.renewed: list[int] = []
-        """The servers whose life has begun since this was last emptied."""
+        """Servers with a newly confirmed incarnation.  The replica empties this list."""
         self._known = [_read(store, _name(other)) for other in range(quorums.n)]
         self._heard = [_read(store, _heard(other)) for other in range(quorums.n)]
-        """What each server says of itself, or more than can lie have heard; never earlier than what is known."""
+        """Each server's latest incarnation as reported by itself or by b+1 peers.  Never older than ``_known``."""
         self._told: dict[int, tuple[int, ...]] = {}
-        """By server the lives that it has heard of."""
+        """Map from peer to the incarnation numbers that it reports having heard of."""
         self.are_untold = any(life.number for life in self._heard)
-        """Whether some server may not have heard of all lives."""
+        """True while some peer may not have heard of all incarnations."""
         self._tell_at = 0.0
         self._other_time: dict[int, float] = {}
-        """By server when a life of its was last heard of that has not just begun: others have known it for long, or the
-        clock was wrong.
+        """Map from server to the last time an incarnation number far from the current time was allowed for it.
+
+        Such a number means that the peers have known the incarnation for long, or that a clock was wrong.
         """
         self._wall_ns = 0
         self.outgoing: list[tuple[int, bytes]] = []
         authenticator.begin_lives(self.numbers())
 
     def note_younger(self) -> None:
-        """Some data predates the noting of lives, so even a server that nobody knows of may have lost some."""
+        """Record that some data predates incarnation tracking.
+
+        In that case, even a server that its peers have never heard of may have lost data.
+        """
         self.are_younger = True
         self._store.set_note(_YOUNGER, b"1")
 
     def note(self, server: int, life: Life) -> None:
-        """Take note of a life that enough have heard of, or of a later start in it."""
+        """Confirm an incarnation that enough servers have heard of, or record a later start in it."""
         if life > self._known[server]:
             self._go_by(server, life)
 
     def _go_by(self, server: int, life: Life) -> None:
+        """Persist a server's confirmed incarnation and start, and broadcast the incarnation if it is new here."""
         before = self._known[server]
         self._known[server] = life
         self._store.set_note(_name(server), _LIFE.pack(*life), can_wait=_can_wait(before, life))
@@ -77,10 +85,11 @@ class Lives:
                 self._tell_all()
 
     def hear(self, server: int, life: Life) -> None:
-        """A server says which life it lives, or more say so than can lie."""
+        """Handle an incarnation and start reported by the server itself or by b+1 servers."""
         known = self._known[server]
         if life.number == known.number and count_of(life.start) == count_of(known.start) and life != known:
-            self._go_by(server, life)  # it has another disk than that on which it had last started as often
+            # Same start count but a different tag: the server is now on another copy of its disk.
+            self._go_by(server, life)
         elif life.number <= known.number:
             self.note(server, life)
         elif self._hear(server, life):
@@ -88,7 +97,7 @@ class Lives:
             self._settle(server)
 
     def _hear(self, server: int, life: Life) -> bool:
-        """Whether that is a life that this server had not heard of."""
+        """Record a reported incarnation and start, and return whether the incarnation is new to this server."""
         before = self._heard[server]
         if life > before:
             self._heard[server] = life
@@ -96,7 +105,7 @@ class Lives:
         return life.number > before.number
 
     def hear_from(self, server: int, life: Life, now: float, wall_ns: int) -> None:
-        """Another server says which life it lives.  What no correct one says yet is not heard."""
+        """Handle a peer's report of its own incarnation.  Ignore a number that no correct server would report yet."""
         self._wall_ns = wall_ns
         if life.number > self._heard[server].number and not is_of_now(life.number, wall_ns):
             is_next = 0 < life.number - self._known[server].number <= LIFE_STEP and life.number % LIFE_STEP == 0
@@ -105,7 +114,10 @@ class Lives:
         self.hear(server, life)
 
     def _may_hear(self, server: int, number: int, now: float) -> bool:
-        """Whether a server can have a life of this number: one of another time than now counts every ten seconds."""
+        """Return whether to allow an incarnation number.
+
+        A number close to the current time is always allowed, and any other once every ten seconds per server.
+        """
         if is_of_now(number, self._wall_ns):
             return True
         if now < self._other_time.get(server, -LIFE_STEP) + LIFE_STEP * 1e-6:
@@ -114,17 +126,17 @@ class Lives:
         return True
 
     def _may_hear_of(self, server: int, number: int, now: float) -> bool:
-        """The same for a life of which a correct server has told: by its clock it may have just begun."""
+        """Like :meth:`_may_hear`, but for a number relayed by a correct server, so allow for its clock skew too."""
         if not is_of_now(number, self._wall_ns, clocks=2):
             return self._may_hear(server, number, now)
         if not is_of_now(number, self._wall_ns):
             self._other_time[server] = now
         return True
 
-    # ---- telling each other
+    # ---- broadcast
 
     def tick(self, now: float) -> None:
-        """Tell those again who may not have heard."""
+        """Resend the incarnation numbers, once a second, to the peers that may not have heard of them."""
         if now >= self._tell_at:
             self._tell_at = now + _TELL_AGAIN_S
             unaware = self._unaware()
@@ -132,7 +144,10 @@ class Lives:
             self._tell(unaware)
 
     def told(self, teller: int, wants_reply: bool, numbers: tuple[int, ...], now: float, wall_ns: int) -> None:
-        """Another server tells which lives it has heard of."""
+        """Handle a peer's report of the incarnations that it has heard of.
+
+        Raises MalformedMessage unless the report has one number per server.
+        """
         if len(numbers) != self._quorums.n:
             raise MalformedMessage("not the lives of all servers")
         self._told[teller], self._wall_ns = numbers, wall_ns
@@ -151,10 +166,11 @@ class Lives:
         self.are_untold = self._unaware() != []
 
     def _lives_told(self, server: int) -> list[int]:
-        """The lives of a server of which others have told, and that may be noted.
+        """Return the incarnation numbers of a server that peers have reported and that are eligible for confirmation.
 
-        When some have heard of a late one, a liar could name any number below that, one by one.  So only those count
-        that have begun lately, of which there are few, or that more tell of alike than can lie.
+        Once some servers have heard of a high number, a Byzantine peer could get every lower number confirmed, one at a
+        time.  So a number is eligible only if it is close to the current time, which few are, or if b+1 peers report
+        exactly that number.
         """
         tellers: dict[int, int] = {}
         for teller, told in self._told.items():
@@ -163,7 +179,7 @@ class Lives:
         return [number for number, some in tellers.items() if is_of_now(number, self._wall_ns) or exceeds(some)]
 
     def forget(self, server: int) -> None:
-        """Another process, perhaps somebody else's, has taken a server's place: what was told by it does not count."""
+        """Discard a peer's reports, because a new process, possibly run by someone else, has taken its place."""
         self._told.pop(server, None)
         self.are_untold = True
 
@@ -176,48 +192,50 @@ class Lives:
         self.outgoing += [(server, payload) for server in servers]
 
     def _unaware(self) -> list[int]:
-        """The servers that have not told that they have heard of all that this one has."""
+        """Return the peers that have not yet reported hearing of every incarnation that this server has heard of."""
         heard, nothing = _numbers(self._heard), (0,) * self._quorums.n
         others = [other for other in range(self._quorums.n) if other != self._server]
         return [other for other in others if any(map(operator.lt, self._told.get(other, nothing), heard))]
 
     def _who_heard(self, server: int, number: int) -> int:
+        """Return the bit mask of the servers that have heard of this incarnation of ``server``, or of a later one."""
         others = [other for other, told in self._told.items() if told[server] >= number]
         return mask_of([self._server, *others] if self._heard[server].number >= number else others)
 
     def _settle(self, server: int) -> None:
-        """Note the latest life of a server that a repairable set of the others has heard of.
+        """Confirm the latest incarnation of a server that a repairable set of other servers has heard of.
 
-        More of these are correct than can lie, so that all others hear of it and note it as well.  The server itself
-        does not count: it forgets that life if it gets back the disk that it had before.
+        That set includes b+1 correct servers, so all the others will hear of the incarnation and confirm it too.  The
+        owner does not count, because it forgets the incarnation if it gets its old disk back.
         """
         heard = self._heard[server]
         for number in sorted({heard.number, *self._lives_told(server)}, reverse=True):
             if number <= self._known[server].number:
                 return
             if self._quorums.contains_repairable(self._who_heard(server, number) & ~(1 << server)):
-                # a start that was heard with it may be a predecessor's: the owner asks again, and tells its own
+                # Drop a peer's start number, which may come from its predecessor.  The peer will announce its own start
+                # again.
                 self.note(server, heard if server == self._server and heard.number == number else Life(number, 0))
                 return
 
-    # ---- what is known
+    # ---- confirmed incarnations
 
     def go_by_all(self) -> None:
-        """Issue and take MACs by all lives that are known."""
+        """Switch to issuing and verifying MACs with the currently confirmed incarnation numbers."""
         self.are_new = False
         self._authenticator.begin_lives(self.numbers())
 
     def all(self) -> tuple[tuple[int, int], ...]:
-        """What is known of every server."""
+        """Return the confirmed (incarnation number, start number) of every server."""
         return tuple([(life.number, life.start) for life in self._known])
 
     def numbers(self) -> tuple[int, ...]:
-        """That of every server's life."""
+        """Return the confirmed incarnation number of every server."""
         return _numbers(self._known)
 
 
 def _can_wait(before: Life, life: Life) -> bool:
-    """A server's first start and each new life must be durable at once; a later start need not be."""
+    """Return whether persisting this change may be deferred.  A first start or a new incarnation may not."""
     return life.number <= before.number and before != UNKNOWN
 
 

@@ -1,4 +1,8 @@
-"""What the marks of delegated objects mean for an operation (docs/internals/delegations.md)."""
+"""Checks and change reports for operations on delegated objects (docs/internals/delegations.md).
+
+A delegated object stores its holder's lease in a row called its *mark*.  To change such an object, another client must
+present a *pass*, which claims that it need not wait for that lease.
+"""
 
 from qunfs.protocol.model.lease import DISTURBED, LEASE_BYTES, MARK_KEY, REPORT, covers, writes_back
 from qunfs.protocol.model.operation import FIRST_ROW, RESERVED_PREFIX, TYPE_KEY, Operation
@@ -7,11 +11,11 @@ from qunfs.protocol.store.interface import Overlay
 
 Writes = dict[bytes, bytes | None]
 Earlier = dict[int, Writes]
-"""By object, what the members of a group had written before the present one."""
+"""Map from object to the rows written by the members of a group that ran before the current member."""
 
 
 def in_the_way(operation: Operation, views: dict[int, Overlay]) -> bytes:
-    """The leases on an update's objects for which it has no pass, one after the other."""
+    """Return the concatenated leases that block an update: those of other holders for which it presents no pass."""
     leases = b""
     for view in views.values():
         mark = view.get(MARK_KEY)
@@ -21,7 +25,7 @@ def in_the_way(operation: Operation, views: dict[int, Overlay]) -> bytes:
 
 
 def writing_back(views: dict[int, Overlay]) -> bytes:
-    """The leases on a query's objects under which updates may be queued, one after the other."""
+    """Return the concatenated write-back leases on a query's objects.  Their holders may have unsent updates."""
     leases = b""
     for view in views.values():
         mark = view.get(MARK_KEY)
@@ -31,14 +35,14 @@ def writing_back(views: dict[int, Overlay]) -> bytes:
 
 
 def is_in_conflict(operation: Operation, views: dict[int, Overlay]) -> bool:
-    """Whether an update would overwrite or remove what somebody else has changed since its caller saw it."""
+    """Return whether an update would overwrite or remove an object that another client has changed meanwhile."""
     return operation.stake != 0 and views[operation.stake].get(MARK_KEY) != operation.lease
 
 
 def note_disturbance(lease: bytes, views: dict[int, Overlay], earlier: Earlier) -> None:
-    """Flag the marks of others on objects that an update has changed.  Claims to locks are no change.
+    """Flag other holders' leases as disturbed on the objects that an update changed.  Lock claims are not changes.
 
-    The marks stay: a pass can be forged, and correct clients must go on recalling the lease.
+    The leases stay on the objects, because a pass can be forged and correct clients must keep recalling them.
     """
     for obj, view in views.items():
         mark = view.get(MARK_KEY)
@@ -49,7 +53,10 @@ def note_disturbance(lease: bytes, views: dict[int, Overlay], earlier: Earlier) 
 
 
 def with_report(answer: bytes, lease: bytes, views: dict[int, Overlay], earlier: Earlier) -> bytes:
-    """An answer with what changed in the objects that are delegated to a lease; all rows of those newly marked."""
+    """Return the answer with a report of the changed rows of the objects delegated to ``lease``.
+
+    For a newly delegated object, the report has all rows.
+    """
     changes: list[tuple[int, list[tuple[bytes, bytes | None]]]] = []
     for obj, view in views.items():
         if view.get(MARK_KEY) == lease:

@@ -1,4 +1,4 @@
-"""Tell a mirror the newest version of each object, tombstones included, and the rows that have changed."""
+"""The change feed for mirrors: the newest version of each object, including tombstones, and the changed rows."""
 
 from typing import Final
 
@@ -10,16 +10,19 @@ from qunfs.protocol.model.operation import FIRST_ROW, TYPE_KEY
 from qunfs.protocol.store.interface import StoreView
 
 _UNKNOWN: Final = ZERO_TIMESTAMP.pack()
-"""A damaged object is listed with the version that says nothing."""
+"""The version reported for a damaged object: the zero timestamp, which carries no information."""
 
 
 def news_of(store: StoreView, cursor: bytes, wall_ns: int) -> News:
-    """Return the page that follows a cursor."""
+    """Return the page of the change feed that follows ``cursor``."""
     return store.change_log().news(cursor, wall_ns, lambda after: _page(store, after), lambda key: _row(store, key))
 
 
 def changed_rows(store: StoreView, question: Sync, types: set[bytes] | None) -> SyncReply:
-    """Answer from the row log.  With ``types``, show only objects of these types, and none of the protocol's rows."""
+    """Return the rows that differ between two versions of an object, according to the row log.
+
+    If ``types`` is given, answer only for objects of those types, and omit the protocol's internal rows.
+    """
     obj, log = question.obj, store.row_log()
     if types is not None and store.open(obj, store.history(obj).head.src).get(TYPE_KEY) not in types:
         return SyncReply(False, b"", (), False)

@@ -1,10 +1,13 @@
-"""Fetching what a replica lacks from its peers: object sync and vouching (Figure 3, line 1014; section 3.5).
+"""Fetch missing object versions from peers, and ask peers to vouch for records (Figure 3, line 1014; section 3.5).
 
-A record counts when a repairable set vouches for it, rows when more servers agree than can lie.  State travels as the
-net difference from a version the asker has, in chunks that are agreed on one by one: one server sends the rows, the
-others a digest of them.  What is too much to be held in memory is built in the store's rows, chunk by chunk, and
-becomes a version when it is whole.  Nothing waits here: replies and ticks move the jobs on, and the replica carries on
-meanwhile.
+A record is trusted when a repairable set of peers ("hosts") vouches for it.  Rows are trusted when b+1 peers agree on
+them.
+
+A version is transferred as the net difference from a version that this replica has, in chunks that are agreed on one at
+a time.  One peer sends the rows of a chunk, and the others send its digest.  A state too large for memory is written to
+the store chunk by chunk, and becomes a version once it is complete.
+
+Nothing here blocks.  Replies and timer ticks drive the jobs while the replica keeps serving.
 """
 
 from collections import Counter
@@ -22,30 +25,29 @@ from qunfs.protocol.replica.inquiry import NUMBER_MAX
 from qunfs.protocol.store.interface import Building, StoreView
 
 OWN: Final = -1
-"""In place of the client that a job is for: the replica itself."""
+"""Placeholder client number for a job that the replica started for its own rebuild."""
 ANSWER_WAIT_S: Final = 0.25
-"""How long a host may take before the next one is asked."""
+"""Time to wait for a peer's reply before asking the next peer."""
 LATE_FOR_S: Final = 10.0
-"""How long a silent or slow host is asked last; a timely answer ends that."""
+"""Time for which a silent or slow peer is asked last.  A prompt reply ends it early."""
 _SOON_S: Final = 0.05
-"""A host that answers within this time is never slow."""
+"""A peer that replies within this time never counts as slow."""
 _MUCH_LATER: Final = 8
-"""Beyond it, a host is slow if it takes this many times as long as the fastest."""
+"""A peer that takes longer than ``_SOON_S`` counts as slow if it also takes this many times as long as the fastest."""
 GIVE_UP_S: Final = 5.0
-"""How long a job may take without progress; the client asks again, with fresher views."""
+"""Time without progress after which a job is aborted.  The client then retries with fresher histories."""
 
 _LARGE_STATE_DIVISOR: Final = 4
 """A state is large if it exceeds ``staged_bytes_max`` divided by this."""
 
 _UNKNOWN: Final = b""
-"""The vote of a host that lacks the version to be fetched, or the one to begin with: it settles nothing, for others may
-have them."""
+"""Vote of a peer that lacks the target version or the base version.  It decides nothing, as others may have them."""
 _NOT_VOUCHED: Final = b"-"
-"""The same of a record that is to be vouched for."""
+"""Vote of a peer that does not hold the record to be vouched for."""
 _VOUCHED: Final = b"+"
-"""The vote of a host that holds the record."""
+"""Vote of a peer that holds the record."""
 _LATER: Final = b"later"
-"""The vote, and the answer, of a host that has gone past the record, if it ever had it."""
+"""Vote, and reply text, of a peer whose history has moved past the record, whether or not it ever held it."""
 
 Rows = tuple[tuple[bytes, bytes | None], ...]
 
@@ -55,7 +57,7 @@ def _bytes_of(rows: Rows) -> int:
 
 
 def answer_sync(store: StoreView, question: Sync, limits: Limits) -> SyncReply:
-    """A host's reply to a part of an object sync."""
+    """Answer a peer's request for one chunk of the difference between two versions."""
     try:
         rows, more = store.difference(
             question.obj, question.base, question.target, question.after, limits.sync_chunk_bytes
@@ -67,7 +69,7 @@ def answer_sync(store: StoreView, question: Sync, limits: Limits) -> SyncReply:
 
 
 def answer_vouch(store: StoreView, question: Vouch) -> VouchReply:
-    """A host vouches for a record that it holds on all its objects."""
+    """Answer a peer's request to vouch for a record.  Vouch only if the record is held on all its objects."""
     history = store.history(question.obj)
     record = history.find(question.lt)
     if record is None and history.latest.lt > question.lt:
@@ -78,7 +80,7 @@ def answer_vouch(store: StoreView, question: Vouch) -> VouchReply:
 
 
 def _vote_on_chunk(reply: SyncReply) -> bytes:
-    """A host that sends rows votes for their real digest, whichever it claims."""
+    """Return the digest that a reply votes for.  If it has rows, compute the digest instead of trusting the sender."""
     if not reply.known:
         return _UNKNOWN
     return rows_digest(reply.rows, reply.more) if reply.rows else reply.digest
@@ -86,66 +88,66 @@ def _vote_on_chunk(reply: SyncReply) -> bytes:
 
 @dataclass(slots=True)
 class Job:
-    """One thing to fetch.  ``record`` is set when a record is to be vouched for, else a version is to be synced."""
+    """One fetch from peers: collecting vouchers for ``record`` if that is set, otherwise syncing version ``target``."""
 
     obj: int
     target: LogicalTimestamp
     hosts: list[int]
     give_up: float
     asker: int
-    """The client whose request it began for."""
+    """The client whose request started the job."""
     record: Candidate | None = None
     answer: bytes = b""
     """The answer to be stored with the version."""
     is_made_up: bool = False
-    """Whether more than can be faulty do not know a record to be vouched for, and no more do than can lie."""
+    """True if the record appears forged: more than t peers deny holding it, and at most b reply otherwise."""
     bases: list[LogicalTimestamp] = field(default_factory=list)
     rows: dict[bytes, bytes | None] = field(default_factory=dict)
     size: int = 0
-    """What it holds in memory."""
+    """Bytes held in ``rows``."""
     building: Building | None = None
-    """The version, once it is too large for that."""
+    """The partial version in the store, once it has become too large for memory."""
     after: bytes = b""
     pending: dict[int, float] = field(default_factory=dict)
-    """Who has not answered yet, and when it was asked."""
+    """Map from each peer that has not replied yet to the time it was asked."""
     soonest_s: float = ANSWER_WAIT_S
-    """How long the fastest host took."""
+    """Response time of the fastest peer."""
     asked: int = 0
     votes: dict[bytes, int] = field(default_factory=dict)
     chunks: dict[bytes, tuple[Rows, bool]] = field(default_factory=dict)
     chunk_bytes: int = 0
-    """What these hold in memory."""
+    """Bytes held in ``chunks``."""
     asked_whole: int = 0
-    """The bitmap of the hosts that were asked for rows, and not for their digest."""
+    """Bit mask of the peers that were asked for the rows instead of only their digest."""
     sources: int = 0
-    """The bitmap of those that were asked for the rows that others had agreed to."""
+    """Bit mask of the peers that were asked for the rows after their digest had been agreed on."""
     numbers: list[int] = field(default_factory=list)
 
     def restart(self) -> None:
-        """Forget the votes: the next question is another one."""
+        """Reset the votes and pending requests before asking for a different chunk."""
         self.pending.clear()
         self.votes.clear()
         self.asked = self.asked_whole = self.sources = 0
         self.soonest_s = ANSWER_WAIT_S
 
     def is_whole_state(self) -> bool:
-        """Whether all rows of the version are fetched, and not its difference from another."""
+        """Return whether the job fetches all rows of the version instead of a difference from another version."""
         return self.bases[0] == ZERO_TIMESTAMP
 
     def useful_votes(self) -> list[bytes]:
-        """The votes that would settle the question if enough hosts agreed."""
+        """Return the votes that would complete the current request if enough peers agreed."""
         return [vote for vote in self.votes if vote not in (_UNKNOWN, _NOT_VOUCHED, _LATER)]
 
     def overdue(self, now: float) -> list[int]:
-        """The hosts that have been silent for so long that others are asked in their place."""
+        """Return the peers that have not replied within the timeout, so that others are asked instead."""
         return [server for server, asked in self.pending.items() if now >= asked + ANSWER_WAIT_S]
 
     def is_slow(self, took_s: float) -> bool:
-        """Whether an answer took much longer than the fastest."""
+        """Return whether a reply took much longer than the fastest one."""
         return took_s > max(_SOON_S, _MUCH_LATER * self.soonest_s)
 
     def question(self, whole: bool) -> Vouch | Sync:
-        """What to ask a host now."""
+        """Return the request to send to a peer.  ``whole`` asks for the rows instead of their digest."""
         if self.record is not None:
             return Vouch(self.obj, self.target)
         return Sync(self.obj, self.bases[0], self.target, self.after, whole)
@@ -153,40 +155,43 @@ class Job:
 
 @dataclass(frozen=True, slots=True)
 class Finished:
-    """A job that ended: the version is in the store, or the record vouched for; or neither."""
+    """A completed job.  On success, the version is in the store or the record has been vouched for.
+
+    A job that yields to another large fetch of the same object also reports success.
+    """
 
     job: Job
     success: bool
 
 
 JobKey = tuple[int, LogicalTimestamp, Candidate | None]
-"""With the record to be vouched for: anybody can make up another one of the same time."""
+"""Object, timestamp and record to vouch for.  The record is included because anyone can forge another with its time."""
 
 
 class Synchroniser:
-    """All jobs of one replica.  ``outgoing`` is drained by the replica after every call."""
+    """The manager of one replica's sync and vouching jobs.  The replica drains ``outgoing`` after every call."""
 
     def __init__(self, server: int, quorums: QuorumSystem, store: StoreView, limits: Limits) -> None:
         self._server, self._quorums, self._store, self._limits = server, quorums, store, limits
         self._jobs: dict[JobKey, Job] = {}
         self._jobs_of: Counter[int] = Counter()
-        """How many of them each client has begun."""
+        """Number of running jobs per client."""
         self._large: dict[tuple[int, int], JobKey] = {}
-        """Those that fetch more than one chunk, by client and object."""
+        """Map from (client, object) to the job that is fetching a version of more than one chunk."""
         self._numbers: dict[int, tuple[JobKey, int]] = {}
         self._next_number = 1
         self._late: dict[int, float] = {}
-        """Hosts that are asked last, and until when."""
+        """Map from each slow peer to the time until which it is asked last."""
         self._held_bytes = 0
-        """What all jobs hold in memory, but for chunks that others have not agreed to."""
+        """Bytes of agreed rows that all jobs hold in memory."""
         self._chunk_bytes = 0
-        """What those chunks hold."""
+        """Bytes of chunks that are held in memory but not yet agreed on."""
         self.outgoing: list[tuple[int, bytes]] = []
         self.contradicted = 0
-        """The hosts that more than can lie contradict; for the replica to take note of."""
+        """Bit mask of the peers whose data b+1 others contradicted.  The replica records the evidence and clears it."""
         self.completed = 0
         self.bytes = 0
-        """What was fetched so far."""
+        """Total bytes fetched so far."""
 
     def __len__(self) -> int:
         return len(self._jobs)
@@ -194,30 +199,31 @@ class Synchroniser:
     def want_version(
         self, obj: int, target: LogicalTimestamp, hosts: int, answer: bytes, now: float, asker: int = 0
     ) -> JobKey | None:
-        """Have a version fetched from the hosts; the key of the job, None when too many are under way.
+        """Start fetching a version from ``hosts``.  Return the job's key, or None if too many jobs are running.
 
-        It is that of another version when a large one of the same object is fetched for the same client already.
+        If a large version of the same object is already being fetched for the same client, return the key of that job
+        instead.
         """
         key = (obj, target, None)
         if key not in self._jobs and (asker, obj) in self._large:
-            return self._large[asker, obj]  # from which this one differs less
+            return self._large[asker, obj]  # Wait for that version, from which this one will differ less.
         job = Job(obj, target, self._others(hosts), now + GIVE_UP_S, asker, answer=answer, bases=self._bases(obj))
         return self._begin(key, job, now)
 
     def _bases(self, obj: int) -> list[LogicalTimestamp]:
-        """The versions to ask for a difference from, in order: the head, the base, and the one that everybody has."""
+        """Return the versions to request a difference from, in order: the head, the base, and the initial version."""
         head, base = self._store.kept(obj)[0], self._store.history(obj).base.src
         own = [head] if head == base else [head, base]
         return [lt for lt in own if lt != ZERO_TIMESTAMP] + [ZERO_TIMESTAMP]
 
     def want_vouched(self, record: Candidate, hosts: int, now: float, asker: int = 0) -> JobKey | None:
-        """Have a record vouched for by the hosts; the key of the job, None when too many are under way."""
+        """Ask ``hosts`` to vouch for a record.  Return the job's key, or None if too many jobs are running."""
         key = (record.objects[0], record.lt, record)
         job = Job(record.objects[0], record.lt, self._others(hosts), now + GIVE_UP_S, asker, record)
         return self._begin(key, job, now)
 
     def _others(self, hosts: int) -> list[int]:
-        """Named hosts first; the rest may have it too, and a client may have named badly."""
+        """Return all peers, ``hosts`` first.  The others may have the data too, and a client's hint may be wrong."""
         named = [s for s in servers_of(hosts) if s < self._quorums.n and s != self._server]
         return named + [s for s in range(self._quorums.n) if s not in named and s != self._server]
 
@@ -231,15 +237,15 @@ class Synchroniser:
         return key
 
     def _has_room_for(self, asker: int) -> bool:
-        """One client may have no more jobs than are left for all others."""
+        """Return whether a client may start another job.  It may not have more jobs than there are free slots."""
         return self._jobs_of[asker] < self._limits.sync_jobs_max - len(self._jobs)
 
-    # ---- asking
+    # ---- requests
 
     def _ask_enough(self, key: JobKey, job: Job, now: float) -> bool:
-        """Ask until those asked and not yet overdue could settle the question together with the best vote.
+        """Ask more peers until the pending replies plus the leading vote could reach agreement.
 
-        Returns whether there are enough of them.
+        Return False if there are not enough peers for that.
         """
         favourite = max(job.useful_votes(), key=lambda vote: job.votes[vote].bit_count(), default=None)
         best = 0 if favourite is None else job.votes[favourite]
@@ -254,7 +260,10 @@ class Synchroniser:
         return self._is_enough(job, hopeful)
 
     def _is_enough(self, job: Job, servers: int) -> bool:
-        """Whether these settle a job's question if they agree.  A record that fewer hold may have been given up."""
+        """Return whether agreement among ``servers`` is sufficient: b+1 for rows, or a repairable set for a record.
+
+        A record that fewer servers hold may have been abandoned.
+        """
         if job.record is not None:
             return self._quorums.contains_repairable(servers)
         return self._quorums.exceeds_malevolent(servers)
@@ -269,7 +278,7 @@ class Synchroniser:
         self.outgoing.append((server, job.question(whole).pack(number)))
 
     def tick(self, now: float) -> Iterator[Finished]:
-        """Ask others for what is overdue; give up on what takes too long."""
+        """Replace peers whose replies are overdue, abort jobs that have timed out, and yield the jobs that end."""
         for key, job in list(self._jobs.items()):
             if now >= job.give_up:
                 yield self._finish(key, job, success=False)
@@ -293,16 +302,16 @@ class Synchroniser:
                 self._ask_enough(key, job, now)
 
     def unreachable(self, server: int, now: float) -> None:
-        """A host will not answer what it was asked: ask others at once."""
+        """Stop waiting for an unreachable peer and ask others immediately."""
         self._late[server] = now + LATE_FOR_S
         for key, job in list(self._jobs.items()):
             if job.pending.pop(server, None) is not None:
                 self._ask_enough(key, job, now)
 
-    # ---- answers
+    # ---- replies
 
     def on_reply(self, server: int, number: int, reply: VouchReply | SyncReply, now: float) -> Finished | None:
-        """Count a host's reply; the job if that ended it."""
+        """Count a peer's reply.  Return the finished job if the reply ended it, else None."""
         key, asked = self._numbers.get(number, (None, -1))
         job = None if key is None else self._jobs.get(key)
         if key is None or job is None or asked != server:
@@ -314,7 +323,7 @@ class Synchroniser:
         return self._on_chunk(key, job, server, reply, now)
 
     def _note_time(self, job: Job, server: int, now: float) -> None:
-        """Ask slow hosts last: a liar could otherwise delay every chunk."""
+        """Record a peer's response time, to ask slow peers last.  Otherwise one of them could delay every chunk."""
         asked = job.pending.pop(server, None)
         took = ANSWER_WAIT_S if asked is None else now - asked
         job.soonest_s = min(job.soonest_s, took)
@@ -324,11 +333,12 @@ class Synchroniser:
             self._late.pop(server, None)
 
     def _count(self, job: Job, server: int, vote: bytes) -> bool:
+        """Add a peer's vote, and return whether that vote now has enough support."""
         job.votes[vote] = job.votes.get(vote, 0) | 1 << server
         return self._is_enough(job, job.votes[vote])
 
     def _contradict(self, job: Job, agreed: bytes) -> None:
-        """The question is settled: a host that claimed to know and said something else has lied."""
+        """Flag as lying the peers that claimed to have the version but voted for other rows than the agreed ones."""
         for vote, servers in job.votes.items():
             if vote not in (agreed, _UNKNOWN):
                 self.contradicted |= servers
@@ -345,7 +355,7 @@ class Synchroniser:
         return None if job.pending else self._end_vouching(key, job)
 
     def _end_vouching(self, key: JobKey, job: Job) -> Finished:
-        """All have said what they know, or are late, and too few vouch."""
+        """Fail a vouching job: every peer has replied or timed out, and too few have vouched."""
         holders = 0
         for vote, servers in job.votes.items():
             holders |= servers if vote != _NOT_VOUCHED else 0
@@ -379,9 +389,9 @@ class Synchroniser:
         return None
 
     def _hold_chunk(self, job: Job, server: int, vote: bytes, reply: SyncReply) -> None:
-        """Keep rows until others agree, if they were asked for and there is room; else they are asked for again.
+        """Buffer a chunk until enough peers agree on it, provided that it was requested and fits the memory budget.
 
-        There is always room for one chunk.
+        A chunk that is not buffered is requested again later.  One chunk is always allowed, whatever its size.
         """
         size = _bytes_of(reply.rows)
         if vote in job.chunks or not job.asked_whole >> server & 1:
@@ -397,7 +407,10 @@ class Synchroniser:
         job.chunks.clear()
 
     def _next_base(self, key: JobKey, job: Job, now: float) -> Finished | None:
-        """The hosts lack the base or the target: try a base that everybody has, then give up."""
+        """Restart the job from the next base version, or fail it if none is left.
+
+        The last base is the initial version, which every peer has.
+        """
         job.bases.pop(0)
         if not job.bases:
             return self._finish(key, job, success=False)
@@ -407,6 +420,7 @@ class Synchroniser:
         return None
 
     def _take_chunk(self, key: JobKey, job: Job, rows: Rows, more: bool, now: float) -> Finished | None:
+        """Store an agreed chunk, then request the next chunk or finish the job."""
         job.give_up = now + GIVE_UP_S
         self._drop_chunks(job)
         size = _bytes_of(rows)
@@ -414,7 +428,8 @@ class Synchroniser:
             if not self._store.has_room(job.size + size):
                 return self._finish(key, job, success=False)
             if not self._claim_large(key, job):
-                return self._finish(key, job, success=True)  # its requests will wait for the other job
+                # The parked requests will rerun and wait for the other job.
+                return self._finish(key, job, success=True)
         self.bytes += size
         if job.building is not None:
             self._store.extend(job.building, rows)
@@ -424,7 +439,8 @@ class Synchroniser:
             self._held_bytes += size
             if more and job.size > self._limits.staged_bytes_max - self._held_bytes:
                 if not job.is_whole_state():
-                    return self._next_base(key, job, now)  # what is built is a whole state
+                    # Only a complete state can be built in the store, not a difference.
+                    return self._next_base(key, job, now)
                 building = self._store.build(job.obj)
                 self._store.extend(building, job.rows.items())
                 self._let_go(job)
@@ -436,11 +452,11 @@ class Synchroniser:
         return self._finish(key, job, success=self._keep(job))
 
     def _claim_large(self, key: JobKey, job: Job) -> bool:
-        """A client may have one large version of an object fetched at a time; whether that is this job's."""
+        """Return whether this job may fetch a multi-chunk version.  A client gets one such job per object at a time."""
         return job.asker == OWN or self._large.setdefault((job.asker, job.obj), key) == key
 
     def _ask_anew(self, key: JobKey, job: Job, now: float) -> None:
-        """Ask another question; what still comes in reply to the one before must not count for it."""
+        """Start a new request for the job, and ignore late replies to the previous one."""
         self._forget_numbers(job)
         self._drop_chunks(job)
         job.restart()
@@ -460,7 +476,8 @@ class Synchroniser:
     def _add(self, job: Job) -> bool:
         is_whole = job.building is None and job.is_whole_state()
         if is_whole and self._store.outgrows(job.obj, self._limits.staged_bytes_max // _LARGE_STATE_DIVISOR):
-            # the way from a large state to a small one takes as much memory as the other way around
+            # Build it in the store: the difference from a large state to a small one takes as much memory as the
+            # reverse.
             job.building = self._store.build(job.obj)
             self._store.extend(job.building, job.rows.items())
         if job.building is not None:
@@ -473,7 +490,7 @@ class Synchroniser:
         return True
 
     def _let_go(self, job: Job) -> None:
-        """Forget what has come so far."""
+        """Discard the rows that the job has received so far."""
         self._held_bytes -= job.size
         job.size = 0
         job.rows.clear()

@@ -1,7 +1,7 @@
-"""Requests that wait at a replica until object sync has fetched what they need.
+"""A queue of requests that wait at a replica until object sync has fetched the data they need.
 
-They are bounded in number and bytes.  No client can take them all, so one whose requests wait for long
-does not lock the others out.
+The queue is limited in requests and in bytes.  No single client can fill it, so a client whose requests wait for a long
+time does not lock out the others.
 """
 
 from collections import Counter
@@ -15,7 +15,7 @@ Origin = TypeVar("Origin")
 
 
 class Parked(Generic[Origin]):
-    """A request and what it waits for."""
+    """A waiting request and the sync jobs that it waits for."""
 
     __slots__ = ("client", "failed", "origin", "payload", "waits")
 
@@ -25,11 +25,11 @@ class Parked(Generic[Origin]):
         self.payload: Final = payload
         self.waits: Final = waits
         self.failed = False
-        """Whether something that it waited for could not be had."""
+        """True if any job that the request waited for has failed."""
 
 
 class Parking(Generic[Origin]):
-    """All that wait at one replica."""
+    """All requests that are waiting for sync jobs at one replica."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
@@ -39,7 +39,7 @@ class Parking(Generic[Origin]):
         self._bytes_of: Counter[int] = Counter()
 
     def add(self, origin: Origin, client: int, payload: bytes, keys: Collection[JobKey]) -> bool:
-        """Have a client's request wait for some jobs; whether there is room for it."""
+        """Park a client's request until the jobs in ``keys`` end.  Return False if the queue has no capacity for it."""
         if not self._has_room_for(client, len(payload)):
             return False
         self._account(client, 1, len(payload))
@@ -49,13 +49,13 @@ class Parking(Generic[Origin]):
         return True
 
     def _has_room_for(self, client: int, size: int) -> bool:
-        """One client may take no more than is left for all others."""
+        """Return whether a client may park another request.  It may not use more capacity than remains free."""
         if self._count_of[client] >= self._limits.waiting_requests_max - self._count:
             return False
         return self._bytes_of[client] + size <= self._limits.waiting_bytes_max - self._bytes
 
     def ended(self, key: JobKey, success: bool) -> Iterator[Parked[Origin]]:
-        """A job has ended: the requests that have nothing more to wait for."""
+        """Record that a job has ended, and yield the requests that have no other job to wait for."""
         for parked in self._waiting.pop(key, []):
             parked.waits.discard(key)
             parked.failed |= not success

@@ -1,6 +1,6 @@
-"""The replica's half of queries (docs/internals/protocol.md, "The query rule").
+"""Server-side handling of queries (docs/internals/protocol.md, "The query rule").
 
-Queries change nothing and are run on what the store holds: the newest version of each object, or one asked for by name.
+A query changes nothing.  It runs on the newest stored version of each object, or on versions that the client specifies.
 """
 
 from collections.abc import Sequence
@@ -42,13 +42,13 @@ _OK: Final = Code.OK
 _QUERY: Final = MethodClass.QUERY
 _NO_VERSION: Final = ZERO_TIMESTAMP.pack()
 _CHANGE_BYTES: Final = 1024
-"""Opening an older version undoes every later change; each counts as this many bytes of the reply."""
+"""Cost per kept version, in bytes of reply budget, of opening an older version, which undoes every later change."""
 _UNCHANGED: Final = (None, False)
-"""A history that the client holds, in the body of a reply."""
+"""Placeholder in a reply for a history that the client already has."""
 
 
 class Reader:
-    """Answers the queries of a replica's clients."""
+    """The handler of client queries at one replica."""
 
     __slots__ = ("_authenticator", "_patience", "_registry", "_unused_rate", "store")
 
@@ -66,7 +66,10 @@ class Reader:
     def answer(
         self, items: Sequence[QueryItem], rights: Rights | None, bytes_max: int, client: int = 0, now: float = 0.0
     ) -> ResultParts:
-        """The results for a client with these rights, if any; what the reply has no room for is put off."""
+        """Run a batch of queries.  ``rights`` is None for an unknown client.
+
+        Once the reply has reached ``bytes_max``, the remaining queries get the code LATER.
+        """
         parts = ResultParts()
         for item in items:
             if parts.size >= bytes_max:
@@ -86,7 +89,8 @@ class Reader:
         histories = [self.store.history(obj) for obj in objects]
         if want_auth:
             for history in histories:
-                if history is ZERO_HISTORY:  # reads need no MACs, and a repair can wait
+                # Rate-limit MACs of unused ids.  Reads need no MACs, and a repair can wait.
+                if history is ZERO_HISTORY:
                     want_auth = self._may_have_unused(client, now)
                     break
         for place, obj in enumerate(objects):
@@ -127,7 +131,8 @@ class Reader:
             return
         told = _with_leases(execution, views)
         answer = told.answer if whole else rows_digest(((told.answer, None),), False)
-        parts.size += len(told.answer) - len(answer)  # it was as much work
+        # Charge for the full answer, because computing it was just as much work.
+        parts.size += len(told.answer) - len(answer)
         onward = None
         if method.follow is not None and execution.code is _OK:
             onward = self._follow(method.follow(execution.answer), operation, want_auth, parts, client, now)
@@ -142,6 +147,7 @@ class Reader:
         client: int,
         now: float,
     ) -> Body | None:
+        """Run the follow-up query whose result accompanies an answer, such as one on the child that LOOKUP found."""
         if target is None:
             return None
         obj, kind, name = target
@@ -150,7 +156,7 @@ class Reader:
             return None
         try:
             history = self.store.history(obj)
-        except ObjectBuried:  # this replica is behind on the directory
+        except ObjectBuried:  # This replica's version of the directory is out of date.
             return None
         head = history.head
         onward = Operation((obj,), (kind,), name, operation.version, NO_ARGUMENT, operation.credentials)
@@ -162,7 +168,10 @@ class Reader:
         return obj, shown, head.packed_src, result.code, result.answer
 
     def _may_have_unused(self, client: int, now: float) -> bool:
-        """Whether a client may have the MACs of objects without a history: anybody can make up such ids."""
+        """Return whether a client may get MACs for objects with no history.
+
+        This is rate-limited, because anyone can invent such ids.
+        """
         if self._unused_rate is None or self._unused_rate.allows(client, ANY_OBJECT, now):
             return True
         if self._patience is not None:
@@ -171,7 +180,7 @@ class Reader:
 
 
 def _with_leases(execution: Execution, views: dict[int, Overlay]) -> Execution:
-    """The client decides whether it has to wait for a holder that may be ahead of this answer."""
+    """Add the objects' write-back leases to a result, so the client can decide whether to wait for unsent updates."""
     leases = writing_back(views) if execution.code is _OK or execution.code is Code.FAILED else b""
     if not leases:
         return execution
@@ -184,5 +193,5 @@ def _leave_unanswered(item: QueryItem, code: Code, parts: ResultParts) -> None:
 
 
 def _split(named: bytes) -> list[bytes]:
-    """The versions that were asked for."""
+    """Split the concatenated timestamps of the requested versions into a list."""
     return [named[at : at + LT_BYTES] for at in range(0, len(named), LT_BYTES)]

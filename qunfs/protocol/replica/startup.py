@@ -1,11 +1,13 @@
-"""Which life a replica lives: it asks the others what they know of it before it serves anybody.
+"""The startup handshake, in which a replica asks its peers whether it has lost data before it serves any client.
 
-Whoever forgets what it has accepted is a liar.  So a replica serves nobody before a quorum, itself included, has said
-what it knows of this server.  One whose data is gone, or older than the others know, begins another life
-(:mod:`lives`), and then learns anew what it has lost (:mod:`learning`).  While it serves, it has the others note one
-more start from time to time, so that a copy of its data is known for one.
+A server that forgets what it has accepted is in effect Byzantine.  So a replica serves no one until a quorum, including
+itself, has reported what it knows of this server.  If the data is gone, or older than the peers expect, the server
+begins a new incarnation (:mod:`lives`) and rebuilds (:mod:`learning`).
 
-Nothing waits here: replies and ticks move it on.
+While serving, the replica periodically increments its *start* number and has its peers acknowledge ("note") it.  An old
+copy of its data, such as a restored backup, is then recognized by its outdated start number.
+
+Nothing here blocks.  Replies and timer ticks drive the work.
 """
 
 import struct
@@ -35,30 +37,33 @@ from qunfs.protocol.replica.lives import Lives
 from qunfs.protocol.store.interface import StoreView
 
 HAS_PAST: Final = b"has past"
-"""The driver's note in a store that takes another's place.  A liar may never have had a start noted."""
+"""Key of the flag that the service sets in a store that replaces an earlier one.
+
+The peers may not know of the predecessor, because a Byzantine server may never have announced a start.
+"""
 _OWN: Final = b"beginning"
 _STARTS: Final = b"starts"
 _STARTS_KEPT: Final = 4
-"""Starts that the data knows of: few, as the next one waits until more have noted the last than can lie."""
+"""Number of recent starts to persist.  A few suffice, since each start waits for b+1 peers to acknowledge the last."""
 _AHEAD_MAX: Final = 1 << 5
-"""How many more starts than the data knows of others may claim: liars must not use up the numbers."""
+"""Limit on how far a peer's claimed start count may exceed the local one, so that it cannot exhaust the numbers."""
 _DAMAGED: Final = "what this server has noted of itself is damaged: rebuild it from the others"
 _OLDER: Final = "the others know of a start of this server that its data does not know of"
 _LATE_S: Final = 2.0
-"""Once a quorum knows of a new life, the remaining servers are told again at this interval."""
+"""Interval at which a new incarnation is announced again to the remaining peers once a quorum knows of it."""
 
 
 class Stage(IntEnum):
-    """How far a replica is."""
+    """The stage that a replica has reached in starting up."""
 
     ASKING = 0
-    """Others are asked what they know of this server."""
+    """The replica is asking its peers what they know of it."""
     ANNOUNCING = 1
-    """They are told which life it lives."""
+    """The replica is announcing its incarnation and start to its peers."""
     LEARNING = 2
-    """It takes over what they have."""
+    """The replica is rebuilding its data from its peers."""
     WHOLE = 3
-    """It knows all that it should."""
+    """The replica has all its data and serves normally."""
 
 
 class Outdated(StorageError):
@@ -66,7 +71,10 @@ class Outdated(StorageError):
 
 
 class Beginning:
-    """The life of one replica.  ``outgoing`` is drained by the replica after every call."""
+    """One replica's startup handshake, rebuild and start announcements.
+
+    The replica drains ``outgoing`` after every call.
+    """
 
     def __init__(
         self,
@@ -76,7 +84,7 @@ class Beginning:
         lives: Lives,
         fetch: Callable[[int, LogicalTimestamp, int, float], bool],
     ) -> None:
-        """``fetch`` is for :class:`Learning`."""
+        """Load the persisted startup state.  ``fetch`` is passed to :class:`Learning`."""
         self._server, self._quorums, self._store, self._lives = server, quorums, store, lives
         self._others = [s for s in range(quorums.n) if s != server]
         self.stage = Stage.ASKING
@@ -84,47 +92,50 @@ class Beginning:
         self._is_mine, self._has_served, self._starts = _read_starts(store, server, self._life.start)
         self._now = 0.0
         self.is_unnoted = False
-        """Whether a quorum has not noted the latest start yet."""
+        """True while the latest start has not been acknowledged by a quorum."""
         self._is_overdue = False
-        """Whether that was so already when the time was last marked, and has been ever since."""
+        """True if ``is_unnoted`` was set at the last :meth:`mark_time` and has been ever since."""
         self._is_ahead = False
-        """Whether something was accepted since that start."""
+        """True if anything was accepted since the latest start."""
         self.learning = Learning(quorums, store, fetch, learnt_to, unsettled, learnt)
         self._is_empty = is_unused(store)
         self._hosts = 0
-        """Those others that have noted this life, and so do not go by what was said in an earlier one."""
+        """Bit mask of the peers that have confirmed this incarnation, and so disregard the earlier ones."""
         self._inquiry = Inquiry()
         self._begins: dict[int, BeginReply] = {}
         self.outgoing: list[tuple[int, bytes]] = []
 
-    # ---- what the replica asks
+    # ---- state queries for the replica
 
     def knows(self, obj: int) -> bool:
-        """Whether this replica knows what it has ever accepted of an object."""
+        """Return whether the replica may serve an object: the handshake is done and the object needs no rebuilding."""
         return self.learning.knows(obj) if self.stage is Stage.LEARNING else self.stage is Stage.WHOLE
 
     def lacking(self, among: tuple[int, ...] = ()) -> Collection[int] | None:
-        """Those of some objects, or of all, that this replica does not know; None before it has looked at all."""
+        """Return the objects in ``among`` (default: all) that are not rebuilt yet, or None if that is not known."""
         return self.learning.lacking(among) if self.stage is Stage.LEARNING else None
 
     def is_overdue(self) -> bool:
-        """Whether it serves although no quorum has noted its latest start in time: an older copy would pass."""
+        """Return whether a quorum has failed to acknowledge the latest start in time.
+
+        The replica keeps serving, but an older copy of its data could go undetected.
+        """
         return self._is_overdue
 
     def want(self, obj: int) -> None:
-        """Somebody asks for an object that is not known: learn it before others."""
+        """Rebuild an object ahead of the others, because a request needs it."""
         if self.stage is Stage.LEARNING:
             self.learning.want(obj)
 
     def progress(self) -> dict[str, str | int | float]:
-        """How far it is, for people."""
+        """Return the stage and rebuild progress for the status report."""
         learning = self.learning.progress() if self.stage is Stage.LEARNING else {}
         return {"stage": self.stage.name.lower(), **learning}
 
-    # ---- moving on
+    # ---- events
 
     def tick(self, now: float, wall_ns: int) -> None:
-        """Ask whoever has not replied."""
+        """Resend requests to the peers that have not replied, and advance to the next stage if possible."""
         self._now = now
         if self.stage is Stage.ASKING:
             self._ask(Begin(*self._life, settled=False), mask_of(list(self._begins)), now)
@@ -143,7 +154,7 @@ class Beginning:
         self.outgoing += self._inquiry.ask(question, [s for s in self._others if not but >> s & 1], now)
 
     def told(self, server: int, number: int, reply: BeginReply | RecallReply, now: float, wall_ns: int) -> None:
-        """Another server's reply."""
+        """Handle a peer's reply to a startup or rebuild request."""
         if isinstance(reply, RecallReply):
             self.learning.told(server, number, reply)
         elif self._inquiry.expects(server, number):
@@ -157,16 +168,16 @@ class Beginning:
         self.tick(now, wall_ns)
 
     def fetched(self, obj: int, version: LogicalTimestamp, now: float, wall_ns: int) -> None:
-        """A version that :class:`Learning` wanted has come, or nobody has it any more."""
+        """Handle the end of a fetch, successful or not, that :class:`Learning` requested."""
         self.learning.fetched(obj, version)
         self.tick(now, wall_ns)
 
     def renewed(self, server: int) -> None:
-        """Another server lives another life: what it has said in this one is void.
+        """Handle a newly confirmed incarnation of ``server``.  For a peer, discard its earlier replies.
 
-        Or this one does: enough have heard in the end of one that it had begun, and given up before it served anybody.
-        It goes on under that number, once a quorum knows: whoever loses its disk has to hear of every life in which it
-        may have said something.
+        For this server, it is an incarnation that it began and abandoned before serving, and that enough peers have now
+        heard of.  The server continues under that number once a quorum knows of it.  This is needed because a server
+        that loses its disk must be told of every incarnation in which it may have replied.
         """
         if server == self._server:
             number = self._lives.numbers()[server]
@@ -180,26 +191,35 @@ class Beginning:
         self._see_noted()
 
     def _is_unheard(self, wall_ns: int) -> bool:
-        """Whether this life began when the clock was wrong, or nobody there: nobody takes it for a new one now."""
+        """Return whether the peers will never accept this incarnation, so that a new one must be begun.
+
+        That happens if its number is not recent, because the clock was wrong or no peer was up when it began.
+        """
         number = self._life.number
-        has_just_begun = abs(wall_ns // 1000 - number) <= 2 * LIFE_STEP  # others' clocks may be ahead by all they may
+        # The margin is small, because the peers' clocks may be ahead by the maximum allowed skew.
+        has_just_begun = abs(wall_ns // 1000 - number) <= 2 * LIFE_STEP
         if number == 0 or self._quorums.exceeds_malevolent(self._hosts) or has_just_begun:
             return False
         known = max(self._latest_known(self._server).number, self._lives.numbers()[self._server])
-        if known >= number or life_after(known, wall_ns) == number:  # it is being noted, or will be heard
+        # The incarnation is being confirmed, or will be accepted.
+        if known >= number or life_after(known, wall_ns) == number:
             return False
         return self._quorums.contains_quorum(mask_of([self._server, *self._begins]))
 
-    # ---- asking what the others know
+    # ---- handshake
 
     def _hear_of_all(self, server: int, reply: BeginReply, now: float, wall_ns: int) -> None:
-        """Which lives there are: what a server says of itself, or more have noted of it than can lie."""
+        """Record the incarnations in a reply: the sender's own, and any that b+1 peers have confirmed."""
         for other, life in enumerate(reply.lives[: self._quorums.n]):
             if other == server:
                 self._lives.hear_from(other, Life(*life), now, wall_ns)
             self._lives.note(other, self._latest_known(other))
 
     def _judge_past(self, wall_ns: int) -> None:
+        """Decide, once a quorum has replied, whether to continue, start fresh or rebuild.
+
+        Raises Outdated if the data is an old copy or belongs to another server.
+        """
         if not self._quorums.contains_quorum(mask_of([self._server, *self._begins])):
             return
         known = self._latest_known(self._server)
@@ -218,28 +238,34 @@ class Beginning:
             self._announce(0)
 
     def _require_latest_start(self) -> None:
-        """Those that were too slow to be asked at first may show that the data is a copy."""
+        """Raise Outdated if b+1 peers know of a later start.  They may have been too slow for the first round."""
         number, count = self._life.number, count_of(self._life.start)
         later = [s for s in self._begins if self._said(s).number == number and count_of(self._said(s).start) > count]
         if self._quorums.exceeds_malevolent(mask_of(later)):
             raise Outdated(_OLDER)
 
     def _succeeds_another(self) -> bool:
-        """Whether the driver knows of a past, and anything can be established: in a new cluster nobody could learn."""
+        """Return whether this store replaces an earlier one and b+1 peers hold objects.
+
+        In a new cluster nothing is established yet, and servers that tried to rebuild would wait for each other.
+        """
         holders = mask_of([server for server, said in self._begins.items() if said.has_objects])
         return self._store.note(HAS_PAST) != b"" and self._quorums.exceeds_malevolent(holders)
 
     def _recover_from_loss(self, wall_ns: int) -> None:
-        """The disk is empty, but this server has a past: begin another life and learn everything anew."""
+        """Begin a new incarnation and a full rebuild, because the disk is empty although this server has run before."""
         self.learning.learnt_to = 0
         self._begin_life(wall_ns)
 
     def _said(self, teller: int) -> Life:
-        """What another server has said of this one."""
+        """Return this server's incarnation and start as reported by the peer ``teller``."""
         return _said_of(self._server, self._begins[teller])
 
     def _is_news(self, known: Life) -> bool:
-        """Whether somebody knows of a life or start that the data does not know of, and that is no earlier one."""
+        """Return whether a reported incarnation or start shows that the local data is outdated.
+
+        It does if it is later than the local one, or is a recent start that this copy of the data never made.
+        """
         if known.number != self._life.number:
             return known.number > self._life.number
         is_later = known.start > self._life.start
@@ -248,7 +274,7 @@ class Beginning:
         )
 
     def _latest_known(self, server: int) -> Life:
-        """The latest life and start of a server that more than can lie know of."""
+        """Return a server's latest incarnation and start that b+1 peers know of."""
         known = {teller: _said_of(server, said) for teller, said in self._begins.items()}
         teller = completing(self._quorums.exceeds_malevolent, sorted(known, key=lambda s: known[s], reverse=True))
         if teller is None:
@@ -256,15 +282,16 @@ class Beginning:
         latest = known[teller]
         if self._quorums.exceeds_malevolent(mask_of([s for s, life in known.items() if life == latest])):
             return latest
-        return Life(latest.number, count_of(latest.start) << MARK_BITS)  # a liar may have said the rest
+        # Keep only the count, because the tag may come from a Byzantine peer.
+        return Life(latest.number, count_of(latest.start) << MARK_BITS)
 
     def _begin_life(self, wall_ns: int) -> None:
-        """Begin a later life than any that is known of this server."""
+        """Begin an incarnation later than any that is known for this server."""
         known = max(self._latest_known(self._server).number, self._lives.numbers()[self._server])
         self._announce(life_after(known, wall_ns))
 
     def _announce(self, number: int) -> None:
-        """Serve nobody before a quorum has noted that this server starts in this life."""
+        """Enter the ANNOUNCING stage, in which the replica serves no one until a quorum acknowledges its start."""
         self._is_empty = False
         self.stage = Stage.ANNOUNCING
         number = max(number, self._lives.numbers()[self._server])
@@ -274,7 +301,10 @@ class Beginning:
         self._have_noted()
 
     def _start_in(self, number: int) -> None:
-        """Count one more start in a life: more than this server has counted, or others with another disk of its."""
+        """Create the next start in an incarnation, above both the local count and the counts that peers report.
+
+        The peers' counts may come from another copy of this server's disk.
+        """
         if number != self._life.number:
             self._starts, self._hosts = [], 0
         latest = max(self._starts, default=0)
@@ -285,7 +315,7 @@ class Beginning:
         self._life = Life(number, start)
 
     def _have_noted(self) -> None:
-        """Have the others note the present life and start."""
+        """Persist the current incarnation and start, and begin collecting the peers' acknowledgments."""
         self._note()
         self._inquiry.begin_anew()
         self._begins.clear()
@@ -293,7 +323,7 @@ class Beginning:
         self._see_noted()
 
     def _noted(self) -> int:
-        """The other servers that have taken note of this life and start, or know of a later life."""
+        """Return the bit mask of the peers that have acknowledged this start, or know of a later incarnation."""
         number = self._life.number
         return mask_of([s for s in self._begins if self._said(s) == self._life or self._said(s).number > number])
 
@@ -302,10 +332,10 @@ class Beginning:
         self._is_overdue = self._is_overdue and self.is_unnoted
 
     def _judge_noted(self) -> None:
-        """Go on when a quorum has taken note of this server's life.
+        """Leave the ANNOUNCING stage once a quorum has acknowledged this server's incarnation and start.
 
-        Where there is something to learn, a quorum of the others alone must know the life, if not the start: it is they
-        who then show what they had accepted before.
+        Before a rebuild, a quorum of peers alone must also know the incarnation, though not necessarily the start.
+        They are the servers that will supply the histories.
         """
         has_learnt = self.learning.learnt_to == WHOLE
         if self.is_unnoted or not (has_learnt or self._quorums.contains_quorum(self._hosts)):
@@ -314,12 +344,13 @@ class Beginning:
         self._has_served = True
         self._note()
 
-    # ---- while it serves
+    # ---- while serving
 
     def mark_time(self, has_accepted: bool, now: float) -> None:
-        """Have the others know, if anything was accepted since this was last called, that data from before is old.
+        """Announce a new start if anything was accepted since the last, so that peers can detect older data.
 
-        A server that cannot tell a quorum serves on: else a broken link would count as a fault of its own.
+        A server that cannot reach a quorum keeps serving.  Otherwise a broken link would count as a fault of this
+        server.
         """
         self._now = now
         if self.stage < Stage.LEARNING:
@@ -345,6 +376,7 @@ class Beginning:
         self.learning.outgoing.clear()
 
     def _note(self) -> None:
+        """Persist the incarnation, the rebuild progress and the recent starts."""
         learning = self.learning
         state = (*self._life, learning.learnt_to, list(learning.unsettled), learning.learnt)
         self._store.set_note(_OWN, msgpack.packb(state))
@@ -353,12 +385,12 @@ class Beginning:
 
 
 def has_objects(store: StoreView) -> bool:
-    """Whether a store holds any history."""
+    """Return whether a store holds the history of any object."""
     return len(store.histories(0, 1)[0]) > 0
 
 
 def is_unused(store: StoreView) -> bool:
-    """Whether no replica has begun a life with a store, or accepted anything."""
+    """Return whether a store is fresh: no replica has begun an incarnation in it, and it holds no objects."""
     return store.note(_OWN) == b"" and not has_objects(store)
 
 
@@ -367,7 +399,7 @@ def _said_of(server: int, said: BeginReply) -> Life:
 
 
 def _read(store: StoreView) -> tuple[Life, int, list[int], int]:
-    """What an earlier process has noted."""
+    """Load the persisted incarnation and rebuild progress.  Raise DataLost if they are damaged."""
     noted = store.note(_OWN)
     if not noted:
         return UNKNOWN, WHOLE, [], 0
@@ -379,7 +411,7 @@ def _read(store: StoreView) -> tuple[Life, int, list[int], int]:
 
 
 def _read_starts(store: StoreView, server: int, latest: int) -> tuple[bool, bool, list[int]]:
-    """Whether the data is this server's, whether it has served anybody since it last started, and its last starts."""
+    """Load whether the data is this server's, whether it has served since its last start, and its recent starts."""
     noted = store.note(_STARTS)
     if not noted:
         return True, True, [latest]

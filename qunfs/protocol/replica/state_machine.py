@@ -1,11 +1,12 @@
-"""The replica: the server's state machine (Figure 3, ``s_request``; docs/internals/protocol.md).
+"""The replica's state machine (Figure 3, ``s_request``; docs/internals/protocol.md).
 
-``step`` takes one payload and returns what to send.  The driver runs a batch of steps in one storage transaction,
-commits, and only then sends: no history that is not yet durable leaves the replica.  A request that needs an object
-version which this replica lacks is parked until object sync has fetched it, and then runs again from the start.
+``step`` takes one message and returns the messages to send.  The *driver* (the service loop or the simulator) runs a
+batch of steps in one storage transaction, commits, and only then sends.  So no history leaves the replica before it is
+durable.  A request that needs a missing object version is parked until object sync has fetched it, and then runs again
+from the start.
 
-A METHOD takes this way: ``Replica._update`` checks it (:mod:`admission`, :mod:`culling`), ``Replica._method`` runs it
-(:mod:`execution`), and ``Replica._accept`` puts it into the histories (:mod:`acceptance`).
+For a METHOD, ``Replica._update`` checks the request (:mod:`admission`, :mod:`culling`), ``Replica._method`` runs it
+(:mod:`execution`), and ``Replica._accept`` adds it to the histories (:mod:`acceptance`).
 """
 
 from collections import OrderedDict, defaultdict
@@ -111,17 +112,20 @@ from qunfs.protocol.replica.turns import Turns
 from qunfs.protocol.store.interface import Redo, StoreView
 
 _ANSWERS_KEPT: Final = 2_048
-"""Answers of accepted updates remembered for late repeats, beside those stored with the versions."""
+"""Number of answers to accepted updates cached in memory for late retries, besides those stored with the versions."""
 _KEPT_ANSWER_BYTES_MAX: Final = 8 * 1024
-"""Any client can ask for long reports.  The home's duplicate cache answers a late repeat of those."""
+"""Size limit of an answer cached in memory, since any client can request long ones.
+
+The duplicate-request cache answers late retries of longer ones.
+"""
 _MADE_UP_COST: Final = 100.0
-"""A record that nobody vouches for counts as this many adoptions: every server has been asked about it."""
+"""Rate-limit cost, in adoptions, of a forged record.  It is high because every peer was asked to vouch for it."""
 _DEBT_S: Final = 60.0
-"""The longest that a client's adoptions are refused for that."""
+"""Maximum time for which a client's adoptions are refused after it has sent forged records."""
 _NO_SERVER: Final = -1
-"""The ``server`` of a :class:`Send` that goes back to its origin."""
+"""Value of ``Send.server`` for a reply, which goes back to its origin."""
 _HOLD: Final[JobKey] = (0, ZERO_TIMESTAMP, None)
-"""Updates wait for a hold as they do for an object sync.  No object has the id 0."""
+"""Dummy sync job on which updates are parked during a hold.  No real object has the id 0."""
 _COUNTED: Final = [kind.name.lower() for kind in Kind]
 _UPDATE: Final = MethodClass.UPDATE
 _ACCEPTED: Final = Status.ACCEPTED
@@ -130,7 +134,7 @@ _REPLY_TYPES: Final = frozenset(int(kind) for kind in Type if kind.name.endswith
 
 
 class Origin(NamedTuple):
-    """Where a payload came from and its reply goes: a principal and one of its connections."""
+    """The sender of a message, to which the reply goes: a client or server number, and one of its connections."""
 
     is_server: bool
     principal: int
@@ -138,7 +142,7 @@ class Origin(NamedTuple):
 
 
 class Send(NamedTuple):
-    """A payload to send: back on a link, or (link None) to a server on whatever connection there is."""
+    """An outgoing message: a reply to ``origin`` or, if that is None, a message to ``server`` on any connection."""
 
     origin: Origin | None
     server: int
@@ -146,7 +150,7 @@ class Send(NamedTuple):
 
 
 def _to_servers(outgoing: list[tuple[int, bytes]]) -> list[Send]:
-    """Empty a list of payloads for other servers."""
+    """Drain a list of (server, payload) pairs and return them as :class:`Send` objects."""
     sends = [Send(None, server, payload) for server, payload in outgoing]
     outgoing.clear()
     return sends
@@ -154,7 +158,10 @@ def _to_servers(outgoing: list[tuple[int, bytes]]) -> list[Send]:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Replica:
-    """One server.  ``rights[c]`` are those of client c; the store already holds genesis."""
+    """The protocol state of one server.
+
+    ``rights`` maps each client number to its permissions.  ``store`` must already hold the initial file system.
+    """
 
     def __init__(
         self,
@@ -174,9 +181,9 @@ class Replica:
         self._sync = Synchroniser(server, quorums, store, limits)
         self._parking: Parking[Origin] = Parking(limits)
         self._vouched: OrderedDict[LogicalTimestamp, tuple[Candidate, float]] = OrderedDict()
-        """Records whose contents are being fetched, and until when their vouchers count."""
+        """Records that peers have vouched for, each with the time at which the vouchers expire."""
         self._answers: Recent[bytes, bytes] = Recent(_ANSWERS_KEPT)
-        """By the bytes of a candidate."""
+        """Map from a serialized record to the answer of its update."""
         self._holds = Holds()
         self._repair_rate = RepairRate()
         self._taking_turns = Turns()
@@ -193,25 +200,25 @@ class Replica:
         self._lives = Lives(server, quorums, store, authenticator)
         self._burial = Burial(server, quorums, store, self._lives.numbers)
         self._bare_store = store
-        """``store`` hides the objects that are still to be learnt anew; this does not."""
+        """The underlying store.  Unlike ``store``, it does not hide the objects that have yet to be rebuilt."""
         self._beginning: Beginning | None = None
-        """Set while this replica is starting or learning."""
+        """The startup state while this replica is starting or rebuilding, else None."""
         self._life: Beginning | None = None
-        """The same object, but kept afterwards too."""
+        """The same object as ``_beginning``, but kept after startup to announce further starts."""
         self.room = Room.ENOUGH
-        """What the driver says of the disk."""
+        """Level of free disk space, set by the driver."""
         self.on_chore: Callable[[Chore], None] | None = None
-        """Tells the driver what to do soon."""
+        """Callback that asks the driver to schedule a maintenance task."""
         self._told_short = False
         self._accepted_before = 0
-        """How much had been accepted when the time was last marked."""
+        """Count of accepted changes at the last :meth:`mark_time`."""
 
-    # ---- the driver's side
+    # ---- interface for the driver
 
     def begin(self) -> None:
-        """Ask the others what they know of this server before it serves anybody: it may have lost what it knew.
+        """Start the handshake that checks with the peers whether this server has lost data.
 
-        To be called first, if at all; see :mod:`qunfs.protocol.replica.startup`.
+        If it is used at all, call this before any other method.  See :mod:`qunfs.protocol.replica.startup`.
         """
         self._life = Beginning(self.server, self.quorums, self._bare_store, self._lives, self._fetch)
         self._guard(self._life)
@@ -221,14 +228,18 @@ class Replica:
         self.store = self._reader.store = GuardedStore(self._bare_store, beginning)
 
     def greeting(self) -> bytes:
-        """What a client is told first on every connection; mostly nothing."""
+        """Return the first message for a new client connection, with the incarnations and the disk state.
+
+        Usually both have their default values, and the result is empty.
+        """
         numbers = self._lives.numbers()
         return LivesReply(numbers, self._told_short).pack() if any(numbers) or self._told_short else b""
 
     def news(self) -> bytes:
-        """What to tell all clients, after everything that :meth:`step` and :meth:`tick` have returned so far.
+        """Return a notice of new incarnations or disk state for all clients, or b"" if nothing has changed.
 
-        New lives take effect with this call; the earlier replies carry MACs made without them.
+        Send it after all messages that :meth:`step` and :meth:`tick` have returned so far.  New incarnations take
+        effect with this call, so the MACs in earlier replies do not cover them.
         """
         is_short = self.room is not Room.ENOUGH
         if not self._lives.are_new and is_short is self._told_short:
@@ -238,10 +249,12 @@ class Replica:
         return LivesReply(self._lives.numbers(), is_short).pack()
 
     def step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
-        """Handle one payload; ``now`` in monotonic seconds, ``wall_ns`` the wall clock.
+        """Handle one message and return the messages to send.
 
-        Raises MalformedMessage when no correct peer sends such bytes (the driver closes the connection) and
-        StorageError when the store failed (the driver stops the replica).
+        ``now`` is in monotonic seconds, and ``wall_ns`` is the wall clock.
+
+        Raises MalformedMessage for bytes that no correct peer sends; the driver then closes the connection.  Raises
+        StorageError if the store failed; the driver then stops the replica.
         """
         try:
             return self._take(origin, payload, now, wall_ns)
@@ -249,7 +262,7 @@ class Replica:
             return self._refuse_damaged(origin, payload, isinstance(error, ObjectBuried))
 
     def _refuse_damaged(self, origin: Origin, payload: bytes, is_buried: bool) -> list[Send]:
-        """Others may have the object that a message is about: say at once that this replica does not."""
+        """Reply at once that this replica lacks the requested object, so that the sender can try other servers."""
         kind, number = payload[0], number_untrusted(payload)
         if kind in _REPLY_TYPES:
             return self._outgoing()
@@ -262,6 +275,7 @@ class Replica:
         return [Send(origin, _NO_SERVER, reply), *self._outgoing()]
 
     def _take(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
+        """Parse a message and dispatch it to its handler."""
         if payload and payload[0] in _REPLY_TYPES:
             sends = self._peer_reply(origin, payload, now, wall_ns)
         else:
@@ -309,11 +323,11 @@ class Replica:
         return sends
 
     def _rights_of(self, origin: Origin) -> Rights | None:
-        """None for a server, and for a client that is not in the cluster file."""
+        """Return the sender's rights, or None for a server or a client that is not in the cluster file."""
         return None if origin.is_server else self._rights.get(origin.principal)
 
     def tick(self, now: float, wall_ns: int) -> list[Send]:
-        """Move object syncs on; the driver calls it every 100 ms or so while :meth:`busy`."""
+        """Advance timeouts and background work.  Call this at least every 100 ms or so while :meth:`busy` is true."""
         sends = self._end_hold(now, wall_ns) if self._holds.is_overdue(now) else []
         for finished in list(self._sync.tick(now)):
             sends += self._resume(finished, now, wall_ns)
@@ -326,12 +340,12 @@ class Replica:
         return sends + self._bury(now, wall_ns) + self._outgoing()
 
     def sweep(self, now: float, wall_ns: int) -> list[Send]:
-        """Begin to bury what is dead, if it is time; the driver calls it every second or so."""
+        """Start reaping removed objects if a scan is due.  The driver calls this about once a second."""
         self._burial.begin_what_is_due(self.limits, now)
         return self._bury(now, wall_ns)
 
     def hurry(self) -> None:
-        """Begin that now, for all objects; ``burial_passes`` in the status grows when it is done."""
+        """Start reaping now, with a scan of all objects.  ``burial_passes`` in the status increases when it is done."""
         self._burial.hurry()
 
     def _may_bury(self) -> bool:
@@ -343,9 +357,10 @@ class Replica:
         return _to_servers(self._burial.outgoing)
 
     def mark_time(self, now: float) -> list[Send]:
-        """Let the others recognise earlier copies of the data as outdated; to be called every few seconds.
+        """Announce a new start number, if needed, so that the peers can detect older copies of this server's data.
 
-        Only for a store that keeps what is committed: else a power cut would make it look old itself.
+        Call this every few seconds, but only if commits are durable.  Otherwise a power cut would make the store itself
+        look like an old copy.
         """
         self._bare_store.write_notes()
         accepted = sum([self.counters.get(kind, 0) for kind in (*_COUNTED, "adopted")]) + self._burial.promises
@@ -357,33 +372,33 @@ class Replica:
 
     @property
     def is_unnoted(self) -> bool:
-        """Whether a start has gone unnoted from one :meth:`mark_time` to the next, and still is."""
+        """True while a start has lacked a quorum's acknowledgment since before the last :meth:`mark_time`."""
         return self._life is not None and self._life.is_overdue()
 
     def unreachable(self, server: int, now: float) -> list[Send]:
-        """Another server cannot be reached, or was lost: what it was asked goes to others."""
+        """Handle a lost or failed connection to a peer by redirecting its pending requests to other peers."""
         self._sync.unreachable(server, now)
         self._common_clock.unreachable(server, now)
         return self._outgoing()
 
     def busy(self) -> bool:
-        """Return whether object syncs, burials or a hold are under way, or clients take turns."""
+        """Return whether :meth:`tick` has work: syncs, reaping, a hold, time slicing, startup or announcements."""
         if self._may_bury() or self._holds.link is not None:
             return True
         is_beginning = self._beginning is not None or (self._life is not None and self._life.is_unnoted)
         return len(self._sync) > 0 or len(self._taking_turns.contests) > 0 or self._lives.are_untold or is_beginning
 
     def renewed(self, server: int) -> None:
-        """Another server has other keys: what it has said, and what was held against it, is about the old ones."""
+        """Handle a change of a peer's keys: discard its incarnation reports and the evidence against it."""
         self._lives.forget(server)
         self._evidence.forget(server)
 
     def malformed(self, server: int, why: str, wall_ns: int) -> None:
-        """What :meth:`step` raised MalformedMessage for came from another server."""
+        """Record evidence against a peer whose message made :meth:`step` raise MalformedMessage."""
         self._evidence.note(server, Ground.MALFORMED, wall_ns, why)
 
     def status(self) -> dict[str, Any]:
-        """Counters for people and programs, with what the driver has to add."""
+        """Return the replica's status and counters, merged with the values from the driver's ``describe`` callback."""
         suspects = [(f.server, f.ground.value, f.times, f.first_ns, f.last_ns) for f in self._evidence.findings()]
         syncs = {"syncs_running": len(self._sync), "syncs": self._sync.completed, "synced_bytes": self._sync.bytes}
         beginning = {} if self._beginning is None else self._beginning.progress()
@@ -393,21 +408,25 @@ class Replica:
         return {**self._describe(), **self.counters, **syncs, **beginning, **told, **unnoted}
 
     def _take_chore(self, origin: Origin, chore: Chore, now: float) -> dict[str, Any]:
-        """What the reply says of it; nothing unless it is heeded."""
+        """Pass a requested maintenance task to the driver, if permitted.  Return the status fields that confirm it."""
         if chore is Chore.NONE or self.on_chore is None or not may_hurry(self._rights_of(origin)):
             return {}
-        if not self._chore_rate.allows(0, int(chore), now):  # all clients together
+        if not self._chore_rate.allows(0, int(chore), now):  # This rate limit is shared by all clients.
             return {}
         self.on_chore(chore)
         return {"chore": int(chore)}
 
     def _unsettled_for(self, origin: Origin) -> dict[str, Any]:
-        """What this replica cannot learn before somebody uses it, for those who may list objects."""
+        """Return status fields that list objects not yet rebuilt, if the sender may list objects.
+
+        Some of them cannot be rebuilt until a client updates them.
+        """
         if self._beginning is None or not may_list(self._rights_of(origin)):
             return {}
         return {"unsettled": self._beginning.learning.some_unsettled()}
 
     def _roll(self, origin: Origin, question: Roll, now: float) -> RollReply:
+        """Answer a request for a page of the list of all objects."""
         if not may_list(self._rights_of(origin)):
             return RollReply(Status.REFUSED)
         if not self._roll_rate.allows(origin.principal, ANY_OBJECT, now):
@@ -417,7 +436,10 @@ class Replica:
         return RollReply(Status.ANSWERED, tuple(listed), more)
 
     def _news(self, origin: Origin, number: int, question: AskNews, wall_ns: int) -> bytes | None:
-        """Return no reply while this replica may lack objects, since it would count towards a quorum."""
+        """Answer a change feed request.
+
+        Return None while this replica may lack objects, because its reply would count towards a quorum.
+        """
         if not may_list(self._rights_of(origin)):
             raise MalformedMessage("only a client that may act for root asks for news")
         if self._beginning is not None:
@@ -425,6 +447,7 @@ class Replica:
         return NewsReply(news_of(self.store, question.cursor, wall_ns)).pack(number)
 
     def _hold(self, origin: Origin, number: int, request: Hold, now: float, wall_ns: int) -> list[Send]:
+        """Begin or end a pause of updates at a client's request, and reply whether one is in effect."""
         sends: list[Send] = []
         if may_hurry(self._rights_of(origin)):
             if request.begin:
@@ -439,6 +462,7 @@ class Replica:
         return self._run_parked(_HOLD, True, now, wall_ns)
 
     def _outgoing(self) -> list[Send]:
+        """Collect the queued messages to peers, and hide or reveal unrebuilt objects according to the startup stage."""
         asked = _to_servers(self._sync.outgoing) + _to_servers(self._lives.outgoing)
         if self._life is not None:
             while self._lives.renewed:
@@ -454,7 +478,7 @@ class Replica:
     # ---- updates, barriers and copies (Figure 3, lines 1000-1030)
 
     def _update(self, origin: Origin, message: Update, payload: bytes, now: float, wall_ns: int) -> UpdateReply | None:
-        """Check a METHOD, BARRIER or COPY and accept it if all is well; None when it is parked or ignored."""
+        """Check a METHOD, BARRIER or COPY and accept it if valid.  Return the reply, or None if parked or ignored."""
         request = message.request
         refused = self._admit(origin, request, now, wall_ns)
         if refused is not None:
@@ -489,6 +513,7 @@ class Replica:
         return self._method(request, request.operation, made, own, origin, payload, now, wall_ns)
 
     def _admit(self, origin: Origin, request: Request, now: float, wall_ns: int) -> UpdateReply | None:
+        """Apply admission control to an update.  Return the refusal, or None if it is admitted."""
         rights = self._rights_of(origin)
         if rights is None:
             return UpdateReply(Status.REFUSED, answer=b"only clients of the cluster file may update")
@@ -497,7 +522,8 @@ class Replica:
             return UpdateReply(Status.BUSY)
         if request.operation is None:
             return self._throttled(rights, origin.principal, [view.obj for view in request.views], now)
-        if is_early(request.operation, self.limits):  # other replicas may have the newer cluster.toml already
+        # Reply BUSY instead of REFUSED, because other replicas may already have the newer cluster.toml.
+        if is_early(request.operation, self.limits):
             return UpdateReply(Status.BUSY)
         text = refusal(rights, request.operation) or lease_refusal(origin.principal, request.operation)
         if text is not None:
@@ -510,7 +536,7 @@ class Replica:
         return None
 
     def _lacks_room(self, request: Request, now: float) -> bool:
-        """Whether the disk has no room for a request; others may have."""
+        """Return whether this replica has too little disk space for a request.  Other replicas may still accept it."""
         return self.room is Room.NONE or not self._rationing.allows(request, self.store, self._registry, now)
 
     def _throttled(self, rights: Rights, client: int, objects: Sequence[int], now: float) -> UpdateReply | None:
@@ -519,19 +545,20 @@ class Replica:
         return UpdateReply(Status.BUSY)
 
     def _repeated(self, candidate: Candidate, own: list[ReplicaHistory]) -> UpdateReply | None:
-        """The stored answer of a candidate that was accepted before (Figure 3, line 1005)."""
+        """Return the stored reply if this record was already accepted, else None (Figure 3, line 1005)."""
         answer = self._answers.get(candidate.wire)
         if answer is None and is_in_all(candidate, own):
             answer = b""
             if candidate.kind is not Kind.BARRIER:
-                answer = max([self.store.answer(obj, candidate.lt) or b"" for obj in candidate.objects])  # the home's
+                # Only the session object stores the answer.  The other objects store b"".
+                answer = max([self.store.answer(obj, candidate.lt) or b"" for obj in candidate.objects])
         if answer is None:
             return None
         self.counters["repeated"] += 1
         return UpdateReply(Status.ACCEPTED, answer=answer, histories=self._current(candidate.objects))
 
     def _invalid(self, request: Request, column: bytes, wall_ns: int) -> tuple[Culled, ...]:
-        """The histories shown whose MAC does not hold here or whose time cannot be honest (lines 1001-1002)."""
+        """Return the request's histories that have a bad MAC or an impossibly late time (Figure 3, lines 1001-1002)."""
         return invalid_in(request, column, self._authenticator, wall_ns // 1000 + self.limits.time_ahead_max)
 
     def _fail(self, candidate: Candidate) -> UpdateReply:
@@ -542,6 +569,7 @@ class Replica:
         return self._shown(objects, [self.store.history(obj) for obj in objects])
 
     def _shown(self, objects: Sequence[int], histories: list[ReplicaHistory]) -> tuple[Shown, ...]:
+        """Pair each history with this replica's MACs of it, for a reply."""
         shown: list[Shown] = []
         for place, history in enumerate(histories):
             vector = self._authenticator.tags(objects[place], history).vector
@@ -588,7 +616,7 @@ class Replica:
         now: float,
         wall_ns: int,
     ) -> UpdateReply | None:
-        """Accept a BARRIER, or a COPY once the versions that it copies are here."""
+        """Accept a BARRIER or COPY.  Park a COPY until the versions that it copies have been fetched."""
         candidate = made.candidate
         redo: list[Redo] = []
         if candidate.kind is Kind.COPY:
@@ -622,7 +650,7 @@ class Replica:
     def _adopt(self, origin: Origin, message: Adopt, payload: bytes, now: float, wall_ns: int) -> UpdateReply | None:
         """Accept a record that other servers have accepted, once a repairable set of them vouches for it.
 
-        Any client may ask, so the reply never has the record's answer.
+        Any client may request this, so the reply never includes the update's answer.
         """
         record = message.record
         refused = self._admit_adoption(origin, record, now)
@@ -671,12 +699,15 @@ class Replica:
         return None
 
     def _is_vouched(self, record: Candidate, now: float) -> bool:
-        """Vouching holds for one fetch only: later the record may have been given up."""
+        """Return whether peers have recently vouched for a record.
+
+        Vouchers are valid for one fetch only, because the record may be abandoned later.
+        """
         known = self._vouched.get(record.lt)
         return known is not None and known[0] == record and now < known[1]
 
     def _lacking_contents(self, record: Candidate) -> list[int]:
-        """The objects of which the record's version has yet to be fetched."""
+        """Return the objects for which the record's version has yet to be fetched."""
         if record.kind is Kind.BARRIER:
             return []
         return [obj for obj in record.objects if not self.store.has_version(obj, record.src)]
@@ -703,7 +734,7 @@ class Replica:
         return None
 
     def _resume(self, finished: Finished, now: float, wall_ns: int) -> list[Send]:
-        """Run the requests that waited for a job again, from the start."""
+        """Handle a finished sync job, and rerun the requests that were parked on it."""
         job = finished.job
         if self._beginning is not None:
             self._beginning.fetched(job.obj, job.target, now, wall_ns)
@@ -731,7 +762,7 @@ class Replica:
         return sends
 
     def _sync_failed(self, payload: bytes) -> bytes:
-        """Peers could not provide what a request needs: show the client where this replica stands."""
+        """Return the FAIL reply, with this replica's histories, for a request whose data the peers could not supply."""
         self.counters["syncs_failed"] += 1
         number, message = parse_to_server_untrusted(payload, 0)
         if isinstance(message, Adopt):
@@ -744,7 +775,7 @@ class Replica:
         except ObjectDamaged:
             return UpdateReply(Status.BUSY).pack(number)
 
-    # ---- other servers
+    # ---- messages from peers
 
     def _answer_peer(
         self,
@@ -801,9 +832,9 @@ class Replica:
         return self._sync.want_version(obj, version, hosts, b"", now, OWN) is not None
 
     def _begin_of(self, server: int, question: Begin, now: float, wall_ns: int) -> BeginReply:
-        """Another server starts."""
+        """Answer a peer's startup request with the incarnations that this server knows."""
         if question.settled:
             self._lives.hear_from(server, Life(question.life, question.start), now, wall_ns)
         else:
-            self._lives.forget(server)  # it has just started, perhaps with an older disk
+            self._lives.forget(server)  # The peer has just started, possibly with an older copy of its disk.
         return BeginReply(self._lives.are_younger, self._lives.all(), has_objects(self._bare_store))

@@ -1,4 +1,4 @@
-"""Makes clients keep to their :mod:`turns`, by the :mod:`common_clock` (docs/internals/protocol.md, "Turns")."""
+"""Enforce time slices (:mod:`turns`) on contended objects, using the :mod:`common_clock` (protocol.md, "Turns")."""
 
 from collections.abc import Sequence
 
@@ -9,20 +9,20 @@ from qunfs.protocol.replica.turns import Turns
 
 
 class TurnEnforcer:
-    """What a replica does with requests for contended objects."""
+    """The gate that defers or ignores requests for a contended object outside the client's time slice."""
 
     def __init__(self, turns: Turns, clock: CommonClock, patience: Patience) -> None:
         self._turns, self._clock, self._patience = turns, clock, patience
 
     def ask(self, client: int, message: AskTurns, now: float, wall_ns: int) -> None:
-        """A client asks that objects go by turns, or claims its turn before it reads them."""
+        """Handle a client's request to start time slicing on objects, or to claim its slice before it reads them."""
         time = self._clock.read(now, wall_ns)
         if message.begin:
             self._turns.begin(client, message.objects, time)
         self._turns.wait(client, message.objects, time)
 
     def put_off(self, client: int, objects: Sequence[int], now: float, wall_ns: int) -> UpdateReply | None:
-        """The reply that tells a client how many microseconds to wait; None if it is its turn."""
+        """Return a BUSY reply with the number of microseconds to wait, or None if the client may proceed now."""
         time = self._clock.read(now, wall_ns)
         wait = self._turns.wait(client, objects, time)
         if not wait:
@@ -31,7 +31,7 @@ class TurnEnforcer:
         return UpdateReply(Status.BUSY, answer=b"%d" % (wait * 1e6))
 
     def ignores(self, client: int, objects: Sequence[int], now: float, wall_ns: int) -> bool:
-        """Whether a client has asked out of turn so often that this request gets no reply."""
+        """Return whether to drop a request without a reply, because the client keeps sending outside its time slice."""
         time = self._clock.read(now, wall_ns)
         if not self._turns.is_deaf(client, objects, time) or self._turns.wait(client, objects, time) <= 0:
             return False
@@ -39,7 +39,7 @@ class TurnEnforcer:
         return True
 
     def tick(self, now: float, wall_ns: int) -> list[tuple[int, bytes]]:
-        """End the contests that are over and keep the clock in step; what to send to which server."""
+        """End expired time slicing and synchronize the clock.  Return the (server, payload) pairs to send."""
         self._turns.end(self._clock.read(now, wall_ns))
         question = ClockQuestion().pack(self._clock.number(now))
         return [(server, question) for server in self._clock.round(now, wall_ns)]

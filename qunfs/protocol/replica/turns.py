@@ -1,7 +1,8 @@
-"""Whose turn it is on an object that several clients contend for.
+"""Time slicing ("turns") of objects that several clients contend for.
 
-Contention has no end of its own in Query/Update: whoever goes on putting barriers on an object keeps everybody else
-from it.  So once a client says that it does not get on, the object goes by turns for a while, and replicas enforce it.
+Query/Update does not resolve contention by itself: a client that keeps writing barriers to an object locks out all
+others.  So when a client reports that it makes no progress, the replicas share the object out in time slices for a
+while.
 """
 
 from collections import Counter
@@ -11,23 +12,23 @@ from hashlib import blake2b
 from typing import Final
 
 SLOT_S: Final = 0.08
-"""Some round trips within a site, and one or two between sites."""
+"""Length of a slot: several round trips within a site, or one or two between sites."""
 _PLACES: Final = 16
-"""Slots of a round; up to so many contenders are each first at least once."""
+"""Number of slots in a round.  With up to this many contenders, each has top priority at least once per round."""
 _LAST_S: Final = 10.0
-"""How long an object goes by turns after a client has asked for that."""
+"""Time for which an object stays time-sliced after a client requests it."""
 _IDLE_S: Final = 0.15
-"""A client that has been silent for this long keeps nobody waiting."""
+"""Time of silence after which a client loses its time slice."""
 _PRESENT_S: Final = 1.5
-"""How long a client that was put off counts as waiting; it asks again after a second."""
+"""Time for which a deferred client still counts as a contender.  A waiting client retries within a second."""
 _TOLD_MAX: Final = 16
-"""How often in a round a client is told when its turn will be; one that waits needs two or three times."""
+"""Maximum number of "wait" replies to one client per round and object.  A correct client needs two or three."""
 _OBJECTS_MAX: Final = 256
-"""Objects that go by turns at one client's request.  Each counts for the last client that asked within this limit."""
+"""Maximum number of time-sliced objects per client.  Each is charged to its latest requester within this limit."""
 
 
 class _Contest:
-    """An object that goes by turns: which place holds it, and when each contender last asked."""
+    """The state of one time-sliced object: its current holder, and when each contender last sent a request."""
 
     __slots__ = ("asker", "ends", "heard", "place", "present", "round")
 
@@ -38,15 +39,15 @@ class _Contest:
         self.present: dict[int, float] = {}
 
     def hold(self, turn: int, place: tuple[int, int], time: float) -> None:
-        """The client in this place of the round takes its turn."""
+        """Give the object to the client at position ``place`` in round ``turn``."""
         self.round, self.place, self.heard = turn, place, time
 
     def is_held(self, turn: int, time: float) -> bool:
-        """A turn lasts no longer than its round, and ends early if its client falls silent."""
+        """Return whether a client holds the object.  A slice ends with its round, or when the client falls silent."""
         return self.round == turn and time - self.heard < _IDLE_S
 
     def note(self, client: int, time: float) -> None:
-        """A client has asked."""
+        """Record that a client is contending for the object."""
         if client not in self.present and len(self.present) >= _PLACES:
             self.present = {other: at for other, at in self.present.items() if time - at < _PRESENT_S}
         if client in self.present or len(self.present) < 2 * _PLACES:
@@ -54,22 +55,23 @@ class _Contest:
 
 
 class Turns:
-    """Whose turn it is on objects that clients contend for; times are those of the common clock, in seconds.
+    """The scheduler of time slices on contended objects.  Times are seconds of the synchronized clock.
 
-    In each round every client has a place, which all replicas compute alike from round and client, and nobody can do
-    anything about.  A slot is that of the client in its place, or in the next one that somebody asks from: so turns are
-    as much longer as there are fewer contenders, and whom only some replicas know takes nothing but its own turn.
+    In each round, every client has a position that all replicas compute from the round and client numbers, so no client
+    can influence it.  A slot belongs to the client at that position or, if that one is not asking, to the next one that
+    is.  So slices are longer when there are fewer contenders, and a client that only some replicas know of takes only
+    its own slice.
     """
 
     def __init__(self) -> None:
         self.contests: dict[int, _Contest] = {}
-        """By object; empty unless clients contend for any."""
+        """Map from each time-sliced object to its state.  It is empty unless clients are contending."""
         self._asked: Counter[int] = Counter()
         self._told: dict[tuple[int, int], tuple[int, int]] = {}
-        """By client and object the last round in which it was put off, and how often."""
+        """Map from (client, object) to the last round in which the client was deferred, and how often in that round."""
 
     def begin(self, client: int, objects: Sequence[int], time: float) -> None:
-        """A client makes no progress on some objects: have them go by turns for a while."""
+        """Start or extend time slicing on objects on which a client makes no progress."""
         for obj in objects:
             contest = self.contests.get(obj)
             if contest is None or contest.asker != client:
@@ -84,11 +86,11 @@ class Turns:
             contest.ends = time + _LAST_S
 
     def _may_ask_for_more(self, client: int) -> bool:
-        """Each contest takes memory, so one client may begin only so many."""
+        """Return whether a client may start time slicing on another object.  Each takes memory, so there is a limit."""
         return self._asked[client] < _OBJECTS_MAX
 
     def wait(self, client: int, objects: Sequence[int], time: float) -> float:
-        """How long a client has to wait for its turn; 0 when it may go on, and takes it."""
+        """Return the seconds until the client's time slice, or give it the objects and return 0 if it may proceed."""
         contests = [self.contests[obj] for obj in objects if obj in self.contests]
         if not contests:
             return 0.0
@@ -106,23 +108,23 @@ class Turns:
         return 0.0
 
     def told(self, client: int, objects: Sequence[int], time: float) -> None:
-        """A client has been told that it is not its turn."""
+        """Count a "wait" reply that was sent to a client."""
         turn = _round(time)
         key = self._key(client, objects)
         last, times = self._told.get(key, (turn, 0))
         self._told[key] = turn, (times if last == turn else 0) + 1
 
     def is_deaf(self, client: int, objects: Sequence[int], time: float) -> bool:
-        """Whether a client has been told so often in this round that answering it is work for nothing."""
+        """Return whether a client was told to wait so often in this round that further replies would be wasted."""
         last, times = self._told.get(self._key(client, objects), (0, 0))
         return times >= _TOLD_MAX and last == _round(time)
 
     def _key(self, client: int, objects: Sequence[int]) -> tuple[int, int]:
-        """Each object counts for itself: a busy client may have updates of many under way."""
+        """Return the key for counting "wait" replies.  It is per object, as a busy client may update many at once."""
         return client, next((obj for obj in objects if obj in self.contests), 0)
 
     def end(self, time: float) -> None:
-        """Forget the objects that nobody has asked turns for lately."""
+        """Stop time slicing the objects for which no client has requested it recently."""
         for obj in [obj for obj, contest in self.contests.items() if contest.ends < time]:
             self._asked[self.contests.pop(obj).asker] -= 1
         if self._told:
@@ -134,7 +136,7 @@ def _round(time: float) -> int:
 
 
 def _next_turn(client: int, rivals: set[int], now: int) -> int:
-    """The first slot that is the client's even if all rivals want it; coming back earlier would be in vain."""
+    """Return the first slot that the client wins even if all rivals want it.  An earlier retry would be wasted."""
     for slots in range(now + 1, now + 2 * _PLACES):
         turn, slot = divmod(slots, _PLACES)
         own = _distance(_place(turn, client), slot)
@@ -144,16 +146,16 @@ def _next_turn(client: int, rivals: set[int], now: int) -> int:
 
 
 def _distance(place: tuple[int, int], slot: int) -> tuple[int, int]:
-    """How many slots later it is a place's own."""
+    """Return a position's rank in ``slot``, lowest first: the slots until its own slot, then the tie-breaker."""
     return (place[0] - slot) % _PLACES, place[1]
 
 
 @lru_cache(maxsize=1_024)
 def _place(turn: int, client: int) -> tuple[int, int]:
-    """A client's place in a round, on all objects, or nobody might be first on all of an update's; and its lot.
+    """Return a client's position in a round, and a pseudorandom tie-breaker.
 
-    Clients whose numbers are next to each other, as in a cluster file, have different places, others mostly; the lot
-    decides between those with the same.
+    The position is the same on all objects.  Otherwise no client might be first on all objects of an update.  Clients
+    with consecutive numbers, as in a cluster file, get different positions, and other clients usually do.
     """
     drawn = blake2b(b"%d" % turn, digest_size=_PLACES).digest()
     places = sorted(range(_PLACES), key=drawn.__getitem__)
