@@ -1,1 +1,11 @@
-"""One replica process."""
+"""The replica process, which connects the state machine in :mod:`qunfs.protocol.replica` to sockets and a disk.
+
+Start at :mod:`service`, whose ``Service`` handles a batch of messages, commits, and then replies.
+
+- Storage: :mod:`store` opens the data directory.  :mod:`disk_rows` combines a write-ahead log (:mod:`journal`) with an
+  LMDB database (:mod:`lmdb_rows`).
+- Background work: :mod:`checkpoints` times the checkpoints, :mod:`sweep` prunes old versions of idle objects, and
+  :mod:`compaction` and :mod:`rewriting` shrink the database file.
+- Network: :mod:`turns` schedules incoming messages fairly, and :mod:`links` keeps the connections to other replicas.
+- :mod:`registers` serves the read/write registers from a separate database.
+"""

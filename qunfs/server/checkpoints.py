@@ -1,9 +1,10 @@
-"""When a replica makes a checkpoint: a little before it has to, and at the same moment as the others.
+"""Schedule checkpoints slightly early, so that all replicas make them at the same moment.
 
-An update needs nearly all replicas, so clients wait for the checkpoint of each.  If those come one after the other, the
-waits add up, and each replica in turn looks slow enough to be left out.  So a replica estimates when it would have to
-make one, and takes the *roundest* time of the wall clock until then: the one that the highest power of two divides.
-Replicas under a similar load choose the same without a message.  Where clocks differ, only the overlap is lost.
+An update needs nearly all replicas, so clients wait for the checkpoint of each.  If the checkpoints come one after
+another, the waits add up, and each replica in turn looks slow enough to be left out of the quorum.  So a replica
+estimates when its log will be full, and picks the *roundest* wall-clock time before then: the one divisible by the
+highest power of two.  Replicas under similar load pick the same time without communicating.  If their clocks differ,
+only the overlap is lost.
 """
 
 import math
@@ -14,22 +15,25 @@ from typing import Final
 from qunfs.server.store import ReplicaStore
 
 _FILL_MIN: Final = 0.5
-"""No checkpoint is planned before the log is so full: each costs two flushes, whatever it writes."""
+"""Minimum fill level of the log before a checkpoint is scheduled.  Each costs two flushes, however little it writes."""
 
 
 class Checkpoints:
-    """Of one replica's store."""
+    """The checkpoint scheduler of one replica's store."""
 
     def __init__(self, store: ReplicaStore, wall_ns: Callable[[], int] = time.time_ns) -> None:
         self._store, self._wall_ns = store, wall_ns
         self._seen = -1
-        """How many checkpoints the store had made, for whatever reason, when it began to fill."""
+        """The store's checkpoint count, including unscheduled ones, when the log last began to fill."""
         self._began_ms = 0
         self._due_ms = 0
-        """0 while none is planned."""
+        """Wall-clock time of the scheduled checkpoint, or 0 if there is none."""
 
     def step(self) -> float:
-        """Make a checkpoint if one is due; how long it is until the next.  Between batches.  Raises StorageError."""
+        """Make a checkpoint if one is due, and return the seconds until the next.  Call it between batches.
+
+        Raises StorageError.
+        """
         store = self._store
         fill = store.disk.fill()
         if fill and store.checkpoints != self._seen:
@@ -46,6 +50,6 @@ class Checkpoints:
 
 
 def roundest(after: int, until: int) -> int:
-    """Of the numbers above ``after`` and up to ``until``, the one that ends in the most zero bits."""
+    """Return the number in the range ``(after, until]`` that has the most trailing zero bits."""
     zeros = (after ^ until).bit_length() - 1
     return until >> zeros << zeros

@@ -1,4 +1,4 @@
-"""When a replica rewrites its database: when it is asked to, and by itself when most of the file is unused."""
+"""Decide when to compact a replica's database: on request, or automatically when most of the file is unused."""
 
 import logging
 import math
@@ -13,42 +13,46 @@ from qunfs.server.store import ReplicaStore
 log = logging.getLogger("qunfs.server")
 
 PAUSE_S: Final = 1.0
-"""Between two rewrites at least, however often they are asked for."""
+"""Minimum time between two rewrites, however often they are requested."""
 WORTH_BYTES: Final = 3 * RESERVE_BYTES
-"""Less unused room is not given back unasked: a new file has its reserve too."""
+"""Minimum unused space for an automatic rewrite.  Less is not worth reclaiming, as a new file has a reserve too."""
 _SHRUNK: Final = 0.75
-"""What is in use must have fallen to this share.  Else the room is that which a busy replica takes ahead of its
-checkpoints, and would take again at once."""
+"""Fraction of its peak to which the live data must have shrunk for an automatic rewrite.
+
+Otherwise the unused space is what a busy replica preallocates for its checkpoints, and it would allocate it again at
+once.
+"""
 _TURN_S_MIN: Final = 2.0
-"""Longer than the time between two looks."""
+"""Minimum length of a server's time window for rewrites.  It must exceed the interval between calls to ``look``."""
 
 
 class Compaction:
-    """Of one replica's store.  All times are of ``clock``, unless they are said to be the wall clock's."""
+    """The scheduler of one replica's database rewrites.  Times come from ``clock`` unless named as wall-clock times."""
 
     def __init__(self, store: ReplicaStore, server: int, n: int, clock: Callable[[], float] = time.monotonic) -> None:
         self._store, self._server, self._n, self._clock = store, server, n, clock
         self._rewrite: Rewrite | None = None
         self.is_wanted = False
-        """Whether a rewrite is asked for or under way."""
+        """True while a rewrite is requested or in progress."""
         self._next_at = 0.0
-        """When the next slice, or the next rewrite, may begin."""
+        """Earliest time for the next slice of work, or for the next rewrite."""
         self._bytes_before = 0
         self._used_most = math.inf
-        """Since the last rewrite; what was before the start is not known."""
+        """Peak size of the live data since the last rewrite.  Initially infinite, as earlier peaks are unknown."""
         self._worth_since = math.inf
         self._rewrites = 0
         self._failure = ""
 
     def ask(self) -> None:
-        """Have a rewrite begin soon, unless one is under way."""
+        """Request a rewrite, unless one is in progress."""
         if self._rewrite is None:
             self.is_wanted, self._failure = True, ""
 
     def look(self, wall_s: float, patience_s: float) -> None:
-        """To be called every second or so.
+        """Request a rewrite if enough space has been unused for ``patience_s``.  Call this about once a second.
 
-        Room that has been unused for ``patience_s`` is given back in this server's turn, which comes about as often.
+        Servers use separate time windows, so the request waits for this server's, which recurs about every
+        ``patience_s``.
         """
         table, now = self._store.disk.table, self._clock()
         used = table.live_bytes()
@@ -62,11 +66,11 @@ class Compaction:
             self.ask()
 
     def wait_s(self) -> float:
-        """Until :meth:`work` has something to do."""
+        """Return the seconds until :meth:`work` has something to do."""
         return max(0.0, self._next_at - self._clock()) if self.is_wanted else math.inf
 
     def work(self) -> None:
-        """Do a slice if it is time for one; between two batches.  Raises StorageError."""
+        """Do one slice of the rewrite if it is due.  Call this between batches.  Raises StorageError."""
         if not self.is_wanted or (began := self._clock()) < self._next_at:
             return
         try:
@@ -80,15 +84,16 @@ class Compaction:
         except NotRewritten as error:
             self._give_up(str(error))
             return
-        self._next_at = 2 * self._clock() - began  # requests get at least half of the time
+        # Pause for as long as the slice took, so that requests get at least half of the time.
+        self._next_at = 2 * self._clock() - began
 
     def make_way(self) -> None:
-        """The database in use needs the room."""
+        """Abort any rewrite in progress, because the live database needs the disk space."""
         if self._rewrite is not None:
             self._give_up(f"the disk of {self._store.directory} has filled up; free space there")
 
     def status(self) -> dict[str, Any]:
-        """``rewriting`` is the percentage that is done; it and the last failure are there only while they apply."""
+        """Return the status fields.  ``rewriting`` (percent done) and ``rewrite_failure`` appear only if they apply."""
         told: dict[str, Any] = {"rewrites": self._rewrites}
         if self.is_wanted:
             told["rewriting"] = 0 if self._rewrite is None else int(100 * self._rewrite.progress())
@@ -97,7 +102,7 @@ class Compaction:
         return told
 
     def close(self) -> None:
-        """Drop a rewrite that is under way."""
+        """Cancel any rewrite that is requested or in progress."""
         if self._rewrite is not None:
             self._rewrite.close()
         self._rewrite, self.is_wanted, self._worth_since = None, False, math.inf

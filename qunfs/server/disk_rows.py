@@ -1,16 +1,16 @@
-"""Rows on disk: a log in front of an LMDB database.
+"""A durable key-value store: a write-ahead log in front of an LMDB database.
 
-``append`` writes one record of the log, and that is all: what records mean is for the store to know, which keeps in
-memory what they do to the rows.  When many rows wait, or the log is full, it has them applied: they go into the
-database in one transaction, rows that changed with every request once, and the log begins anew.  The database says in
-a row of its own up to which record it has the log, so that after a crash at any moment exactly the missing ones are
-recovered.
+``append`` only writes a log record.  The caller (the version store) interprets the records and keeps the changed rows
+in memory.  When many rows are pending or the log is full, the caller calls ``apply``.  That writes the rows to the
+database in one transaction, each once however often it changed, and restarts the log.  The database stores the number
+of the last applied record in a row of its own, so recovery after a crash at any point replays exactly the missing
+records.
 
-No more rows wait than there are blocks for, so that they can be applied when others have filled the disk meanwhile.
+Disk space is preallocated for all pending rows, so they can be applied even if other programs fill the disk meanwhile.
 
-What is promised when ``append`` or ``apply`` has returned: ``sync`` rows survive the machine (the log is brought to the
-disk before ``append`` returns, and the database before the log begins anew), ``async`` ones the process, killed at any
-moment.
+Once ``append`` or ``apply`` has returned, the data survives a machine crash in ``sync`` mode: the log is flushed before
+``append`` returns, and the database before the log restarts.  In ``async`` mode the data survives only a crash of the
+process.
 """
 
 import struct
@@ -23,21 +23,21 @@ from qunfs.server.journal import JOURNAL_BYTES, Journal, OtherRelease, create_jo
 from qunfs.server.lmdb_rows import MAP_BYTES_MIN, Durability, LmdbRows
 
 ROWS_MAX: Final = 2_048
-"""Rows that wait in memory before they are applied, which stalls requests.  In a large store each has its own page."""
+"""Maximum number of pending rows.  Applying them stalls requests, and in a large store each dirties its own page."""
 _ROWS_SURE: Final = 64
 _LOGGED_SURE: Final = 64 << 10
-"""Blocks are first reserved for this many rows and bytes of log, and doubled whenever that is not enough."""
+"""Log bytes for which disk space is reserved at first, with ``_ROWS_SURE`` rows.  The reservation doubles as needed."""
 
 _APPLIED: Final = b"\x00journal"
-"""The database's own row: the newest record of the log that it has, and the log's identity."""
+"""Key of the database row that holds the number of the last applied log record and the log's identity."""
 _MARK: Final = struct.Struct(">Q16s")
 
 
 class DiskRows:
-    """Rows in a directory, which is made when missing.
+    """The log and database in one directory, which is created if it is missing.
 
-    Every error of the disk is a StorageError; after the first one nothing works any more.  What cannot come from a
-    crash is refused with one at once, unless ``accept_loss``: then records end before the gap.
+    Every disk error raises StorageError, and the first one makes the object unusable.  Damage that a crash cannot
+    explain raises StorageError on opening.  With ``accept_loss``, the log is instead cut off at the damage.
     """
 
     def __init__(
@@ -55,17 +55,17 @@ class DiskRows:
         self._journal_bytes = journal_bytes
         self._recovered: list[bytes] = []
         self.fsyncs = 0
-        """How often records or rows were brought to the disk before anything went on."""
+        """Number of synchronous flushes of the log or the database."""
         self._is_damaged = False
-        """Whether the log has to be replaced before anything is written to it."""
+        """True if the log must be replaced before anything is appended to it."""
         self._table = LmdbRows(directory, durability, map_bytes_min)
         self.get = self._table.get
         self._rows_sure = self._logged_sure = 0
-        """How much may wait before there have to be blocks for more."""
+        """Numbers of pending rows and log bytes that the current disk reservation covers."""
         self._waiting = 0
-        """How many rows waited for the newest record."""
+        """Number of rows that were pending at the last append."""
         self.applied = 0
-        """How often rows have been applied, which is when they take room."""
+        """Number of calls to :meth:`apply`, which is when rows consume disk space."""
         try:
             self._journal = self._recover(accept_loss)
         except OSError as error:
@@ -76,11 +76,11 @@ class DiskRows:
 
     @property
     def table(self) -> LmdbRows:
-        """The database, without what waits in the log."""
+        """The LMDB database, without the changes that are only in the log."""
         return self._table
 
     def promised(self) -> tuple[int, int]:
-        """So many rows with so many bytes may be applied next, and the database has blocks for them."""
+        """Return the number of rows and bytes for which the database has reserved space for the next :meth:`apply`."""
         return self._rows_sure, 2 * self._logged_sure
 
     def scan(self, start: bytes, stop: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
@@ -90,6 +90,7 @@ class DiskRows:
         return rows
 
     def append(self, record: bytes, waiting: int) -> bool:
+        """Log a record, given that ``waiting`` rows are pending.  Return False if the rows must be applied first."""
         if self._table.failure is not None:
             self._table.check()
         logged = self._journal.used() + len(record)
@@ -107,13 +108,14 @@ class DiskRows:
         return appended
 
     def fill(self) -> float:
-        """How near it is to where the rows have to be applied, from 0 to 1."""
+        """Return how close the store is to needing a checkpoint, from 0 to 1."""
         return max(self._waiting / self._rows_max, self._journal.used() / self._journal.size())
 
     def apply(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
+        """Write the rows to the database in one transaction and restart the log.  A value of None deletes a row."""
         journal = self._journal
         try:
-            self._table.apply(sorted([*rows, _mark(journal)]))  # in key order: page after page
+            self._table.apply(sorted([*rows, _mark(journal)]))  # Key order lets LMDB write one page after another.
             self.fsyncs += self._durability == "sync"
             if self._is_damaged:
                 self._journal = self._replace(journal)
@@ -128,11 +130,15 @@ class DiskRows:
         self.applied += 1
 
     def _make_sure(self, waiting: int, logged: int) -> bool:
-        """Have blocks for twice as much as waits; whether there are any."""
+        """Reserve disk space for twice the pending rows and log bytes.
+
+        Return False if the disk is too full or too many rows are pending.
+        """
         if waiting >= self._rows_max:
             return False
         rows, size = min(self._rows_max, max(_ROWS_SURE, 2 * waiting)), max(_LOGGED_SURE, 2 * logged)
-        if not self._table.is_sure(rows, 2 * size):  # a value lies in the rows and in the record of its version
+        # Each value is stored twice: in its row and in the record of its version.
+        if not self._table.is_sure(rows, 2 * size):
             return False
         self._rows_sure, self._logged_sure = rows, size
         return True
@@ -141,11 +147,11 @@ class DiskRows:
         return self._table.is_sure(_ROWS_SURE, 2 * size)
 
     def room(self) -> int:
-        """How many bytes can still be written, whoever fills the disk.  Raises StorageError."""
+        """Return the preallocated bytes that can be written even if others fill the disk.  Raises StorageError."""
         return self._table.room()
 
     def sizes(self) -> tuple[int, int]:
-        """The bytes that database and log use, and those that they take on the disk.  Raises StorageError."""
+        """Return the bytes used and the bytes allocated by database and log together.  Raises StorageError."""
         table, journal = self._table, self._journal
         table.check()
         return table.live_bytes() + journal.used(), table.allocated_bytes() + journal.size()
@@ -158,7 +164,7 @@ class DiskRows:
         return self._recovered
 
     def sync(self) -> None:
-        """Bring everything to the disk, in either mode.  Raises StorageError."""
+        """Flush the log and the database to disk, in either durability mode.  Raises StorageError."""
         self._table.check()
         try:
             self._journal.sync()
@@ -167,14 +173,14 @@ class DiskRows:
         self._table.sync()
 
     def close(self) -> None:
-        """Let go of the files; a second call does nothing."""
+        """Close the files.  A second call does nothing."""
         self._table.close()
         self._journal.close()
 
     def _recover(self, accept_loss: bool) -> Journal:
-        """The log, open behind the last record that can be had; those that the database lacks are recovered.
+        """Open the log, load the records that the database lacks, and position the log after the last readable record.
 
-        A log is made before the database names it, which is what makes a crash in between harmless.
+        A log is created before the database refers to it, so a crash between the two steps is harmless.
         """
         mark = self._table.get(_APPLIED)
         applied, identity = (0, b"") if mark is None else _MARK.unpack(mark)
@@ -195,7 +201,8 @@ class DiskRows:
                 )
             self._recovered = payloads
             if damage is not None and payloads:
-                self._is_damaged = True  # it is all there is of them as yet
+                # Keep the damaged log until the next apply, because it has the only copy of these records.
+                self._is_damaged = True
             elif damage is not None:
                 journal = self._replace(journal)
             elif journal.identity != identity:
@@ -207,7 +214,7 @@ class DiskRows:
         return journal
 
     def _open_or_create(self, is_new: bool, accept_loss: bool) -> tuple[Journal, str | None]:
-        """The log, and what is wrong when there had to be another."""
+        """Open or create the log.  Return it with a description of the damage if it had to be replaced, else None."""
         damage: str | None = None
         if not self._path.exists():
             damage = None if is_new else "it is missing"
@@ -227,7 +234,7 @@ class DiskRows:
             return Journal(self._path, durable), str(error)
 
     def _replace(self, damaged: Journal) -> Journal:
-        """A new log in the place of one that cannot go on; the database has all that could be read of it."""
+        """Replace a damaged log with an empty one.  The database must already hold all its readable records."""
         damaged.close()
         create_journal(self._path, self._journal_bytes)
         journal = Journal(self._path, self._durability == "sync")

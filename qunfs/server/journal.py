@@ -1,17 +1,16 @@
 """The write-ahead log: numbered records in one file of fixed size, each written with one call.
 
-The file begins with a page that holds its identity and size; records follow one another behind it, each with identity,
-number, length and checksum.  When the database has what the log says, the log begins anew at the first record's place
-and the numbers go on: what lies behind the newest record are older ones, known by their numbers.
+The first page holds the log's identity and size.  Records follow, each with the identity, a sequence number, a length
+and a checksum.  Once the database has applied the log, writing restarts at the first record's offset while the sequence
+numbers continue.  Leftover records after the newest one are recognized by their lower numbers.
 
-A process or a machine that stops while a record is being written leaves a *torn tail*: the last record is incomplete
-and nothing newer follows.  It was never acknowledged.  Whatever else is wrong is damage and is told apart from it: a
-gap between database and log, and newer records behind an unreadable one.  The identity is random, so that nothing a
-client writes can look like a record.
+A crash during a write leaves a *torn tail*: an incomplete last record with nothing newer after it.  Such a record was
+never acknowledged.  Any other inconsistency is reported as damage: a gap between database and log, or newer records
+after an unreadable one.  The identity is random, so data that a client writes cannot be mistaken for a record.
 
-The file is filled with zeros when it is made: a write into blocks that have been written before changes no metadata,
-so that ``fdatasync`` has only the record to bring to the disk, and the disk cannot run full in the middle of the log.
-For the same reason a log that need not reach the disk can be written through a map, without asking the kernel.
+The file is filled with zeros when it is created.  Overwriting existing blocks changes no metadata, so ``fdatasync`` has
+only the record to flush, and the disk cannot fill up in the middle of the log.  For the same reason, a log that need
+not be durable can be written through a memory map, without system calls.
 """
 
 import mmap
@@ -25,13 +24,13 @@ from qunfs.base.paths import sync_directory
 from qunfs.protocol.model.errors import StorageError
 
 JOURNAL_BYTES: Final = 4 << 20
-"""Room for some 2,000 updates; a full log calls for a checkpoint."""
+"""Default size of the log, enough for about 2,000 updates.  A full log forces a checkpoint."""
 
 MAGIC: Final = b"qunfs journal 3\n"
 _ANY_MAGIC: Final = b"qunfs journal "
 _HEADER: Final = struct.Struct(">16s16sQI")
 _HEADER_PAGE: Final = 4096
-"""Records stay off the header's page, so that a torn write of the first one cannot reach it."""
+"""Offset of the first record.  The header has its own page, so a torn write of a record cannot damage it."""
 _IDENTITY_BYTES: Final = 16
 _RECORD: Final = struct.Struct(">16sQI")
 _CHECKSUM: Final = struct.Struct(">I")
@@ -42,20 +41,20 @@ _pack_checksum: Final = _CHECKSUM.pack
 
 
 class Found(NamedTuple):
-    """The payloads of the records behind a number, in order, and what is wrong beyond a torn tail."""
+    """The result of reading the log: the unapplied payloads in order, and any damage other than a torn tail."""
 
     payloads: list[bytes]
     damage: str | None
 
 
 class OtherRelease(StorageError):
-    """A sound log of another release, which is not ours to replace."""
+    """The log is intact but was written by another release of qunfs, so it must not be replaced."""
 
 
 class Journal:
-    """An open log; ``durable`` ones bring each record to the disk before ``append`` returns.
+    """An open write-ahead log.  If ``durable``, each record is flushed to disk before ``append`` returns.
 
-    Raises OSError when the disk fails, and StorageError when the file is no whole log.
+    Raises OSError if the disk fails, and StorageError if the file is not a valid log.
     """
 
     def __init__(self, path: Path, durable: bool) -> None:
@@ -72,7 +71,8 @@ class Journal:
                 )
             if os.fstat(self._file).st_size != size:
                 raise StorageError(f"{path} has been cut or extended")
-            if durable:  # a large folio in the page cache makes each small write into it go over all its blocks
+            # Avoid large folios in the page cache, in which each small write has to walk all of the folio's blocks.
+            if durable:
                 os.posix_fadvise(self._file, 0, 0, os.POSIX_FADV_DONTNEED)
                 os.posix_fadvise(self._file, 0, 0, os.POSIX_FADV_RANDOM)
             self._map = None if durable else mmap.mmap(self._file, size)
@@ -81,12 +81,12 @@ class Journal:
             raise
         self.identity: Final[bytes] = identity
         self.sequence = 0
-        """The number of the newest record."""
+        """Sequence number of the newest record."""
         self._size: Final[int] = size
         self._end = _HEADER_PAGE
 
     def read(self, applied: int) -> Found:
-        """What the log says beyond record ``applied``; it goes on behind that."""
+        """Return the records after number ``applied``.  If there are any, further appends continue after them."""
         data = self._contents()
         payloads: list[bytes] = []
         at, newest, expected = _HEADER_PAGE, applied, None
@@ -106,11 +106,11 @@ class Journal:
         return Found(payloads, self._newer(data, at, newest))
 
     def restart(self, sequence: int) -> None:
-        """Begin anew behind a record: the database is known to have it and all before it."""
+        """Restart writing at the beginning of the file.  The database must hold all records up to ``sequence``."""
         self.sequence, self._end = sequence, _HEADER_PAGE
 
     def append(self, payload: bytes) -> bool:
-        """Write one more record; False when there is no room for it.  After an error the log is of no use."""
+        """Append a record, or return False if it does not fit.  After an exception the log is unusable."""
         end = self._end + _PAYLOAD + len(payload)
         if end > self._size:
             return False
@@ -124,21 +124,21 @@ class Journal:
         return True
 
     def used(self) -> int:
-        """How many bytes the records have that are still needed."""
+        """Return the size in bytes of the records written since the last restart."""
         return self._end - _HEADER_PAGE
 
     def size(self) -> int:
-        """How many bytes the file has."""
+        """Return the size of the file in bytes."""
         return self._size
 
     def sync(self) -> None:
-        """Bring every record to the disk."""
+        """Flush all records to disk."""
         if self._map is not None:
             self._map.flush()
         os.fdatasync(self._file)
 
     def close(self) -> None:
-        """Let go of the file; a second call does nothing."""
+        """Close the file.  A second call does nothing."""
         if self._file >= 0:
             if self._map is not None:
                 self._map.close()
@@ -160,7 +160,7 @@ class Journal:
         return b"".join(parts)
 
     def _record(self, data: bytes, at: int) -> tuple[int, bytes] | None:
-        """Number and payload of the record at a place, if there is a whole one."""
+        """Return the sequence number and payload of the record at offset ``at``, or None if it is not intact."""
         if at + _PAYLOAD > len(data):
             return None
         identity, sequence, length = _RECORD.unpack_from(data, at)
@@ -171,7 +171,7 @@ class Journal:
         return (sequence, payload) if _CHECKSUM.unpack_from(data, at + _RECORD.size)[0] == checksum else None
 
     def _newer(self, data: bytes, at: int, newest: int) -> str | None:
-        """What is wrong when a whole record newer than those that could be reached lies behind them."""
+        """Return a damage description if an intact record newer than ``newest`` follows offset ``at``, else None."""
         while (at := data.find(self.identity, at)) >= 0:
             record = self._record(data, at)
             if record is not None and record[0] > newest:
@@ -181,7 +181,7 @@ class Journal:
 
 
 def create_journal(path: Path, size: int = JOURNAL_BYTES) -> None:
-    """Put an empty log in a place, instead of what may be there.  Raises OSError."""
+    """Create an empty log at ``path``, atomically replacing any existing file.  Raises OSError."""
     page = _header(MAGIC, os.urandom(_IDENTITY_BYTES), size)
     fresh = path.with_name(path.name + ".new")
     file = os.open(fresh, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
@@ -201,5 +201,5 @@ def _header(magic: bytes, identity: bytes, size: int) -> bytes:
 
 def _write(file: int, data: bytes, at: int) -> None:
     written = os.pwrite(file, data, at)
-    while written < len(data):  # the disk is full or a signal came; the next call says which
+    while written < len(data):  # A short write means a full disk or a signal. In the first case the next call raises.
         written += os.pwrite(file, data[written:], at + written)

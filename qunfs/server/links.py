@@ -1,7 +1,7 @@
-"""A replica's links to the other servers.
+"""A replica's connections to the other replicas.
 
-It keeps a connection to each, needed or not, because only a connection shows when the way is cut.  One that the other
-server has made does as well: so a link works as long as either can call the other.
+The replica stays connected to every peer even when idle, because only a connection reveals a network failure.  A
+connection that the peer opened is used too, so a link works as long as either side can connect to the other.
 """
 
 import logging
@@ -15,31 +15,37 @@ from qunfs.net.connection import Connection
 log = logging.getLogger("qunfs.server")
 
 QUEUED_FOR_PEER_MAX: Final = 4096
-"""Messages to a peer that is being dialled; the sync jobs behind them ask others when it does not answer."""
+"""Maximum number of messages queued while connecting to a peer.  Sync jobs ask other peers if theirs are dropped."""
 CALL_EVERY_S: Final = 0.5
-"""The least time between two calls to a server for which nothing waits."""
+"""Minimum time between connection attempts to a peer for which no message is queued."""
 BROKEN_AFTER_S: Final = 1.0
-"""A connection that is made anew sooner, as after a change of keys, is no broken link."""
+"""Time without a connection before a link counts as broken.  A quick reconnect, as after a key change, does not."""
 FIRST_CALLS_S: Final = 5.0
-"""The same at the start, when all call each other at once, perhaps on one machine."""
+"""Time allowed for the first connection, since all servers may be starting at once, perhaps on one machine."""
 
 
 @dataclass(slots=True)
 class _Link:
+    """The connections and queued messages for one peer."""
+
     broken_at: float
-    """From when on it counts as broken if it has no connection."""
+    """Time from which the link counts as broken if it has no connection."""
     connections: list[Connection] = field(default_factory=list)
-    """The first one is used."""
+    """Open connections to the peer.  Messages are sent on the first."""
     queued: list[bytes] = field(default_factory=list)
     is_calling: bool = False
     call_at: float = 0.0
     why: str = "no answer"
-    """How the last call or connection has ended."""
+    """Reason why the last connection attempt failed or the last connection closed."""
     is_logged: bool = False
 
 
 class Links:
-    """``dial`` calls a server; :meth:`connected` or :meth:`failed` is to follow."""
+    """The connections from one replica to all its peers.
+
+    ``dial(server)`` starts a connection attempt.  The caller reports the result through :meth:`connected` or
+    :meth:`failed`.
+    """
 
     def __init__(
         self, others: Iterable[int], dial: Callable[[int], None], clock: Callable[[], float] = time.monotonic
@@ -48,7 +54,7 @@ class Links:
         self._links = {server: _Link(clock() + FIRST_CALLS_S) for server in others}
 
     def send(self, server: int, payload: bytes) -> None:
-        """Send now, or when the server has been reached; it is dropped if the call fails."""
+        """Send a message now, or queue it until the peer is connected.  It is dropped if connecting fails."""
         link = self._links[server]
         if link.connections:
             link.connections[0].send(payload)
@@ -58,7 +64,7 @@ class Links:
         self._call(server)
 
     def keep_up(self) -> None:
-        """Call those to whom there is no connection, and tell the log of them once."""
+        """Reconnect to the peers that have no connection, and log each unreachable peer once."""
         now = self._clock()
         for server, link in self._links.items():
             if not link.connections and now >= link.call_at:
@@ -69,14 +75,14 @@ class Links:
                 log.info("cannot reach server %d: %s", server, why.removeprefix(f"server {server} at "))
 
     def unreached(self) -> dict[int, str]:
-        """The servers that are out of reach, and why."""
+        """Return a map from each unreachable peer to the reason."""
         now = self._clock()
         return {s: link.why for s, link in self._links.items() if not link.connections and link.broken_at <= now}
 
     def connected(self, connection: Connection) -> None:
-        """A server has been reached, or has called."""
+        """Register a new outgoing or incoming connection to a peer, and send the queued messages."""
         link = self._links.get(connection.peer.index)
-        if link is None:  # it has this server's own keys
+        if link is None:  # The caller used this server's own keys.
             return
         link.connections.append(connection)
         link.is_calling = False
@@ -88,7 +94,7 @@ class Links:
         link.queued.clear()
 
     def closed(self, connection: Connection, reason: str) -> bool:
-        """A connection to a server is over; whether something that was sent may be lost with it."""
+        """Remove a closed connection.  Return whether it was the one used for sending, so that messages may be lost."""
         link = self._links.get(connection.peer.index)
         if link is None:
             return False
@@ -100,7 +106,7 @@ class Links:
         return was_used
 
     def failed(self, server: int, reason: str) -> bool:
-        """A call came to nothing; whether the server is out of reach."""
+        """Handle a failed connection attempt.  Return whether the peer has no other connection."""
         link = self._links[server]
         link.is_calling, link.why = False, reason
         link.queued.clear()

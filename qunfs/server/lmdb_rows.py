@@ -1,11 +1,11 @@
-"""The database: rows in LMDB, many of which change at a time, in one transaction.
+"""The LMDB database of a replica, which is changed in batches of rows, one transaction per batch.
 
-``sync``: ``apply`` returns when the data is on disk.  ``async``: it leaves the data to the kernel through a writable
-map, which takes half the time; that survives the process but not the machine.
+In ``sync`` mode, ``apply`` returns when the data is on disk.  In ``async`` mode it writes through a memory map and
+leaves flushing to the kernel.  That takes half the time, and survives a crash of the process but not of the machine.
 
-Blocks are allocated ahead of the writes, in the database's own file: nobody else can take them when the disk, a quota
-or the inodes run out, and a written map does not kill the process.  They are the reserve that removals live on.  Where
-no more can be had the map ends with them, and LMDB makes do with what has become free in between.
+Disk blocks are preallocated in the database file.  So other programs cannot take them when the disk, a quota or the
+inodes run out, and a write to the map cannot kill the process.  This reserve lets removals continue on a full disk.
+When no more blocks can be allocated, the map is limited to the allocated size, and LMDB reuses its free pages.
 """
 
 import errno
@@ -22,15 +22,15 @@ from qunfs.protocol.model.errors import DataLost, StorageError
 Durability = Literal["sync", "async"]
 
 MAP_BYTES_MIN: Final = 4 << 30
-"""Address space, neither memory nor disk; doubles when half of it is used."""
+"""Initial size of the memory map.  It costs only address space, and doubles when half of it is used."""
 RESERVE_BYTES: Final = 8 << 20
-"""Blocks are allocated at least half as far ahead of what is used, as long as there are any."""
+"""Space to preallocate beyond the used pages.  It is topped up when half is gone, if the disk has free blocks."""
 _ROOM_AT_FIRST: Final = 1 << 20
-"""With less room no database is begun."""
+"""Minimum free space required to create a new database."""
 _LAST_BYTES: Final = RESERVE_BYTES // 4
-"""Blocks at the end that are touched last: large values need pages in a row, and those that become free lie about."""
+"""Space at the end of the file that is used last: large values need contiguous pages, and freed ones are scattered."""
 _PUT_PAGES: Final = 2
-"""What changing a row takes at most besides the value: a page copied and a page split."""
+"""Maximum pages needed to change one row, not counting its value: one page copy and one page split."""
 _TAKEN_MIN: Final = 256 << 10
 """The smallest allocation worth asking for."""
 _MAP_FACTOR: Final = 4
@@ -38,7 +38,7 @@ _MAP_FACTOR: Final = 4
 _STAT_BLOCK_BYTES: Final = 512
 _SLACK_BYTES: Final = 1 << 20
 _DAMAGED: Final = (lmdb.CorruptedError, lmdb.InvalidError, lmdb.PageNotFoundError)
-"""What LMDB finds wrong in a file."""
+"""The exceptions with which LMDB reports a corrupt file."""
 _NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
@@ -47,9 +47,9 @@ def _never() -> bool:
 
 
 class LmdbRows:
-    """Rows in a directory, which is made when missing.
+    """An LMDB database in a directory, which is created if it is missing.
 
-    Every error of LMDB or of the disk is a StorageError; after the first one nothing works any more.
+    Every LMDB or disk error raises StorageError, and the first one makes the object unusable.
     """
 
     def __init__(self, directory: Path, durability: Durability, map_bytes_min: int = MAP_BYTES_MIN) -> None:
@@ -57,22 +57,23 @@ class LmdbRows:
         self.durability: Durability = durability
         self._maps = durability == "async"
         self.on_apply: Callable[[Sequence[tuple[bytes, bytes | None]]], None] | None = None
-        """Hears of the rows that are about to change."""
+        """Callback that receives each batch of rows just before it is applied."""
         self.wait_for_room: Callable[[], bool] = _never
-        """Called whenever nothing can be written for lack of room; unless it returns True, that is fatal."""
+        """Callback for a write that fails for lack of space.  Unless it returns True to retry, the error is fatal."""
         self.failure: str | None = None
-        """Why nothing works any more."""
+        """Reason why the database is unusable, or None while it works."""
         self._transaction: lmdb.Transaction[bytes] | None = None
-        """What reads go through; a new one when the rows have changed."""
+        """The open transaction that reads use.  It is replaced after each write."""
         self._allocated_bytes = 0
         self._map_bytes = 0
-        """How large the map would be if there were room."""
+        """Size that the memory map would have if disk space were not short."""
         self._file = -1
         try:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._environment = self._open_environment(map_bytes_min)
             self._file = os.open(directory / "data.mdb", os.O_RDWR | os.O_CLOEXEC)
-            self._allocate(os.fstat(self._file).st_blocks * _STAT_BLOCK_BYTES)  # what it had before is still there
+            # Blocks that an earlier run preallocated are still in the file.
+            self._allocate(os.fstat(self._file).st_blocks * _STAT_BLOCK_BYTES)
             self._make_room()
             if self._environment.info()["last_txnid"] == 0 and self._room() < _ROOM_AT_FIRST:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -89,7 +90,7 @@ class LmdbRows:
             writemap=self._maps,
             sync=not self._maps,
             metasync=not self._maps,
-            readahead=False,  # it brings large folios, and a page that changes has all of its folio written
+            readahead=False,  # Readahead creates large folios, and changing one page then writes out its whole folio.
         )
 
     def get(self, key: bytes) -> bytes | None:
@@ -110,16 +111,17 @@ class LmdbRows:
             raise self.fail(error) from error
 
     def apply(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
-        """Change rows in one transaction, None removing one; in key order it goes page after page."""
+        """Write rows in one transaction, deleting those whose value is None.  Rows in key order are written fastest."""
         if self.on_apply is not None:
             self.on_apply(rows)
         try:
             changed = [(key, value) for key, value in rows if value is not None]
             removed = [key for key, value in rows if value is None] if len(changed) < len(rows) else []
             cost = self._cost(len(rows), sum([len(value) for _, value in changed]))
-            kept = 0 if self._maps else _LAST_BYTES  # LMDB cuts a file off where its writable map ends
+            # Hold back no space with a writable map, because LMDB truncates the file to the map's size.
+            kept = 0 if self._maps else _LAST_BYTES
             while True:
-                self._end_transaction()  # the map cannot grow below it
+                self._end_transaction()  # The map cannot be resized while a transaction is open.
                 self.check()
                 self._make_room(cost, kept)
                 try:
@@ -141,20 +143,20 @@ class LmdbRows:
         self._commit(transaction)
 
     def sync(self) -> None:
-        """Bring everything committed to the disk, in either mode.  Raises StorageError."""
+        """Flush all committed data to disk, in either durability mode.  Raises StorageError."""
         try:
             self._environment.sync(True)
         except lmdb.Error as error:
             raise self.fail(error) from error
 
     def close(self) -> None:
-        """Drop what was not committed and let go of the files."""
+        """Discard uncommitted changes and close the files."""
         if self.failure is None:
             self._release()
             self.failure = f"the data in {self.directory} has been closed"
 
     def check(self) -> None:
-        """Raise StorageError when the rows have failed or been closed."""
+        """Raise StorageError if the database has failed or been closed."""
         if self.failure is not None:
             raise StorageError(self.failure)
 
@@ -167,32 +169,32 @@ class LmdbRows:
         transaction.commit()
         self._transaction = None
 
-    # ---- for a rewrite
+    # ---- support for compaction
 
     def entries(self) -> int:
-        """How many rows there are."""
+        """Return the number of rows."""
         return self._environment.stat()["entries"]
 
     def is_at(self, path: Path) -> bool:
-        """Whether this is the database's file, and no link to it.  Raises OSError."""
+        """Return whether ``path`` is the open database file itself, and not a symbolic link to it.  Raises OSError."""
         return os.path.samestat(path.lstat(), os.fstat(self._file))
 
     def exchange(self, other: "LmdbRows") -> None:
-        """Go on with the file of another, which has the same rows; that one is left with this one's, to close it."""
+        """Swap files with ``other``, which must hold the same rows.  The caller then closes ``other``."""
         self._end_transaction()
         other._end_transaction()
         self._environment, other._environment = other._environment, self._environment
         self._file, other._file = other._file, self._file
         self._allocated_bytes, self._map_bytes = other._allocated_bytes, other._map_bytes
 
-    # ---- room
+    # ---- disk space
 
     def allocated_bytes(self) -> int:
-        """What the file takes on the disk."""
+        """Return the bytes allocated to the file on disk."""
         return self._allocated_bytes
 
     def room(self) -> int:
-        """How many bytes can still be written, whoever fills the disk; asks for more when these are few."""
+        """Return the free preallocated bytes, which no other program can take.  Allocate more if they are low."""
         self.check()
         try:
             if self._room() < RESERVE_BYTES:
@@ -203,9 +205,10 @@ class LmdbRows:
             raise self.fail(error) from error
 
     def is_sure(self, rows: int, size: int) -> bool:
-        """Whether so many rows with so many bytes can be changed, whoever fills the disk, and half the reserve stays.
+        """Return whether space is reserved to change ``rows`` rows of ``size`` bytes in all.  Allocate more if needed.
 
-        When it has been drawn on, three quarters of what is left.
+        Half of the reserve must remain afterwards or, once the reserve is running low, three quarters of the remaining
+        space.
         """
         try:
             cost = self._cost(rows, size)
@@ -220,25 +223,25 @@ class LmdbRows:
         return max(room - RESERVE_BYTES // 2, room // 4)
 
     def _cost(self, rows: int, size: int) -> int:
-        """What changing rows takes at most: the pages with them anew, or all pages."""
+        """Return an upper bound on the bytes needed to change rows: copies of their pages, or at most of all pages."""
         return size + min(_PUT_PAGES * self._page_bytes() * rows, self.live_bytes() + 2 * size + _SLACK_BYTES)
 
     def _page_bytes(self) -> int:
-        """A file keeps the page size that LMDB gave it, which need not be that of this machine's kernel."""
+        """Return the page size of the file, which was fixed at its creation and may differ from this machine's."""
         return self._environment.stat()["psize"]
 
     def _room(self) -> int:
         return self._allocated_bytes - self.live_bytes()
 
     def live_bytes(self) -> int:
-        """The pages that hold something; those that others have left are used again."""
+        """Return the size of the pages that hold data.  Freed pages are not counted, because LMDB reuses them."""
         told = self._environment.stat()
         return (told["branch_pages"] + told["leaf_pages"] + told["overflow_pages"]) * told["psize"]
 
     def _make_room(self, coming: int = 0, kept: int = 0) -> None:
-        """Between transactions: blocks for what comes next, and a map that they fit into.
+        """Preallocate space for ``coming`` more bytes and resize the map to fit.  Call this between transactions.
 
-        Or one that ends with the blocks there are, but for some that are kept.
+        If the disk is too full, limit the map to the allocated size minus ``kept`` bytes.
         """
         used = (self._environment.info()["last_pgno"] + 1) * self._page_bytes()
         missing = used + coming + RESERVE_BYTES - self._allocated_bytes
@@ -255,7 +258,7 @@ class LmdbRows:
             self._environment.set_mapsize(wanted)
 
     def _allocate(self, end: int) -> None:
-        """Have blocks up to an end, or as many as there are."""
+        """Preallocate the file up to offset ``end``.  If the disk is too full, allocate a smaller amount or nothing."""
         missing = end - self._allocated_bytes
         while missing >= min(_TAKEN_MIN, end - self._allocated_bytes) > 0:
             try:
@@ -269,7 +272,7 @@ class LmdbRows:
                 missing = missing // 2 // page * page
 
     def fail(self, error: BaseException) -> StorageError:
-        """What to raise; nothing is to be read or written any more."""
+        """Close the database for good because of ``error``, and return the exception to raise."""
         is_damaged = isinstance(error, _DAMAGED)
         if self.failure is None:
             self.failure = f"the data in {self.directory} is damaged ({error}): rebuild this server from the others"

@@ -1,6 +1,6 @@
-"""The registers of a replica process: their files, and replies that wait for the commit.
+"""The register service of a replica process: it manages the register files and sends replies after each commit.
 
-The files are made by the first write.  When they fail, the registers are out of order and the replica goes on.
+The first write creates the files.  If they fail, the registers become unavailable but the replica keeps running.
 """
 
 import logging
@@ -22,19 +22,19 @@ from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability
 log = logging.getLogger("qunfs.server")
 
 REOPEN_S: Final = 10.0
-"""How long after a failure the files are tried again."""
+"""Delay after a failure before the files are opened again."""
 _ROOM_AT_FIRST: Final = 4 * RESERVE_BYTES
-"""With less room no files are made: their log and reserve would take the last that the file system has."""
+"""Minimum free disk space for creating the files.  With less, their log and reserve would fill the file system."""
 _LOOK_S: Final = 1.0
-"""How often to look whether the disk has room."""
+"""Interval between checks of the free disk space."""
 _OWN: Final = (b"mounts/", b"upkeep/", b"contents/")
-"""The registers that qunfs itself writes have names that begin so.  They are written anew after a resize."""
+"""Name prefixes of the registers that qunfs itself writes.  They are rewritten after a resize."""
 _REPLY_BYTES_AT_ONCE: Final = 1 << 20
-"""Replies beyond this leave before the batch is over: short questions can have long answers."""
+"""Queued reply bytes above which replies are sent before the batch ends.  Small requests can have large replies."""
 
 
 class RegisterService:
-    """Takes the frames of a batch that are about registers; :meth:`answer` ends the batch."""
+    """The handler of the register requests in a batch of messages.  :meth:`answer` ends the batch."""
 
     def __init__(self, cluster: Cluster, server: int, durability: Durability) -> None:
         self._cluster = cluster
@@ -48,11 +48,11 @@ class RegisterService:
         self._applied_seen = self._fsyncs_before = 0
 
     def fsyncs(self) -> int:
-        """How often something was brought to the disk."""
+        """Return the number of flushes to disk so far."""
         return self._fsyncs_before + (0 if self._rows is None else self._rows.fsyncs)
 
     def has_users(self, now: float) -> bool:
-        """Return whether a program has written a register that is not one of qunfs's own, or may have."""
+        """Return whether an application has written a register other than qunfs's own, or True if that is unknown."""
         try:
             if self._server is None and now >= self._reopen_at and self._directory.exists():
                 self._open()
@@ -62,12 +62,13 @@ class RegisterService:
             return True
 
     def take(self, connection: Connection, payload: bytes, now: float, wall_ns: int) -> None:
-        """Serve one request.  Raises MalformedMessage."""
+        """Handle one request and queue its reply.  Raises MalformedMessage."""
         if connection.peer.kind != "client":
             raise MalformedMessage("only clients use registers")
         try:
             reply = self._reply(connection.peer.index, payload, now, wall_ns)
-        except (OSError, StorageError, ValueError, struct.error) as error:  # the last two from damaged rows
+        # Damaged rows raise ValueError or struct.error.
+        except (OSError, StorageError, ValueError, struct.error) as error:
             self._fail(error, now)
             return
         self._replies.append((connection, reply))
@@ -76,7 +77,7 @@ class RegisterService:
             self.answer(now)
 
     def answer(self, now: float) -> None:
-        """Make everything so far durable, then queue the replies."""
+        """Commit the writes so far, then send the queued replies."""
         if not self._replies:
             return
         try:
@@ -89,13 +90,13 @@ class RegisterService:
             connection.send(reply)
 
     def take_over(self, cluster: Cluster) -> None:
-        """Go by the rights and keys of another version of the cluster."""
+        """Switch to the rights and keys of a new cluster configuration."""
         self._cluster = cluster
         if self._server is not None:
             self._server = self._serve(self._server.table)
 
     def close(self) -> None:
-        """Bring what was acknowledged to the disk, and let go of the files."""
+        """Flush the acknowledged writes to disk and close the files."""
         try:
             if self._rows is not None:
                 self._rows.sync()
@@ -128,18 +129,19 @@ class RegisterService:
     def _open(self) -> None:
         self._rows = DiskRows(self._directory, self._durability)
         self._server = self._serve(Table(self._rows))
-        self._rows.sync()  # what a killed process had left to the kernel is about to be acknowledged
+        self._rows.sync()  # Flush what a killed process left in the page cache, because it is about to be acknowledged.
         sync_directory(self._directory.parent)
 
     def _serve(self, table: Table) -> RegisterServer:
-        from qunfs.cluster.signatures import Signatures  # slow to load, and most replicas never need it
+        # Imported late, because it is slow to load and most replicas never need it.
+        from qunfs.cluster.signatures import Signatures
 
         signatures = Signatures(self._cluster)
         self._look_at = 0.0
         return RegisterServer(table, signatures.writers, signatures)
 
     def _fail(self, error: Exception, now: float) -> None:
-        """Nothing of this batch is answered; clients ask again, and are told."""
+        """Close the files after a storage error and drop the queued replies.  Clients retry and get OUT_OF_ORDER."""
         log.error("the registers in %s are out of order; the file system goes on: %s", self._directory, error)
         self._replies, self._reopen_at = [], now + REOPEN_S
         self._let_go()

@@ -1,9 +1,11 @@
-"""Writing a database anew, in slices, while it is in use: LMDB uses free pages again but never gives them back.
+"""Online compaction: copy a live database into a new file, in short slices.  LMDB never shrinks a file by itself.
 
-The rows are appended to a database in the folder ``rewrite``, which fills its pages.  Those that change behind the
-place that has been reached are copied again.  When both databases hold the same, the new one is brought to the disk
-and renamed over the old one.  Up to that rename the old one is all that counts, and the folder may be removed at any
-time; the log fits both, since the row that says how much of it they have is copied like any other.
+The rows are appended to a new database in the subdirectory ``rewrite``, which packs its pages full.  Rows that change
+after they were copied are copied again.  When both databases hold the same rows, the new one is flushed and renamed
+over the old one.
+
+Until that rename, only the old database counts, and the subdirectory may be removed at any time.  The write-ahead log
+matches both databases, because the row with the last applied record is copied like any other.
 """
 
 import contextlib
@@ -23,26 +25,26 @@ from qunfs.server.lmdb_rows import RESERVE_BYTES, LmdbRows
 FOLDER: Final = "rewrite"
 SLICE_ROWS: Final = 2048
 SLICE_BYTES: Final = 256 << 10
-"""A slice ends with either, and takes a few milliseconds besides the wait for the disk."""
+"""A slice ends at this size or at ``SLICE_ROWS`` rows.  It takes a few milliseconds, plus the wait for the disk."""
 _ROWS_PER_CHANGED: Final = 8
-"""A changed row costs a page, and an appended one a small part of one."""
+"""Cost of recopying a changed row, in appended rows.  A changed row dirties a page, while appended rows share one."""
 _LEFT_FREE: Final = RESERVE_BYTES
-"""The disk keeps so much for everybody else."""
+"""Disk space that a rewrite leaves free for other uses."""
 _PER_ROW_BYTES: Final = 16
 _DATA, _LOCK = "data.mdb", "lock.mdb"
 
 
 class NotRewritten(QunfsError):
-    """A rewrite was given up.  The database is as it was."""
+    """A rewrite was aborted.  The live database is unchanged."""
 
 
 class _Copy(LmdbRows):
-    """The new database."""
+    """The new database that a rewrite fills."""
 
     _appending_bytes: int | None = None
 
     def append(self, rows: Sequence[tuple[bytes, bytes]]) -> None:
-        """Add rows, in key order, behind all that are there."""
+        """Append rows, which must be in key order and sort after all existing rows."""
         self._appending_bytes = sum(len(key) + len(value) + _PER_ROW_BYTES for key, value in rows)
         try:
             self.apply(rows)
@@ -50,7 +52,10 @@ class _Copy(LmdbRows):
             self._appending_bytes = None
 
     def _cost(self, rows: int, size: int) -> int:
-        """A page of appended rows is at least half full.  What is allocated beyond that would stay with the file."""
+        """Return an upper bound on the bytes needed, with a tighter one for appends.
+
+        A page of appended rows is at least half full, and any excess preallocation would stay in the file.
+        """
         return super()._cost(rows, size) if self._appending_bytes is None else 2 * self._appending_bytes
 
     def _change(self, changed: list[tuple[bytes, bytes]], removed: list[bytes]) -> None:
@@ -63,14 +68,14 @@ class _Copy(LmdbRows):
 
 
 def remove_leftovers(directory: Path) -> None:
-    """Of a rewrite that was cut short; for whoever owns the directory."""
+    """Delete the files of an interrupted rewrite.  The caller must own the data directory."""
     shutil.rmtree(directory / FOLDER, ignore_errors=True)
 
 
 class Rewrite:
-    """One rewrite, of rows that have nothing waiting in their log when it begins.
+    """One rewrite of a database.  The log must have no unapplied records when it begins.
 
-    Whatever goes wrong with the new database raises NotRewritten.  A StorageError is about the one in use.
+    Any failure of the new database raises NotRewritten.  A StorageError means that the live database has failed.
     """
 
     def __init__(self, rows: DiskRows, slice_rows: int = SLICE_ROWS) -> None:
@@ -78,34 +83,36 @@ class Rewrite:
         self._directory = self._old.directory
         self._new: _Copy | None = None
         self._next: bytes | None = b""
-        """The key from which on nothing has been copied; None when the end has been reached."""
+        """The first key that has not been copied yet, or None once the scan has reached the end."""
         self._changed: set[bytes] = set()
-        """Keys before that one whose copies are outdated."""
+        """Keys that have changed since they were copied."""
         self._haste = 1
-        """By how much slices of changed rows are larger: it doubles until they keep up with the checkpoints."""
+        """Size multiplier for slices of changed rows.  It doubles until recopying keeps up with the checkpoints."""
         self._copied = 0
         with self._giving_up():
             self._require_in_place()
             remove_leftovers(self._directory)
-            if os.path.lexists(self._directory / FOLDER):  # rows that lie there would pass for copies
+            # Leftover rows in that directory would be mistaken for copied rows.
+            if os.path.lexists(self._directory / FOLDER):
                 raise NotRewritten(f"{self._directory / FOLDER} is in the way; remove it")
             self._require_free(self._old.live_bytes() + RESERVE_BYTES + _LEFT_FREE)
             self._new = _Copy(self._directory / FOLDER, self._old.durability)
         self._old.on_apply = self._note
 
     def progress(self) -> float:
-        """The share of the rows that have been copied."""
+        """Return the fraction of the rows that have been copied."""
         return min(1.0, self._copied / max(1, self._old.entries()))
 
     def step(self) -> bool:
-        """Do a slice; whether the new database has taken the old one's place."""
+        """Copy one slice, and return whether the new database has now replaced the old one."""
         new = self._new
         assert new is not None
         with self._giving_up():
             self._require_free(_LEFT_FREE)
             self._copy_changed(new)
             self._copy_next(new)
-            if new.durability == "async":  # as it goes, or the last slice would wait for all
+            # Flush after each slice, or the last one would have to wait for all the data.
+            if new.durability == "async":
                 new.sync()
             if self._changed or self._next is not None:
                 return False
@@ -118,7 +125,7 @@ class Rewrite:
         return True
 
     def close(self) -> None:
-        """Give up, unless it is done; a second call does nothing."""
+        """Abort the rewrite if it is unfinished, and delete its temporary files.  A second call does nothing."""
         if self._new is not None:
             self._old.on_apply = None
             self._new.close()
@@ -126,6 +133,7 @@ class Rewrite:
         remove_leftovers(self._directory)
 
     def _note(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
+        """Mark the already copied keys in ``rows`` for recopying.  The live database calls this before each write."""
         reached = self._next
         if self._changed:
             self._haste *= 2
@@ -157,7 +165,7 @@ class Rewrite:
         self._copied += len(rows)
 
     def _prepare(self, new: _Copy) -> None:
-        """See that the new database can do all that the old one has promised."""
+        """Check that the new database is complete and has enough reserved space, flush it, and set its permissions."""
         if new.entries() != self._old.entries():
             raise NotRewritten(f"the copy has {new.entries()} rows instead of {self._old.entries()}; this is a bug")
         if new.room() < RESERVE_BYTES // 2 or not new.is_sure(*self._rows.promised()):
@@ -168,16 +176,21 @@ class Rewrite:
             with contextlib.suppress(PermissionError, FileNotFoundError):
                 old = (self._directory / name).stat()
                 (new.directory / name).chmod(stat.S_IMODE(old.st_mode))
-                os.chown(new.directory / name, old.st_uid, old.st_gid)  # where root runs another user's replica
+                # This matters when root runs another user's replica.
+                os.chown(new.directory / name, old.st_uid, old.st_gid)
 
     def _take_place(self, new: _Copy) -> None:
-        """The lock file goes along: it says which transaction is the newest.  After a crash LMDB makes it anew."""
+        """Rename the new database over the old one and switch to it.
+
+        The lock file moves too, because it identifies the newest transaction.  After a crash, LMDB recreates it.
+        """
         with self._giving_up():
             (new.directory / _DATA).replace(self._directory / _DATA)
         self._old.exchange(new)
         try:
             (new.directory / _LOCK).replace(self._directory / _LOCK)
-            sync_directory(self._directory)  # before the log begins anew on the strength of the new file
+            # The rename must be durable before the log is restarted in reliance on the new file.
+            sync_directory(self._directory)
         except OSError as error:
             raise self._old.fail(error) from error
         finally:
@@ -195,6 +208,7 @@ class Rewrite:
 
     @contextlib.contextmanager
     def _giving_up(self) -> Iterator[None]:
+        """Abort the rewrite on an error, and raise NotRewritten unless the live database has failed."""
         try:
             yield
         except (NotRewritten, StorageError, OSError) as error:
@@ -206,8 +220,8 @@ class Rewrite:
 
 
 def _close_aside(file: int) -> None:
-    """The last to close a removed file waits while its blocks are freed."""
+    """Close a file in a background thread, because the last close of a deleted file blocks while its space is freed."""
     try:
         threading.Thread(target=os.close, args=(file,), daemon=True).start()
-    except RuntimeError:  # no more threads are allowed
+    except RuntimeError:  # The thread limit has been reached.
         os.close(file)

@@ -1,4 +1,4 @@
-"""The service loop of one replica: a batch of frames, one storage transaction, one commit, then the replies."""
+"""The event loop of one replica: handle a batch of messages in one storage transaction, commit, then reply."""
 
 import logging
 import math
@@ -49,19 +49,19 @@ from qunfs.server.turns import Turns
 log = logging.getLogger("qunfs.server")
 
 IDLE_WAIT_S: Final = 0.5
-"""The reactor notices a cut, and repeats a call, only when it is polled."""
+"""Poll timeout when idle.  The reactor detects dead connections and retries connecting only when it is polled."""
 SYNC_TICK_S: Final = 0.05
 LOOK_S: Final = 1.0
-"""How often to look whether the disk has room, who is out of reach, and what the time is."""
+"""Interval between periodic checks, such as those for free disk space and unreachable peers."""
 _ROOM_WAIT_S: Final = 0.2
 MARK_EVERY_S: Final = 10.0
-"""How old a copy of the data may be that nobody can tell from the data itself."""
+"""Interval between start announcements.  A copy of the data newer than this cannot be recognized as outdated."""
 COMPLAINT_EVERY_S: Final = 10.0
-"""How often the log says what a peer does wrong: it can call again at once, and the log is on a disk."""
+"""Minimum time between log messages about one misbehaving peer, which could otherwise fill the disk with logs."""
 REPLY_BYTES_AT_ONCE: Final = 8 << 20
-"""Replies beyond this leave before the rest of a wake-up is looked at: short questions can have long answers."""
+"""Queued reply bytes above which replies are sent before the batch ends.  Small requests can have large replies."""
 _DAMAGED_NAMED: Final = 5
-"""How many damaged objects the log names."""
+"""Maximum number of damaged objects listed in a log message."""
 _RELEASES_NAMED: Final = 256
 
 _STILL_TAKEN: Final = {
@@ -71,7 +71,7 @@ _STILL_TAKEN: Final = {
 }
 
 SHUNNED_S: Final = 60.0
-"""How long a peer is refused after its message crashed the replica: it could otherwise keep all servers restarting."""
+"""Time for which a peer is blocked after its message crashed the replica, or it could keep all servers restarting."""
 
 ReplicaFactory = Callable[..., Replica]
 
@@ -85,7 +85,7 @@ class Stumbled(QunfsError):
 
 
 class Service:
-    """One replica on its sockets and its disk."""
+    """One replica, connected to its sockets and its store."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class Service:
         shunned: Mapping[Peer, float] = MappingProxyType({}),
         reads: int = 0,
     ) -> None:
-        """``shunned``: until when, by the monotonic clock, certain peers are refused."""
+        """Set up the replica.  ``shunned`` maps each blocked peer to the monotonic time at which its block ends."""
         self._cluster, self._server, self._store, self._durability = cluster, server, store, durability
         self._file_hash = link_of(cluster)[1]
         self._shunned = shunned
@@ -126,19 +126,19 @@ class Service:
         self.compaction = Compaction(store, server, cluster.n)
         self._replica.on_chore = self._take_chore
         self._lost = self._replica.patience.lost
-        """Clients that ask for too much: the replica adds them."""
+        """Clients that cause too much wasted work and are to be throttled.  The replica adds to this set."""
         self._watcher = Watcher(f"server {server}", log, self._take_over)
         self.reads = reads
-        """How often this process has read cluster.toml again."""
+        """Number of times this process has been told to reload cluster.toml."""
         self._origins: dict[Connection, Origin] = {}
         self._next_link = 1
         self._others = Links([other for other in range(cluster.n) if other != server], self._dial)
         self._started = time.monotonic()
         self._stopping = Stopping()
         self._complained: dict[Peer, float] = {}
-        """When the log was last told of what a peer sends."""
+        """Map from peer to the time of the last warning logged about it."""
         self._damaged_told = 0
-        """Of how many damaged objects the log knows."""
+        """Number of damaged objects that have been reported in the log."""
         self._last_tick = 0.0
         self._next_look = 0.0
         self._marked = self._started
@@ -149,36 +149,36 @@ class Service:
         self._frames = 0
         self._bytes_closed = 0
 
-    # ---- life
+    # ---- lifecycle
 
     @property
     def cluster(self) -> Cluster:
-        """What this replica goes by now."""
+        """The cluster configuration currently in use."""
         return self._cluster
 
     def begin(self) -> None:
-        """Have the replica ask the others first what they know of it.  Raises Outdated."""
+        """Start the handshake that checks with the peers for lost data.  Raises Outdated."""
         self._take_place()
         self._replica.begin()
 
     def _take_place(self) -> None:
-        """Raises Outdated if the data is that of a server which this one replaces."""
+        """Raise Outdated if the data belongs to the server that this one replaces."""
         self._store.take_place(self._cluster.servers[self._server].replacement)
 
     def status(self) -> dict[str, Any]:
-        """What the replica says about itself."""
+        """Return the replica's status fields."""
         return self._replica.status()
 
     def add_reader(self, fd: int, callback: Callable[[], None]) -> None:
-        """Call back between two batches when a descriptor is readable."""
+        """Run ``callback`` between batches whenever ``fd`` is readable."""
         self._reactor.add_reader(fd, callback)
 
     def close(self) -> None:
-        """Let go of all connections and addresses."""
+        """Close all connections and listening sockets."""
         self._reactor.close()
 
     def listen(self) -> None:
-        """Take calls, and orders to stop, from now on.  Raises LocalError for an address that cannot be had."""
+        """Start accepting connections and handling signals.  Raises LocalError if the address cannot be bound."""
         self._stopping.listen()
         self._stopping.listen_for_hangups()
         finish_requests_first()
@@ -197,7 +197,8 @@ class Service:
                 now = time.monotonic()
                 if now >= collector.due:
                     collector.step(now)
-                wait_s = self._checkpoints.step()  # before the look: a checkpoint takes room
+                # Run this before the periodic checks, because a checkpoint uses disk space.
+                wait_s = self._checkpoints.step()
                 if now >= self._next_look or self._store.checkpoints != self._checkpoints_seen:
                     self._look_around()
                 if self._stopping.hung_up:
@@ -216,7 +217,7 @@ class Service:
             self._turns.finish(self._reactor)
 
     def _sweep_on(self) -> float:
-        """Let the sweep do a slice if one is due; how long it is until the next."""
+        """Run a slice of the pruning sweep if one is due, and return the seconds until the next."""
         wait_s = self.sweep.due - time.monotonic()
         if wait_s > 0:
             return wait_s
@@ -224,7 +225,7 @@ class Service:
         return max(0.0, self.sweep.due - time.monotonic())
 
     def _look_around(self) -> None:
-        """See to what need not be looked at with each wake-up."""
+        """Run the periodic checks and maintenance that are not needed on every iteration of the loop."""
         self._checkpoints_seen = self._store.checkpoints
         self._look_at_room()
         self.compaction.look(time.time(), self._cluster.times.rest_after_s)
@@ -232,14 +233,15 @@ class Service:
         self._answer(self._replica.sweep(time.monotonic(), time.time_ns()))
         self._others.keep_up()
         self._tell_if_unnoted()
-        if self._cluster.resize is not None and self._watcher.is_due(self._cluster):  # The next file ends the resize.
+        # Poll for the next cluster.toml, which ends the resize.
+        if self._cluster.resize is not None and self._watcher.is_due(self._cluster):
             self._give_word(self._watcher.reload(self._cluster))
         self._next_look = time.monotonic() + LOOK_S
 
-    # ---- room on the disk
+    # ---- disk space
 
     def _look_at_room(self) -> None:
-        """Have the replica go by what the disk has room for, and tell clients and the log when that changes."""
+        """Update the replica's level of free disk space.  If it has changed, notify the clients and log it."""
         before, room = self._replica.room, self._store.room()
         if room is before:
             return
@@ -253,7 +255,7 @@ class Service:
         self._answer([])
 
     def _wait_for_room(self) -> bool:
-        """Called where not even the reserve was enough; whether to try again."""
+        """Wait briefly when a write finds even the reserve used up.  Return True to retry, or False on shutdown."""
         self.compaction.make_way()
         if not self._waits_for_room:
             self._waits_for_room = True
@@ -262,7 +264,7 @@ class Service:
         return self._stopping.signal is None
 
     def _take_chore(self, chore: Chore) -> None:
-        """Called in the middle of a batch, so the work comes later."""
+        """Schedule a maintenance task.  This is called in the middle of a batch, so the work itself is deferred."""
         if chore is Chore.REWRITE:
             self.compaction.ask()
         elif chore is Chore.REST:
@@ -270,7 +272,7 @@ class Service:
         elif chore is Chore.BURY:
             self._replica.hurry()
 
-    # ---- another cluster.toml
+    # ---- reloading cluster.toml
 
     def _reload(self) -> None:
         self.reads += 1
@@ -278,7 +280,7 @@ class Service:
         self._take_place()
 
     def _take_over(self, new: Cluster) -> None:
-        """Raises LocalError, and then nothing has changed."""
+        """Apply a new cluster configuration.  If it cannot be applied, raise LocalError and keep the old one."""
         if new.server_set != self._cluster.server_set:
             log.info("a resize has ended, and server %d is not among the servers that go on", self._server)
             os.kill(os.getpid(), signal.SIGTERM)
@@ -287,7 +289,8 @@ class Service:
         if (before.host, before.port) != (now.host, now.port):
             raise LocalError(f"server {self._server} is to listen on {now.host}:{now.port}: restart it")
         pair_keys, renewed = new.pair_keys(self._server), renewed_servers(self._cluster, new)
-        # If they are its own, all have called it by the old ones, and show it MACs that it cannot check any more.
+        # If this server's own keys changed, drop every connection: all peers connected with the old keys and would send
+        # MACs that it can no longer verify.
         self._reactor.renew(new.server_tls(self._server), new.peers, everyone=self._server in renewed)
         self._gate = Gate(new, self._server)
         self._use_gate()
@@ -304,7 +307,7 @@ class Service:
             self.on_reload(new)
 
     def _use_gate(self) -> None:
-        """Give the admitted clients their rights, and hang up on all others."""
+        """Load the rights of the admitted clients, and close the connections of all other clients."""
         self._reactor.gate = self._gate.refusal
         self._rights.clear()
         self._rights.update({index: client.granted for index, client in self._gate.admitted.items()})
@@ -313,7 +316,11 @@ class Service:
                 connection.close("it is not admitted any more")
 
     def _let_in(self, connection: Connection) -> None:
-        """Heed a call during a resize.  A key may seal or open this server, and a client may have come too late."""
+        """Handle a client connecting during a resize.
+
+        A resize key may seal this server against ordinary clients or open it to them.  A client that is no longer
+        admitted is disconnected.
+        """
         try:
             if self._gate.let_in(connection.peer):
                 log.info("server %d is %s", self._server, "open" if self._cluster.is_new_set else "sealed")
@@ -323,23 +330,26 @@ class Service:
         self._use_gate()
 
     def _give_word(self, refused: str | None = None) -> None:
-        """Report the outcome of a reload to whoever sent SIGHUP."""
+        """Report the result of a reload to the process that sent SIGHUP."""
         try:
             give_word(self._cluster, self._server, Word(os.getpid(), self.reads, self._cluster.version, refused))
         except OSError as error:
             log.warning("%s: cannot write there: %s", self._cluster.run_directory, error.strerror)
 
-    # ---- time
+    # ---- timers
 
     def _mark_time(self) -> None:
-        """Let the others recognise a restored backup as outdated, and write what was noted about their data."""
+        """Periodically announce a new start, so that peers can detect a restored backup.
+
+        This also persists the starts that the peers have announced.  It does nothing with ``async`` durability.
+        """
         now = time.monotonic()
         if self._durability == "sync" and now - self._marked >= MARK_EVERY_S:
             self._marked = now
             self._answer(self._replica.mark_time(now))
 
     def _tell_if_unnoted(self) -> None:
-        """One line when the others stop noting that, and one when they do again."""
+        """Log once when the peers stop acknowledging this server's starts, and once when they resume."""
         if self._replica.is_unnoted == self._told_unnoted:
             return
         self._told_unnoted = not self._told_unnoted
@@ -358,10 +368,10 @@ class Service:
         self._last_tick = time.monotonic()
         self._answer(self._replica.tick(self._last_tick, time.time_ns()))
 
-    # ---- what the reactor tells, frames in turn
+    # ---- reactor callbacks, delivered through the fair scheduler
 
     def on_connected(self, connection: Connection) -> None:
-        """A client or another server has called, or has been reached."""
+        """Register a new connection to a client or another server."""
         link, self._next_link = self._next_link, self._next_link + 1
         self._links[link] = connection
         self._origins[connection] = Origin(connection.peer.kind == "server", connection.peer.index, link)
@@ -383,7 +393,7 @@ class Service:
             self._others.connected(connection)
 
     def on_frames(self, batch: Iterable[tuple[Connection, bytes]]) -> None:
-        """Step through the frames of a wake-up, make it durable, then answer."""
+        """Handle a batch of messages, commit, and then send the replies."""
         now, wall_ns = time.monotonic(), time.time_ns()
         self._batches += 1
         sends: list[Send] = []
@@ -392,7 +402,7 @@ class Service:
         step, origins = self._replica.step, self._origins
         for connection, payload in batch:
             frames += 1
-            if connection not in origins or connection in done_with:  # it has ended
+            if connection not in origins or connection in done_with:  # The connection has been closed.
                 continue
             if self._shunned and now < self._shunned.get(connection.peer, 0.0):
                 done_with.add(connection)
@@ -412,7 +422,8 @@ class Service:
             except NotThoughtOf as unforeseen:
                 peer = Peer("server" if unforeseen.is_server else "client", unforeseen.principal)
                 raise Stumbled(peer) from unforeseen.__cause__
-            except Exception as bug:  # what it has begun must not be kept, so this is as if it had been killed
+            # Partial changes must not be committed, so restart as if the process had been killed.
+            except Exception as bug:
                 raise Stumbled(connection.peer) from bug
             sends += replies
             for reply in replies:
@@ -428,7 +439,7 @@ class Service:
             self._put_off(self._lost)
 
     def _answer(self, sends: list[Send]) -> None:
-        """Make everything so far durable, then send."""
+        """Commit the changes so far, then send the messages and any status notice for the clients."""
         self._store.commit()
         self._dispatch(sends)
         news = self._replica.news()
@@ -438,7 +449,7 @@ class Service:
                     connection.send(news)
         if len(self._store.damaged) > self._damaged_told:
             self._tell_damage()
-        self._damaged_told = len(self._store.damaged)  # fewer when one is buried
+        self._damaged_told = len(self._store.damaged)  # The count drops when a damaged object is reaped.
 
     def _tell_damage(self) -> None:
         damaged = sorted(self._store.damaged)
@@ -452,7 +463,7 @@ class Service:
         )
 
     def _put_off(self, clients: set[int]) -> None:
-        """Leave what these send in their sockets for a while."""
+        """Stop serving these clients for a while, and empty the set."""
         for client in clients:
             peer = Peer("client", client)
             self._turns.put_off(peer)
@@ -461,7 +472,7 @@ class Service:
         clients.clear()
 
     def _may_complain(self, peer: Peer) -> bool:
-        """Whether the log has not told of this one lately."""
+        """Return whether a warning about this peer may be logged now.  If so, start its quiet period."""
         now = time.monotonic()
         if now - self._complained.get(peer, -math.inf) <= COMPLAINT_EVERY_S:
             return False
@@ -476,7 +487,7 @@ class Service:
         connection.close(f"malformed message: {error}")
 
     def on_closed(self, connection: Connection, reason: str) -> None:
-        """A connection is over; what was to go out on it is moot."""
+        """Forget a closed connection.  Pending replies for it are dropped."""
         log.debug("connection to %s ended: %s", connection.peer, reason)
         self._bytes_closed += connection.bytes_in + connection.bytes_out
         del self._links[self._origins.pop(connection).link]
@@ -484,7 +495,7 @@ class Service:
             self._dispatch(self._replica.unreachable(connection.peer.index, time.monotonic()))
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
-        """Another server cannot be reached; object syncs ask others."""
+        """Handle a failure to connect to a peer, so that object syncs ask other peers."""
         if self._others.failed(peer.index, reason):
             self._dispatch(self._replica.unreachable(peer.index, time.monotonic()))
 
@@ -499,7 +510,8 @@ class Service:
                 connection = links[origin.link]
                 try:
                     connection.send(payload)
-                except LocalError as error:  # larger than a frame: its asker goes without, the others do not
+                # The reply is larger than a frame.  Close only this connection and keep serving the others.
+                except LocalError as error:
                     log.warning("no reply to %s: %s", connection.peer, error)
                     connection.close(str(error))
         self._reactor.flush()
@@ -509,7 +521,7 @@ class Service:
         self._reactor.dial(Peer("server", server), peer.host, peer.port, self._cluster.local_directory(server))
 
     def _client_releases(self) -> list[tuple[int, str, int]]:
-        """Return the newest protocol, the release and the number of each connected client, the oldest first."""
+        """Return (newest protocol, release, client number) for each connected client, oldest protocol first."""
         told = set()
         for connection in self._origins:
             if connection.peer.kind == "client" and connection.caller is not None:
@@ -559,19 +571,19 @@ class Service:
 
 
 def _rebuild(cluster: Cluster, server: int) -> str:
-    """The command that has a server learn everything anew."""
+    """Return the shell command that rebuilds a server from its peers."""
     return f"qunfs rebuild {shlex.quote(str(cluster.directory))} --server {server} --from-nothing"
 
 
 class _CarriedOver:
-    """What a replica keeps when it starts again within its process."""
+    """The state that survives when a replica restarts within the same process."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        """The last version that it took over: the first one may have keys that were revoked since."""
+        """The latest configuration that was applied.  The initial one may contain keys that have since been revoked."""
         self.shunned: dict[Peer, float] = {}
         self.reads = 0
-        """Whoever has asked for a reload waits for a word with more of them than before."""
+        """Reload count.  It must not reset, because the process that requests a reload waits for it to increase."""
         self.on_service: Callable[[Service], None] | None = None
         self.on_reload: Callable[[Cluster], None] | None = None
 
@@ -586,11 +598,13 @@ def run(
     on_reload: Callable[[Cluster], None] | None = None,
     on_service: Callable[[Service], None] | None = None,
 ) -> int:
-    """Run a replica until it is told to stop; the exit code (0 after SIGTERM or SIGINT, 1 when it had to stop).
+    """Run a replica until it stops.  Return the exit code: 0 after SIGTERM or SIGINT, 1 after a storage error.
 
-    ``replica_factory`` takes what :class:`Replica` takes; ``on_reload`` hears of each cluster.toml that is taken over.
-    ``on_service`` gets the service before it runs, and again whenever the replica starts anew in this process.
-    Raises QunfsError when it could not even start.
+    ``replica_factory`` takes the same arguments as :class:`Replica`.  ``on_reload`` is called with each new
+    cluster.toml that is applied.  ``on_service`` is called with the service before it runs, and again whenever the
+    replica restarts within this process.
+
+    Raises QunfsError if the replica cannot start.
     """
     carried = _CarriedOver(cluster)
     carried.on_reload = on_reload
@@ -599,7 +613,7 @@ def run(
         try:
             return _run_once(carried, server, durability, accept_loss, replica_factory)
         except Stumbled as error:
-            bug = error.__cause__ or error.__context__  # mypyc drops the "from" of a raise
+            bug = error.__cause__ or error.__context__  # mypyc drops the "from" clause of a raise.
             log.error("%s: server %d starts again without it; this is a bug", error, server, exc_info=bug)
             carried.shunned[error.peer] = time.monotonic() + SHUNNED_S
         except Outdated as why:
@@ -622,7 +636,7 @@ def _run_once(
     store = open_store(cluster.data_directory(server), rows, durability, accept_loss)
     clean = True
     service = None
-    closing = ExitStack()  # in "finally", mypyc would take it for granted that there is a service
+    closing = ExitStack()  # Use an ExitStack, because in "finally" mypyc would assume that service is not None.
     try:
         service = Service(cluster, server, store, durability, replica_factory, carried.shunned, carried.reads)
         closing.callback(service.registers.close)

@@ -1,9 +1,11 @@
-"""A replica's data directory: who may open it, and whether what lies in it can be trusted.
+"""A replica's data directory: locking it, and deciding whether its data can be trusted.
 
-Beside database and log lie ``owner.lock``, held while a process has the store open, and ``unclean``, which names the
-durability and the boot of a run that has not been closed properly, and is called ``clean`` after one that has.  When an
-``async`` run was cut off by the machine and not only by the process, what it had answered may be gone, and a replica
-that forgets is a malevolent one.
+Two files lie beside the database and the log.  ``owner.lock`` is locked while a process has the store open.
+``unclean`` records the durability mode and boot id of the current run, and is renamed to ``clean`` on a proper
+shutdown.
+
+If the machine, and not just the process, crashed during an ``async`` run, acknowledged updates may be lost.  A replica
+that forgets them is in effect Byzantine, so such a store is refused.
 """
 
 import contextlib
@@ -26,42 +28,42 @@ from qunfs.server.rewriting import remove_leftovers
 
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 ACCEPTED_LOSS: Final = b"accepted loss"
-"""The note of a replica that was started although it may have forgotten what it had answered."""
+"""Key of the flag that is set when a replica was started although it may have lost acknowledged updates."""
 _REPLACEMENT: Final = b"replacement"
-"""The note that says for which replacement of its server the data was begun."""
+"""Key under which the store records the server's ``replacement`` id from cluster.toml at the time it was created."""
 _ROOM_AGAIN: Final = RESERVE_BYTES * 3 // 4
 """Free space needed before a full disk stops counting as full."""
 _LEAST: Final = {Room.ENOUGH: RESERVE_BYTES // 2, Room.SHORT: RESERVE_BYTES // 4, Room.LOW: RESERVE_BYTES // 16}
-"""How many bytes there are at least.  A removal takes some 400, so that there can be thousands below each."""
+"""Minimum free bytes for each level.  A removal takes about 400 bytes, so thousands fit below each threshold."""
 
 
 class ReplicaStore(VersionStore):
-    """The versions a replica holds, on disk; made by :func:`open_store`."""
+    """A replica's on-disk store of object versions.  Use :func:`open_store` to create one."""
 
     def __init__(self, directory: Path, rows: DiskRows, lock: int, genesis: Genesis) -> None:
         self.checkpoint_s_max = 0.0
         super().__init__(rows, genesis)
         self.checkpoint_s_max = 0.0
-        """The longest checkpoint since the store was opened."""
+        """Duration of the longest checkpoint since the store was opened."""
         self.directory = directory
-        """Where it was when it was opened."""
+        """Path of the data directory when it was opened.  It may have been moved since."""
         self._disk = rows
         self._lock = lock
         self._room = Room.ENOUGH
 
     @property
     def disk(self) -> DiskRows:
-        """Where the versions are kept."""
+        """The underlying log and database."""
         return self._disk
 
     @property
     def fsyncs(self) -> int:
-        """How often something was brought to the disk since the store was opened."""
+        """Number of flushes to disk since the store was opened."""
         return self._disk.fsyncs
 
     @property
     def checkpoints(self) -> int:
-        """How many there have been since the store was opened; room does not become less in between."""
+        """Number of checkpoints since the store was opened.  The reserved space does not shrink between checkpoints."""
         return self._disk.applied
 
     def checkpoint(self) -> None:
@@ -70,12 +72,15 @@ class ReplicaStore(VersionStore):
         self.checkpoint_s_max = max(self.checkpoint_s_max, time.monotonic() - began)
 
     def sizes(self) -> dict[str, int]:
-        """``bytes_used`` by live pages and the log, and ``bytes_on_disk``.  Raises StorageError."""
+        """Return ``bytes_used`` (live pages and log records) and ``bytes_on_disk``.  Raises StorageError."""
         used, on_disk = self._disk.sizes()
         return {"bytes_used": used, "bytes_on_disk": on_disk}
 
     def room(self) -> Room:
-        """What the disk has room for, whoever fills it; takes more where it can be had.  Raises StorageError."""
+        """Return the level of free space, counting only preallocated space and allocating more if possible.
+
+        Raises StorageError.
+        """
         left = self._disk.room()
         room = next((room for room, least in _LEAST.items() if left >= least), Room.NONE)
         if self._room is not Room.ENOUGH and left < _ROOM_AGAIN:
@@ -84,9 +89,10 @@ class ReplicaStore(VersionStore):
         return room
 
     def take_place(self, replacement: bytes) -> None:
-        """Have the replica learn first if it follows another; ``replacement`` is its server's in cluster.toml.
+        """Flag a fresh store for rebuilding if it replaces an earlier one, or check that a used store is still valid.
 
-        Raises Outdated when the data is that of the server which was replaced: it may have been a liar's.
+        ``replacement`` is this server's replacement id in cluster.toml.  Raises Outdated if the data belongs to the
+        replaced server, which may have been Byzantine.
         """
         if is_unused(self):
             self.set_note(_REPLACEMENT, replacement)
@@ -97,13 +103,13 @@ class ReplicaStore(VersionStore):
             raise Outdated("the data is from before this server was replaced")
 
     def wait_for_room(self, wait: Callable[[], bool]) -> None:
-        """Instead of failing on a full disk, try again for as long as this, which may sleep, says True."""
+        """On a full disk, keep retrying for as long as the callback ``wait``, which may sleep, returns True."""
         self._disk.wait_for_room(wait)
 
     def close(self, clean: bool = True) -> None:
-        """Commit everything and note that nothing is lost; unless ``clean``, stop as a killed process would.
+        """Checkpoint, record a clean shutdown and close.  If ``clean`` is false, just close, as a killed process would.
 
-        Raises StorageError; a second call does nothing.
+        Raises StorageError.  A second call does nothing.
         """
         if self._lock < 0:
             return
@@ -113,7 +119,8 @@ class ReplicaStore(VersionStore):
                 self._disk.sync()
             self._disk.close()
             if clean:
-                _remove_mark(Path(os.readlink(f"/proc/self/fd/{self._lock}")).parent)  # it may have been moved
+                # Find the directory through the lock file, because it may have been moved.
+                _remove_mark(Path(os.readlink(f"/proc/self/fd/{self._lock}")).parent)
         finally:
             self._disk.close()
             os.close(self._lock)
@@ -127,10 +134,11 @@ def open_store(
     accept_loss: bool = False,
     boot_id: Path = BOOT_ID,
 ) -> ReplicaStore:
-    """Open the data directory of a replica, made when missing.
+    """Open a replica's data directory, creating it if it is missing.
 
-    Raises StorageError when another process has it open, when it was made for another cluster, when it may have lost
-    what an ``async`` run answered before the machine went down (unless ``accept_loss``), and when the disk fails.
+    Raises StorageError if another process has it open, if it belongs to another cluster, or if the disk fails.  Unless
+    ``accept_loss`` is set, also raises it if a machine crash during an ``async`` run may have lost acknowledged
+    updates.
     """
     lock = _lock(directory)
     rows: DiskRows | None = None
@@ -149,7 +157,7 @@ def open_store(
         if has_lost:
             store.set_note(ACCEPTED_LOSS, b"1")
             store.commit()
-        rows.sync()  # what a killed async run left to the kernel, before its mark goes
+        rows.sync()  # Flush what a killed async run left in the page cache before its marker is overwritten.
         _write_mark(directory, durability, boot)
     except BaseException:
         if rows is not None:
@@ -160,7 +168,7 @@ def open_store(
 
 
 def set_aside(directory: Path) -> Path:
-    """Give a data directory that is not to be used any more another name beside it, and say which."""
+    """Rename a data directory that must no longer be used to ``<name>.old<N>``, and return the new path."""
     for number in range(1, 1_000):
         other = directory.with_name(f"{directory.name}.old{number}")
         if not other.exists():
@@ -178,7 +186,7 @@ def _lock(directory: Path) -> int:
     lock = -1
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        sync_directory(directory.parent)  # or a power cut may take the new directory with all that is to be in it
+        sync_directory(directory.parent)  # Otherwise a power cut could lose the new directory with everything in it.
         lock = os.open(directory / "owner.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
@@ -191,7 +199,7 @@ def _lock(directory: Path) -> int:
 
 
 def _boot(path: Path) -> str:
-    """What tells one boot of this machine from the next; empty where the system does not say."""
+    """Return the kernel's boot id, or an empty string if it is not available."""
     try:
         return path.read_text().strip()
     except OSError as error:
@@ -201,13 +209,14 @@ def _boot(path: Path) -> str:
 
 
 def _refuse_loss(directory: Path, boot: str) -> None:
+    """Raise DataLost if the ``unclean`` marker shows that the previous run may have lost acknowledged updates."""
     mark = directory / "unclean"
     try:
         durability, _, marked_boot = mark.read_text().strip().partition(" ")
     except FileNotFoundError:
         return
     except (OSError, ValueError) as error:
-        if process_remedy(error):  # which says nothing about the mark
+        if process_remedy(error):  # A process or resource limit says nothing about the marker file.
             raise
         durability, marked_boot = "", ""
     if durability == "sync" or (durability == "async" and boot and marked_boot == boot):
@@ -224,7 +233,8 @@ def _refuse_loss(directory: Path, boot: str) -> None:
 def _write_mark(directory: Path, durability: Durability, boot: str) -> None:
     fresh = directory / "unclean.new"
     try:
-        for used in ("clean", "unclean"):  # all is on the disk as yet, and a full one has no room for another file
+        # Reuse the old marker, since a full disk cannot take a new file.  This is safe because all data is flushed.
+        for used in ("clean", "unclean"):
             with contextlib.suppress(FileNotFoundError):
                 (directory / used).replace(fresh)
         file = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -241,7 +251,7 @@ def _write_mark(directory: Path, durability: Durability, boot: str) -> None:
 
 
 def _remove_mark(directory: Path) -> None:
-    """The marker is renamed and not removed: the disk may be full when it is needed again."""
+    """Rename the ``unclean`` marker to ``clean``.  It is kept because the disk may be full when it is next needed."""
     try:
         with contextlib.suppress(FileNotFoundError):
             (directory / "unclean").replace(directory / "clean")

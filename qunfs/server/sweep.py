@@ -1,7 +1,8 @@
-"""The sweep: goes over the objects that are awake, a short slice at a time, and lets those rest that have been idle.
+"""A background sweep that prunes the old versions of idle objects, in short slices.
 
-A pass takes a quarter of the time after which objects rest, and is spread evenly over it.  So the sweep works as fast
-as objects come, and hardly at all where none do.  Nothing is lost when it stops halfway: the next pass finds the rest.
+A pruned object is *at rest*, and any other object is *awake*.  A pass over the awake objects is spread evenly over a
+quarter of ``rest_after_s``.  So the sweep's work is proportional to the rate at which objects change, and negligible on
+an idle server.  An interrupted pass does no harm, because the next one finds the remaining objects.
 """
 
 import time
@@ -11,44 +12,44 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.server.store import ReplicaStore
 
 SLICE_S: Final = 0.003
-"""How long requests wait for a slice, but for its last object."""
+"""Time limit of a slice, during which requests wait.  The last object may overrun it."""
 _LATE_SLICE_S: Final = 0.008
-"""When a pass is overdue, a slice takes as long as the requests before it, up to this."""
+"""Upper limit of a slice in an overdue pass, where a slice may take as long as the requests before it did."""
 HURRIED_IDLE_S: Final = 1.0
-"""A hurried pass spares only what has changed within this time."""
+"""Idle time after which an unthrottled pass prunes an object."""
 _PASSES_PER_REST: Final = 4
 _PASS_S_MIN: Final = 0.25
 _LOOKED_AT: Final = 128
-"""Headers read at a time."""
+"""Number of object headers read at a time."""
 _RESTED_MAX: Final = 128
-"""Objects that come to rest with one checkpoint: in a large store each of them changes a page of its own."""
+"""Maximum number of objects pruned per checkpoint.  In a large store, each dirties its own page."""
 _STEP_S_MAX: Final = 1.0
-"""How soon other limits, or room on the disk, are noticed."""
+"""Maximum time between steps, which bounds how late a change of limits or free space is noticed."""
 
 
 class Sweep:
-    """The sweep of one store; the service loop calls :meth:`step` when it is ``due``, by the monotonic clock."""
+    """The pruning sweep of one store.  The service loop calls :meth:`step` at the monotonic time ``due``."""
 
     def __init__(self, store: ReplicaStore, limits: Limits = DEFAULT_LIMITS) -> None:
         self._store = store
         self.limits = limits
-        """May be replaced at any time."""
+        """The limits that supply ``rest_after_s``.  The caller may replace them at any time."""
         self.passes = 0
-        """How many have been finished."""
+        """Number of completed passes."""
         self.is_hurried = False
         self.due = 0.0
         self._began = time.monotonic()
         self._after: int | None = None
-        """The last id that the pass has dealt with; None between passes."""
+        """Last object id that the current pass has processed, or None between passes."""
         self._seen = self._awake = 0
         self._slice_s_max = self._ended = 0.0
 
     def hurry(self) -> None:
-        """Begin a pass that does not pause, and rests all that is unchanged for a second."""
+        """Start an unthrottled pass, which prunes the old versions of all objects that have been idle for a second."""
         self.is_hurried, self._after, self.due = True, None, 0.0
 
     def step(self, has_room: bool) -> None:
-        """Do a slice, if it is time and the disk has room.  Raises StorageError."""
+        """Run one slice if it is due and the disk has free space.  Raises StorageError."""
         now = time.monotonic()
         self.due = now + _STEP_S_MAX
         if not has_room:
@@ -63,11 +64,12 @@ class Sweep:
                 self._slice(self._after, now + max(SLICE_S, min(now - self._ended, _LATE_SLICE_S) if is_late else 0.0))
         end = self._ended = time.monotonic()
         self._slice_s_max = max(self._slice_s_max, end - now)
-        earliest = end if self.is_hurried else end + (end - now)  # requests get at least half of the time
+        # Pause for as long as the step took, so that requests get at least half of the time.
+        earliest = end if self.is_hurried else end + (end - now)
         self.due = max(earliest, end if self._needs_checkpoint() else min(self.due, self._next_slice()))
 
     def status(self) -> dict[str, Any]:
-        """How far it is, and the longest that it or a checkpoint has kept requests waiting."""
+        """Return the sweep's progress, and the longest time that a slice or a checkpoint has stalled requests."""
         return {
             "sweep_passes": self.passes,
             "sweep_part": 0.0 if self._after is None else self._part(),
@@ -92,7 +94,7 @@ class Sweep:
         return self._began + self._pass_s() * (1.0 if self._after is None else self._part())
 
     def _begin(self, now: float) -> None:
-        self._store.flush()  # only what is written says how long it has been idle
+        self._store.flush()  # Flush first, because idle times are read from the stored headers.
         census = self._store.census()
         self._awake = census["live_objects"] + census["dead_objects"] - census["resting_objects"]
         self._began, self._after, self._seen = time.monotonic() if self.is_hurried else now, -1, 0
@@ -107,7 +109,8 @@ class Sweep:
             awake, last = store.awake(after, _LOOKED_AT)
             for obj, written_ms in awake:
                 self._seen += 1
-                if not before_ms < written_ms <= now_ms:  # a clock that was wrong keeps nothing awake
+                # A write time in the future comes from a wrong clock and must not prevent pruning.
+                if not before_ms < written_ms <= now_ms:
                     store.rest_soon(obj)
                     if time.monotonic() >= end or store.about_to_rest() >= _RESTED_MAX:
                         last = obj

@@ -1,11 +1,14 @@
-"""Whose frames a replica serves next: everybody who waits has a turn, and nobody a longer one for sending more.
+"""Fair scheduling of incoming messages: each sender gets an equal time slice ("turn"), however much it sends.
 
-A principal has one queue for all its connections.  In each round all who wait have a turn one after the other, which
-ends when its time is over.  Mostly a round is one batch, with one commit: all frames of a wake-up.  Who has more to do
-than fits into a turn keeps the rest for the next rounds, and its turns are a batch of their own, after the others have
-been answered.  Until all has been served nothing more is read from it, and its sockets push back.
+Each principal (a client or server) has one queue of frames for all its connections.  In a round, every principal with
+queued frames gets one time slice.  Usually a round is a single batch with a single commit, and covers all frames from
+one poll of the reactor.
 
-A frame is never interrupted.  After a long one, its sender waits until each of the others has had as much time.
+A principal whose frames do not fit in its slice keeps the rest for later rounds, where it is served in a separate batch
+after the others have had their replies.  Its sockets are not read until its queue is empty, which applies backpressure.
+
+A frame is never interrupted.  After a slow one, its sender waits until each other principal could have had as much
+time.
 """
 
 import time
@@ -17,47 +20,50 @@ from qunfs.net.connection import Connection
 from qunfs.net.tls import Peer
 
 TURN_S: Final = 0.002
-"""About forty increments: as many as a busy mount has under way, yet too short for others to notice."""
+"""Length of a time slice.  It fits about forty small updates, as many as a busy mount has in flight.
+
+That is too short for other clients to notice.
+"""
 LONG_TURN_S: Final = 0.02
-"""For a principal that has been alone for :data:`ALONE_AFTER_S`: larger batches need fewer commits."""
+"""Time slice for a principal that has been the only sender for :data:`ALONE_AFTER_S`.  Larger batches save commits."""
 ALONE_AFTER_S: Final = 1.0
 STORE_S_PER_BYTE: Final = 20e-9
-"""Roughly what each byte received adds to a commit that waits for the disk."""
+"""Estimated time that each received byte adds to a synchronous commit."""
 PUT_OFF_S: Final = 1.0
-"""How long a principal that wastes work is not served; doubled if it carries on at once."""
+"""Time for which a principal that wastes work is not served.  It doubles if the principal continues right away."""
 PUT_OFF_MAX_S: Final = 8.0
-"""The limit of that doubling."""
+"""Upper limit for the doubling of ``PUT_OFF_S``."""
 FINISH_S: Final = 2.0
-"""Time to serve what was already read when the replica is told to stop; more than that is a flood."""
+"""Time allowed at shutdown for serving frames that were already read.  Only a flood takes longer."""
 
 Frame = tuple[Connection, bytes]
 
 
 class Server(Protocol):
-    """Who serves the frames."""
+    """The interface of the service to which the scheduler passes frames and connection events."""
 
     def on_connected(self, connection: Connection) -> None:
-        """A connection is established."""
+        """Handle a new connection."""
 
     def on_frames(self, batch: Iterable[Frame]) -> None:
-        """Serve one frame after the other: a frame's time is what passes until the next is asked for."""
+        """Handle frames in order.  Each frame is charged the time until the next one is taken from ``batch``."""
 
     def on_closed(self, connection: Connection, reason: str) -> None:
-        """A connection is over; frames of it may still come."""
+        """Handle a closed connection.  Frames that it had queued may still be delivered."""
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
-        """A call came to nothing."""
+        """Handle a failed connection attempt."""
 
 
 class Poll(Protocol):
-    """The reactor, of which this is the handler."""
+    """The part of the reactor's interface that the scheduler uses."""
 
     def poll(self, timeout_s: float) -> None:
-        """One wake-up."""
+        """Wait up to ``timeout_s`` for I/O and dispatch the events."""
 
 
 class _Principal:
-    """What a principal has sent on all its connections, and has not been served."""
+    """The queue and scheduling state of one client or server, across all its connections."""
 
     __slots__ = ("connections", "frames", "not_before", "paused", "put_off_s", "put_off_until")
 
@@ -65,15 +71,15 @@ class _Principal:
         self.connections: set[Connection] = set()
         self.frames: deque[Frame] = deque()
         self.not_before = 0.0
-        """When its next turn may begin."""
+        """Earliest time for the principal's next time slice."""
         self.paused = False
-        """Whether its connections are not read."""
+        """True while the principal's connections are not being read."""
         self.put_off_s, self.put_off_until = 0.0, 0.0
-        """How long it was put off the last time, and until when."""
+        """Duration and end time of the principal's last penalty."""
 
 
 class Turns:
-    """Stands between the reactor and the server."""
+    """A fair scheduler between the reactor and the service, which gives each sender a time slice per round."""
 
     def __init__(
         self,
@@ -81,31 +87,34 @@ class Turns:
         clock: Callable[[], float] = time.monotonic,
         processor_clock: Callable[[], float] = time.thread_time,
     ) -> None:
-        """The second clock measures what turns cost; the first, which is cheaper to read, says when to consult it."""
+        """Create the scheduler.
+
+        ``processor_clock`` measures the time slices.  ``clock`` is cheaper to read, and decides when to consult it.
+        """
         self._server, self._clock, self._processor_clock = server, clock, processor_clock
         self._principals: dict[Peer, _Principal] = {}
         self._of: dict[Connection, _Principal] = {}
         self._waiting: dict[_Principal, None] = {}
-        """Those with frames; who had a turn last comes last."""
+        """Principals with queued frames, least recently served first."""
         self._round: list[_Principal] = []
-        """Who still has a turn in this round, the last one first."""
+        """Principals still to be served in this round, in reverse order."""
         self._overran: tuple[_Principal, float, float] | None = None
-        """Who had the last turn if it was too long: how much time it took, and when it ended."""
+        """The principal that overran the last time slice, the time it used and when it ended, or None."""
         self._only: _Principal | None = None
-        """Who alone was waiting the last time."""
+        """The principal that was the only one with queued frames last time, or None."""
         self._alone_from = 0.0
         self._served = False
         self._ending = False
 
     def poll(self, reactor: Poll, timeout_s: float) -> None:
-        """One wake-up of the reactor, in which those who wait have their turns even if nothing new has come."""
+        """Poll the reactor once, and serve queued frames even if no new ones arrive."""
         self._served = False
         reactor.poll(self._wait_s(timeout_s) if self._waiting else timeout_s)
         if self._waiting and not self._served:
             self._serve()
 
     def finish(self, reactor: Poll) -> None:
-        """Serve what has been read, as far as there is time, and read nothing more."""
+        """Stop reading, and serve the queued frames for up to ``FINISH_S``."""
         self._ending = True
         for principal in self._principals.values():
             self._pause(principal, True)
@@ -114,7 +123,7 @@ class Turns:
             self.poll(reactor, 0.0)
 
     def put_off(self, peer: Peer) -> None:
-        """Serve nothing of a principal for a while; it is soon not read any more, and its sockets push back."""
+        """Stop serving a principal for a while.  Its sockets soon stop being read, which applies backpressure."""
         principal = self._principals.get(peer)
         now = self._clock()
         if principal is None or now < principal.put_off_until:
@@ -124,10 +133,10 @@ class Turns:
         principal.put_off_until = now + principal.put_off_s
         principal.not_before = max(principal.not_before, principal.put_off_until)
 
-    # ---- what the reactor tells
+    # ---- reactor callbacks
 
     def on_connected(self, connection: Connection) -> None:
-        """A connection is established: one more for its principal."""
+        """Add a new connection to its principal and notify the service."""
         principal = self._principals.setdefault(connection.peer, _Principal())
         principal.connections.add(connection)
         self._of[connection] = principal
@@ -136,7 +145,7 @@ class Turns:
         self._server.on_connected(connection)
 
     def on_frames(self, batch: list[Frame]) -> None:
-        """Put new frames behind those that wait, and have everybody served in turn."""
+        """Queue new frames by principal and serve a batch."""
         of, waiting = self._of, self._waiting
         if len(batch) == 1 and not waiting and self._overran is None:
             principal = of[batch[0][0]]
@@ -150,21 +159,21 @@ class Turns:
         self._serve()
 
     def on_closed(self, connection: Connection, reason: str) -> None:
-        """A connection is over."""
+        """Remove a closed connection from its principal and notify the service."""
         self._of.pop(connection).connections.discard(connection)
         self._server.on_closed(connection, reason)
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
-        """A call came to nothing."""
+        """Pass a failed connection attempt on to the service."""
         self._server.on_dial_failed(peer, reason)
 
-    # ---- turns
+    # ---- scheduling
 
     def _serve_at_once(self, batch: list[Frame], principal: _Principal) -> None:
-        """The fast path for the usual case: there is only one frame."""
+        """Serve a single frame without queuing it.  This is the fast path for the usual case."""
         self._served = True
         if principal is not self._only:
-            self._only = None  # so that who was alone is not any more
+            self._only = None  # The previous sender is no longer the only one.
         began, processor_began = self._clock(), self._processor_clock()
         self._server.on_frames(batch)
         ended = self._clock()
@@ -176,7 +185,7 @@ class Turns:
         self._server.on_frames(self._turns())
 
     def _turns(self) -> Iterator[Frame]:
-        """The frames of one batch."""
+        """Yield the frames of one batch, giving each principal at most one time slice."""
         now = self._clock()
         if self._overran is not None:
             self._hold_back(*self._overran)
@@ -204,28 +213,31 @@ class Turns:
                     look_at = now + stored_s + turn_s - took_s
             del waiting[principal]
             if frames:
-                waiting[principal] = None  # behind the others
+                waiting[principal] = None  # Move the principal to the back of the queue.
             self._pause(principal, bool(frames) or self._ending)
             if took_s > 2 * turn_s:
                 self._overran = principal, took_s, now
-                in_turn.clear()  # who has come meanwhile is first
+                in_turn.clear()  # End the round, so that principals that arrived meanwhile go first.
                 return
 
     def _turn_s(self, now: float) -> float:
-        """How long each turn may be."""
+        """Return the length of a time slice, which is longer if one principal has been the only sender for a while."""
         only = next(iter(self._waiting)) if len(self._waiting) == 1 else None
         if only is None or only is not self._only:
             self._only, self._alone_from = only, now + ALONE_AFTER_S
         return TURN_S if now < self._alone_from else LONG_TURN_S
 
     def _hold_back(self, principal: _Principal, took_s: float, ended: float) -> None:
-        """Give those who wait by now as much time each, whether they ask for all of it at once or by and by."""
+        """Delay a principal that overran its slice by ``took_s`` for each other principal that is waiting.
+
+        The others get that time whether they use it at once or in several requests.
+        """
         others = len(self._waiting) - (principal in self._waiting)
         if others:
             principal.not_before = max(principal.not_before, ended + others * took_s)
 
     def _wait_s(self, timeout_s: float) -> float:
-        """The time-out, cut to the next turn of somebody who waits."""
+        """Return ``timeout_s``, shortened to the time until a waiting principal may be served."""
         first = min([principal.not_before for principal in self._waiting])
         return min(timeout_s, max(0.0, first - self._clock()))
 
