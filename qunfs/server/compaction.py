@@ -22,7 +22,7 @@ _SHRUNK: Final = 0.75
 Otherwise the unused space is what a busy replica preallocates for its checkpoints, and it would allocate it again at
 once.
 """
-_TURN_S_MIN: Final = 2.0
+_WINDOW_S_MIN: Final = 2.0
 """Minimum length of a server's time window for rewrites.  It must exceed the interval between calls to ``look``."""
 
 
@@ -37,9 +37,9 @@ class Compaction:
         self._next_at = 0.0
         """Earliest time for the next slice of work, or for the next rewrite."""
         self._bytes_before = 0
-        self._used_most = math.inf
+        self._peak_used = math.inf
         """Peak size of the live data since the last rewrite.  Initially infinite, as earlier peaks are unknown."""
-        self._worth_since = math.inf
+        self._wasteful_since = math.inf
         self._rewrites = 0
         self._failure = ""
 
@@ -56,13 +56,13 @@ class Compaction:
         """
         table, now = self._store.disk.table, self._clock()
         used = table.live_bytes()
-        self._used_most = max(self._used_most, used)
-        if table.allocated_bytes() - used < max(used, WORTH_BYTES) or used > _SHRUNK * self._used_most:
-            self._worth_since = math.inf
+        self._peak_used = max(self._peak_used, used)
+        if table.allocated_bytes() - used < max(used, WORTH_BYTES) or used > _SHRUNK * self._peak_used:
+            self._wasteful_since = math.inf
             return
-        self._worth_since = min(self._worth_since, now)
-        turn = int(wall_s / max(_TURN_S_MIN, patience_s / self._n)) % self._n
-        if turn == self._server and now - self._worth_since >= patience_s:
+        self._wasteful_since = min(self._wasteful_since, now)
+        window = int(wall_s / max(_WINDOW_S_MIN, patience_s / self._n)) % self._n
+        if window == self._server and now - self._wasteful_since >= patience_s:
             self.ask()
 
     def wait_s(self) -> float:
@@ -82,7 +82,7 @@ class Compaction:
                 self._finish()
                 return
         except NotRewritten as error:
-            self._give_up(str(error))
+            self._abort(str(error))
             return
         # Pause for as long as the slice took, so that requests get at least half of the time.
         self._next_at = 2 * self._clock() - began
@@ -90,33 +90,33 @@ class Compaction:
     def make_way(self) -> None:
         """Abort any rewrite in progress, because the live database needs the disk space."""
         if self._rewrite is not None:
-            self._give_up(f"the disk of {self._store.directory} has filled up; free space there")
+            self._abort(f"the disk of {self._store.directory} has filled up; free space there")
 
     def status(self) -> dict[str, Any]:
         """Return the status fields.  ``rewriting`` (percent done) and ``rewrite_failure`` appear only if they apply."""
-        told: dict[str, Any] = {"rewrites": self._rewrites}
+        fields: dict[str, Any] = {"rewrites": self._rewrites}
         if self.is_wanted:
-            told["rewriting"] = 0 if self._rewrite is None else int(100 * self._rewrite.progress())
+            fields["rewriting"] = 0 if self._rewrite is None else int(100 * self._rewrite.progress())
         if self._failure:
-            told["rewrite_failure"] = self._failure
-        return told
+            fields["rewrite_failure"] = self._failure
+        return fields
 
     def close(self) -> None:
         """Cancel any rewrite that is requested or in progress."""
         if self._rewrite is not None:
             self._rewrite.close()
-        self._rewrite, self.is_wanted, self._worth_since = None, False, math.inf
+        self._rewrite, self.is_wanted, self._wasteful_since = None, False, math.inf
         self._next_at = self._clock() + PAUSE_S
 
     def _finish(self) -> None:
         table = self._store.disk.table
         self._rewrites += 1
-        self._used_most = table.live_bytes()
+        self._peak_used = table.live_bytes()
         self.close()
         before_mb, now_mb = self._bytes_before / 1e6, table.allocated_bytes() / 1e6
         log.info("server %d has rewritten its database: %.1f MB, from %.1f", self._server, now_mb, before_mb)
 
-    def _give_up(self, why: str) -> None:
+    def _abort(self, why: str) -> None:
         self._failure = why
         self.close()
         log.warning("server %d has not rewritten its database, and serves on: %s", self._server, why)

@@ -24,9 +24,9 @@ from qunfs.server.lmdb_rows import MAP_BYTES_MIN, Durability, LmdbRows
 
 ROWS_MAX: Final = 2_048
 """Maximum number of pending rows.  Applying them stalls requests, and in a large store each dirties its own page."""
-_ROWS_SURE: Final = 64
-_LOGGED_SURE: Final = 64 << 10
-"""Log bytes for which disk space is reserved at first, with ``_ROWS_SURE`` rows.  The reservation doubles as needed."""
+_RESERVED_ROWS_MIN: Final = 64
+_RESERVED_LOG_BYTES_MIN: Final = 64 << 10
+"""Disk space is first reserved for this many rows and log bytes.  The reservation doubles as needed."""
 
 _APPLIED: Final = b"\x00journal"
 """Key of the database row that holds the number of the last applied log record and the log's identity."""
@@ -60,7 +60,7 @@ class DiskRows:
         """True if the log must be replaced before anything is appended to it."""
         self._table = LmdbRows(directory, durability, map_bytes_min)
         self.get = self._table.get
-        self._rows_sure = self._logged_sure = 0
+        self._reserved_rows = self._reserved_log_bytes = 0
         """Numbers of pending rows and log bytes that the current disk reservation covers."""
         self._waiting = 0
         """Number of rows that were pending at the last append."""
@@ -81,12 +81,12 @@ class DiskRows:
 
     def promised(self) -> tuple[int, int]:
         """Return the number of rows and bytes for which the database has reserved space for the next :meth:`apply`."""
-        return self._rows_sure, 2 * self._logged_sure
+        return self._reserved_rows, 2 * self._reserved_log_bytes
 
     def scan(self, start: bytes, stop: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
         rows = self._table.scan(start, stop)
         if start <= _APPLIED and (stop is None or stop > _APPLIED):
-            return filter(_is_no_mark, rows)
+            return filter(_is_user_row, rows)
         return rows
 
     def append(self, record: bytes, waiting: int) -> bool:
@@ -94,7 +94,9 @@ class DiskRows:
         if self._table.failure is not None:
             self._table.check()
         logged = self._journal.used() + len(record)
-        if (waiting >= self._rows_sure or logged >= self._logged_sure) and not self._make_sure(waiting, logged):
+        if (waiting >= self._reserved_rows or logged >= self._reserved_log_bytes) and not self._reserve(
+            waiting, logged
+        ):
             return False
         if self._is_damaged:
             return False
@@ -126,25 +128,25 @@ class DiskRows:
             raise
         self._journal.restart(journal.sequence)
         self._recovered = []
-        self._rows_sure = self._logged_sure = self._waiting = 0
+        self._reserved_rows = self._reserved_log_bytes = self._waiting = 0
         self.applied += 1
 
-    def _make_sure(self, waiting: int, logged: int) -> bool:
+    def _reserve(self, waiting: int, logged: int) -> bool:
         """Reserve disk space for twice the pending rows and log bytes.
 
         Return False if the disk is too full or too many rows are pending.
         """
         if waiting >= self._rows_max:
             return False
-        rows, size = min(self._rows_max, max(_ROWS_SURE, 2 * waiting)), max(_LOGGED_SURE, 2 * logged)
+        rows, size = min(self._rows_max, max(_RESERVED_ROWS_MIN, 2 * waiting)), max(_RESERVED_LOG_BYTES_MIN, 2 * logged)
         # Each value is stored twice: in its row and in the record of its version.
         if not self._table.is_sure(rows, 2 * size):
             return False
-        self._rows_sure, self._logged_sure = rows, size
+        self._reserved_rows, self._reserved_log_bytes = rows, size
         return True
 
     def has_room(self, size: int) -> bool:
-        return self._table.is_sure(_ROWS_SURE, 2 * size)
+        return self._table.is_sure(_RESERVED_ROWS_MIN, 2 * size)
 
     def room(self) -> int:
         """Return the preallocated bytes that can be written even if others fill the disk.  Raises StorageError."""
@@ -253,7 +255,7 @@ class DiskRows:
         return failure
 
 
-def _is_no_mark(row: tuple[bytes, bytes]) -> bool:
+def _is_user_row(row: tuple[bytes, bytes]) -> bool:
     return row[0] != _APPLIED
 
 

@@ -103,7 +103,7 @@ class Journal:
             at += _PAYLOAD + len(payload)
         if payloads:
             self.sequence, self._end = newest, at
-        return Found(payloads, self._newer(data, at, newest))
+        return Found(payloads, self._damage_after(data, at, newest))
 
     def restart(self, sequence: int) -> None:
         """Restart writing at the beginning of the file.  The database must hold all records up to ``sequence``."""
@@ -170,7 +170,7 @@ class Journal:
         checksum = _crc32(payload, _crc32(data[at : at + _RECORD.size]))
         return (sequence, payload) if _CHECKSUM.unpack_from(data, at + _RECORD.size)[0] == checksum else None
 
-    def _newer(self, data: bytes, at: int, newest: int) -> str | None:
+    def _damage_after(self, data: bytes, at: int, newest: int) -> str | None:
         """Return a damage description if an intact record newer than ``newest`` follows offset ``at``, else None."""
         while (at := data.find(self.identity, at)) >= 0:
             record = self._record(data, at)

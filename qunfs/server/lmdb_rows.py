@@ -25,13 +25,13 @@ MAP_BYTES_MIN: Final = 4 << 30
 """Initial size of the memory map.  It costs only address space, and doubles when half of it is used."""
 RESERVE_BYTES: Final = 8 << 20
 """Space to preallocate beyond the used pages.  It is topped up when half is gone, if the disk has free blocks."""
-_ROOM_AT_FIRST: Final = 1 << 20
+_INITIAL_SPACE_MIN: Final = 1 << 20
 """Minimum free space required to create a new database."""
-_LAST_BYTES: Final = RESERVE_BYTES // 4
+_HELD_BACK_BYTES: Final = RESERVE_BYTES // 4
 """Space at the end of the file that is used last: large values need contiguous pages, and freed ones are scattered."""
 _PUT_PAGES: Final = 2
 """Maximum pages needed to change one row, not counting its value: one page copy and one page split."""
-_TAKEN_MIN: Final = 256 << 10
+_ALLOCATION_MIN: Final = 256 << 10
 """The smallest allocation worth asking for."""
 _MAP_FACTOR: Final = 4
 """A new map is at least this many times as large as what is in use."""
@@ -39,7 +39,7 @@ _STAT_BLOCK_BYTES: Final = 512
 _SLACK_BYTES: Final = 1 << 20
 _DAMAGED: Final = (lmdb.CorruptedError, lmdb.InvalidError, lmdb.PageNotFoundError)
 """The exceptions with which LMDB reports a corrupt file."""
-_NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+_NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 def _never() -> bool:
@@ -75,7 +75,7 @@ class LmdbRows:
             # Blocks that an earlier run preallocated are still in the file.
             self._allocate(os.fstat(self._file).st_blocks * _STAT_BLOCK_BYTES)
             self._make_room()
-            if self._environment.info()["last_txnid"] == 0 and self._room() < _ROOM_AT_FIRST:
+            if self._environment.info()["last_txnid"] == 0 and self._room() < _INITIAL_SPACE_MIN:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         except (lmdb.Error, OSError, MemoryError) as error:
             raise self.fail(error) from error
@@ -119,7 +119,7 @@ class LmdbRows:
             removed = [key for key, value in rows if value is None] if len(changed) < len(rows) else []
             cost = self._cost(len(rows), sum([len(value) for _, value in changed]))
             # Hold back no space with a writable map, because LMDB truncates the file to the map's size.
-            kept = 0 if self._maps else _LAST_BYTES
+            kept = 0 if self._maps else _HELD_BACK_BYTES
             while True:
                 self._end_transaction()  # The map cannot be resized while a transaction is open.
                 self.check()
@@ -212,13 +212,13 @@ class LmdbRows:
         """
         try:
             cost = self._cost(rows, size)
-            if cost > self._to_spare():
+            if cost > self._spare_bytes():
                 self._allocate(self._allocated_bytes + cost + RESERVE_BYTES // 2 - self._room())
-            return cost <= self._to_spare()
+            return cost <= self._spare_bytes()
         except (lmdb.Error, OSError) as error:
             raise self.fail(error) from error
 
-    def _to_spare(self) -> int:
+    def _spare_bytes(self) -> int:
         room = self._room()
         return max(room - RESERVE_BYTES // 2, room // 4)
 
@@ -235,8 +235,8 @@ class LmdbRows:
 
     def live_bytes(self) -> int:
         """Return the size of the pages that hold data.  Freed pages are not counted, because LMDB reuses them."""
-        told = self._environment.stat()
-        return (told["branch_pages"] + told["leaf_pages"] + told["overflow_pages"]) * told["psize"]
+        stats = self._environment.stat()
+        return (stats["branch_pages"] + stats["leaf_pages"] + stats["overflow_pages"]) * stats["psize"]
 
     def _make_room(self, coming: int = 0, kept: int = 0) -> None:
         """Preallocate space for ``coming`` more bytes and resize the map to fit.  Call this between transactions.
@@ -260,13 +260,13 @@ class LmdbRows:
     def _allocate(self, end: int) -> None:
         """Preallocate the file up to offset ``end``.  If the disk is too full, allocate a smaller amount or nothing."""
         missing = end - self._allocated_bytes
-        while missing >= min(_TAKEN_MIN, end - self._allocated_bytes) > 0:
+        while missing >= min(_ALLOCATION_MIN, end - self._allocated_bytes) > 0:
             try:
                 os.posix_fallocate(self._file, self._allocated_bytes, missing)
                 self._allocated_bytes += missing
                 return
             except OSError as error:
-                if error.errno not in _NO_ROOM:
+                if error.errno not in _NO_SPACE:
                     raise
                 page = self._page_bytes()
                 missing = missing // 2 // page * page

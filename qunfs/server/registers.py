@@ -23,11 +23,11 @@ log = logging.getLogger("qunfs.server")
 
 REOPEN_S: Final = 10.0
 """Delay after a failure before the files are opened again."""
-_ROOM_AT_FIRST: Final = 4 * RESERVE_BYTES
+_INITIAL_SPACE_MIN: Final = 4 * RESERVE_BYTES
 """Minimum free disk space for creating the files.  With less, their log and reserve would fill the file system."""
-_LOOK_S: Final = 1.0
+_SPACE_CHECK_S: Final = 1.0
 """Interval between checks of the free disk space."""
-_OWN: Final = (b"mounts/", b"upkeep/", b"contents/")
+_OWN_PREFIXES: Final = (b"mounts/", b"upkeep/", b"contents/")
 """Name prefixes of the registers that qunfs itself writes.  They are rewritten after a resize."""
 _REPLY_BYTES_AT_ONCE: Final = 1 << 20
 """Queued reply bytes above which replies are sent before the batch ends.  Small requests can have large replies."""
@@ -44,7 +44,7 @@ class RegisterService:
         self._server: RegisterServer | None = None
         self._replies: list[tuple[Connection, bytes]] = []
         self._reply_bytes = 0
-        self._reopen_at = self._look_at = 0.0
+        self._reopen_at = self._space_check_at = 0.0
         self._applied_seen = self._fsyncs_before = 0
 
     def fsyncs(self) -> int:
@@ -56,7 +56,9 @@ class RegisterService:
         try:
             if self._server is None and now >= self._reopen_at and self._directory.exists():
                 self._open()
-            return self._directory.exists() if self._server is None else self._server.table.has_other_than(_OWN)
+            return (
+                self._directory.exists() if self._server is None else self._server.table.has_other_than(_OWN_PREFIXES)
+            )
         except (OSError, StorageError, ValueError, struct.error) as error:
             self._fail(error, now)
             return True
@@ -102,12 +104,12 @@ class RegisterService:
                 self._rows.sync()
         except StorageError as error:
             log.error("the registers in %s may lack their last writes: %s", self._directory, error)
-        self._let_go()
+        self._close_files()
 
     def _reply(self, client: int, payload: bytes, now: float, wall_ns: int) -> bytes:
         if self._cluster.resize is not None:
             kind, number, key, _, _ = parse_request_untrusted(payload)
-            if kind != READ and not key[VARIANT_BYTES:].startswith(_OWN):
+            if kind != READ and not key[VARIANT_BYTES:].startswith(_OWN_PREFIXES):
                 return pack_reply(number, CANNOT_MOVE)
         if self._rows is None or self._server is None:
             kind, number, _, _, _ = parse_request_untrusted(payload)
@@ -116,13 +118,13 @@ class RegisterService:
             if not self._directory.exists():
                 if kind == READ:
                     return pack_reply(number, OK)
-                if shutil.disk_usage(self._directory.parent).free < _ROOM_AT_FIRST:
+                if shutil.disk_usage(self._directory.parent).free < _INITIAL_SPACE_MIN:
                     return pack_reply(number, DISK_FULL)
             self._open()
         assert self._rows is not None
         assert self._server is not None
-        if now >= self._look_at or self._rows.applied != self._applied_seen:
-            self._look_at, self._applied_seen = now + _LOOK_S, self._rows.applied
+        if now >= self._space_check_at or self._rows.applied != self._applied_seen:
+            self._space_check_at, self._applied_seen = now + _SPACE_CHECK_S, self._rows.applied
             self._server.is_full = self._rows.room() < RESERVE_BYTES // 2
         return self._server.step(client, payload, wall_ns)
 
@@ -137,16 +139,16 @@ class RegisterService:
         from qunfs.cluster.signatures import Signatures
 
         signatures = Signatures(self._cluster)
-        self._look_at = 0.0
+        self._space_check_at = 0.0
         return RegisterServer(table, signatures.writers, signatures)
 
     def _fail(self, error: Exception, now: float) -> None:
         """Close the files after a storage error and drop the queued replies.  Clients retry and get OUT_OF_ORDER."""
         log.error("the registers in %s are out of order; the file system goes on: %s", self._directory, error)
         self._replies, self._reopen_at = [], now + REOPEN_S
-        self._let_go()
+        self._close_files()
 
-    def _let_go(self) -> None:
+    def _close_files(self) -> None:
         if self._rows is not None:
             self._fsyncs_before += self._rows.fsyncs
             self._rows.close()

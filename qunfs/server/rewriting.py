@@ -38,7 +38,7 @@ class NotRewritten(QunfsError):
     """A rewrite was aborted.  The live database is unchanged."""
 
 
-class _Copy(LmdbRows):
+class _NewDatabase(LmdbRows):
     """The new database that a rewrite fills."""
 
     _appending_bytes: int | None = None
@@ -81,23 +81,23 @@ class Rewrite:
     def __init__(self, rows: DiskRows, slice_rows: int = SLICE_ROWS) -> None:
         self._rows, self._old, self._slice_rows = rows, rows.table, slice_rows
         self._directory = self._old.directory
-        self._new: _Copy | None = None
+        self._new: _NewDatabase | None = None
         self._next: bytes | None = b""
         """The first key that has not been copied yet, or None once the scan has reached the end."""
         self._changed: set[bytes] = set()
         """Keys that have changed since they were copied."""
-        self._haste = 1
+        self._recopy_factor = 1
         """Size multiplier for slices of changed rows.  It doubles until recopying keeps up with the checkpoints."""
         self._copied = 0
-        with self._giving_up():
+        with self._abort_on_error():
             self._require_in_place()
             remove_leftovers(self._directory)
             # Leftover rows in that directory would be mistaken for copied rows.
             if os.path.lexists(self._directory / FOLDER):
                 raise NotRewritten(f"{self._directory / FOLDER} is in the way; remove it")
             self._require_free(self._old.live_bytes() + RESERVE_BYTES + _LEFT_FREE)
-            self._new = _Copy(self._directory / FOLDER, self._old.durability)
-        self._old.on_apply = self._note
+            self._new = _NewDatabase(self._directory / FOLDER, self._old.durability)
+        self._old.on_apply = self._mark_changed
 
     def progress(self) -> float:
         """Return the fraction of the rows that have been copied."""
@@ -107,7 +107,7 @@ class Rewrite:
         """Copy one slice, and return whether the new database has now replaced the old one."""
         new = self._new
         assert new is not None
-        with self._giving_up():
+        with self._abort_on_error():
             self._require_free(_LEFT_FREE)
             self._copy_changed(new)
             self._copy_next(new)
@@ -119,9 +119,9 @@ class Rewrite:
             self._prepare(new)
             held = os.open(self._directory / _DATA, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            self._take_place(new)
+            self._replace_old(new)
         finally:
-            _close_aside(held)
+            _close_in_background(held)
         return True
 
     def close(self) -> None:
@@ -132,24 +132,24 @@ class Rewrite:
             self._new = None
         remove_leftovers(self._directory)
 
-    def _note(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
+    def _mark_changed(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Mark the already copied keys in ``rows`` for recopying.  The live database calls this before each write."""
         reached = self._next
         if self._changed:
-            self._haste *= 2
+            self._recopy_factor *= 2
         self._changed.update([key for key, _ in rows if reached is None or key < reached])
 
-    def _copy_changed(self, new: _Copy) -> None:
+    def _copy_changed(self, new: _NewDatabase) -> None:
         rows: list[tuple[bytes, bytes | None]] = []
-        size, rows_max = 0, self._haste * self._slice_rows // _ROWS_PER_CHANGED
-        while self._changed and len(rows) < rows_max and size < self._haste * SLICE_BYTES:
+        size, rows_max = 0, self._recopy_factor * self._slice_rows // _ROWS_PER_CHANGED
+        while self._changed and len(rows) < rows_max and size < self._recopy_factor * SLICE_BYTES:
             key = self._changed.pop()
             rows.append((key, value := self._old.get(key)))
             size += len(value or b"")
         if rows:
             new.apply(sorted(rows))
 
-    def _copy_next(self, new: _Copy) -> None:
+    def _copy_next(self, new: _NewDatabase) -> None:
         if self._next is None:
             return
         rows: list[tuple[bytes, bytes]] = []
@@ -164,7 +164,7 @@ class Rewrite:
             new.append(rows)
         self._copied += len(rows)
 
-    def _prepare(self, new: _Copy) -> None:
+    def _prepare(self, new: _NewDatabase) -> None:
         """Check that the new database is complete and has enough reserved space, flush it, and set its permissions."""
         if new.entries() != self._old.entries():
             raise NotRewritten(f"the copy has {new.entries()} rows instead of {self._old.entries()}; this is a bug")
@@ -179,12 +179,12 @@ class Rewrite:
                 # This matters when root runs another user's replica.
                 os.chown(new.directory / name, old.st_uid, old.st_gid)
 
-    def _take_place(self, new: _Copy) -> None:
+    def _replace_old(self, new: _NewDatabase) -> None:
         """Rename the new database over the old one and switch to it.
 
         The lock file moves too, because it identifies the newest transaction.  After a crash, LMDB recreates it.
         """
-        with self._giving_up():
+        with self._abort_on_error():
             (new.directory / _DATA).replace(self._directory / _DATA)
         self._old.exchange(new)
         try:
@@ -207,7 +207,7 @@ class Rewrite:
             raise NotRewritten(f"no room for a second copy in {self._directory}; free {missing_mb} MB or more there")
 
     @contextlib.contextmanager
-    def _giving_up(self) -> Iterator[None]:
+    def _abort_on_error(self) -> Iterator[None]:
         """Abort the rewrite on an error, and raise NotRewritten unless the live database has failed."""
         try:
             yield
@@ -219,7 +219,7 @@ class Rewrite:
             raise NotRewritten(f"cannot write in {self._directory} ({cause}); free space or repair the disk") from error
 
 
-def _close_aside(file: int) -> None:
+def _close_in_background(file: int) -> None:
     """Close a file in a background thread, because the last close of a deleted file blocks while its space is freed."""
     try:
         threading.Thread(target=os.close, args=(file,), daemon=True).start()

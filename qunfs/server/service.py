@@ -53,7 +53,7 @@ IDLE_WAIT_S: Final = 0.5
 SYNC_TICK_S: Final = 0.05
 LOOK_S: Final = 1.0
 """Interval between periodic checks, such as those for free disk space and unreachable peers."""
-_ROOM_WAIT_S: Final = 0.2
+_SPACE_WAIT_S: Final = 0.2
 MARK_EVERY_S: Final = 10.0
 """Interval between start announcements.  A copy of the data newer than this cannot be recognized as outdated."""
 COMPLAINT_EVERY_S: Final = 10.0
@@ -64,7 +64,7 @@ _DAMAGED_NAMED: Final = 5
 """Maximum number of damaged objects listed in a log message."""
 _RELEASES_NAMED: Final = 256
 
-_STILL_TAKEN: Final = {
+_SPACE_EFFECTS: Final = {
     Room.SHORT: "asks clients to make nothing new",
     Room.LOW: "takes removals and changes, and nothing new",
     Room.NONE: "takes no changes",
@@ -124,10 +124,10 @@ class Service:
         )
         self.registers = RegisterService(cluster, server, durability)
         self.compaction = Compaction(store, server, cluster.n)
-        self._replica.on_chore = self._take_chore
+        self._replica.on_chore = self._schedule_maintenance
         self._lost = self._replica.patience.lost
         """Clients that cause too much wasted work and are to be throttled.  The replica adds to this set."""
-        self._watcher = Watcher(f"server {server}", log, self._take_over)
+        self._watcher = Watcher(f"server {server}", log, self._apply_cluster)
         self.reads = reads
         """Number of times this process has been told to reload cluster.toml."""
         self._origins: dict[Connection, Origin] = {}
@@ -140,11 +140,11 @@ class Service:
         self._damaged_told = 0
         """Number of damaged objects that have been reported in the log."""
         self._last_tick = 0.0
-        self._next_look = 0.0
+        self._next_check = 0.0
         self._marked = self._started
         self._checkpoints_seen = -1
-        self._waits_for_room = False
-        self._told_unnoted = False
+        self._waits_for_space = False
+        self._logged_unacknowledged = False
         self._batches = 0
         self._frames = 0
         self._bytes_closed = 0
@@ -158,10 +158,10 @@ class Service:
 
     def begin(self) -> None:
         """Start the handshake that checks with the peers for lost data.  Raises Outdated."""
-        self._take_place()
+        self._check_replacement()
         self._replica.begin()
 
-    def _take_place(self) -> None:
+    def _check_replacement(self) -> None:
         """Raise Outdated if the data belongs to the server that this one replaces."""
         self._store.take_place(self._cluster.servers[self._server].replacement)
 
@@ -185,7 +185,7 @@ class Service:
         host, port = self._cluster.listen_host(self._server), self._cluster.servers[self._server].port
         self._reactor.listen(host, port, self._cluster.local_directory(self._server))
         log.info("server %d listens on %s:%d, durability %s", self._server, host, port, self._durability)
-        self._give_word()
+        self._report_reload()
 
     def run(self) -> None:
         """Serve until SIGTERM or SIGINT.  Raises StorageError."""
@@ -199,12 +199,12 @@ class Service:
                     collector.step(now)
                 # Run this before the periodic checks, because a checkpoint uses disk space.
                 wait_s = self._checkpoints.step()
-                if now >= self._next_look or self._store.checkpoints != self._checkpoints_seen:
+                if now >= self._next_check or self._store.checkpoints != self._checkpoints_seen:
                     self._look_around()
                 if self._stopping.hung_up:
                     self._stopping.hung_up = False
                     self._reload()
-                wait_s = min(wait_s, self._sweep_on())
+                wait_s = min(wait_s, self._step_sweep())
                 if self.compaction.is_wanted:
                     self.compaction.work()
                     wait_s = min(wait_s, self.compaction.wait_s())
@@ -216,7 +216,7 @@ class Service:
             log.info("server %d stops on %s", self._server, self._stopping.signal.name)
             self._turns.finish(self._reactor)
 
-    def _sweep_on(self) -> float:
+    def _step_sweep(self) -> float:
         """Run a slice of the pruning sweep if one is due, and return the seconds until the next."""
         wait_s = self.sweep.due - time.monotonic()
         if wait_s > 0:
@@ -227,20 +227,20 @@ class Service:
     def _look_around(self) -> None:
         """Run the periodic checks and maintenance that are not needed on every iteration of the loop."""
         self._checkpoints_seen = self._store.checkpoints
-        self._look_at_room()
+        self._check_free_space()
         self.compaction.look(time.time(), self._cluster.times.rest_after_s)
         self._mark_time()
         self._answer(self._replica.sweep(time.monotonic(), time.time_ns()))
         self._others.keep_up()
-        self._tell_if_unnoted()
+        self._log_unacknowledged_start()
         # Poll for the next cluster.toml, which ends the resize.
         if self._cluster.resize is not None and self._watcher.is_due(self._cluster):
-            self._give_word(self._watcher.reload(self._cluster))
-        self._next_look = time.monotonic() + LOOK_S
+            self._report_reload(self._watcher.reload(self._cluster))
+        self._next_check = time.monotonic() + LOOK_S
 
     # ---- disk space
 
-    def _look_at_room(self) -> None:
+    def _check_free_space(self) -> None:
         """Update the replica's level of free disk space.  If it has changed, notify the clients and log it."""
         before, room = self._replica.room, self._store.room()
         if room is before:
@@ -248,22 +248,22 @@ class Service:
         self._replica.room = room
         where = self._cluster.data_directory(self._server)
         if room is Room.ENOUGH:
-            self._waits_for_room = False
+            self._waits_for_space = False
             log.info("there is room again in %s: server %d takes everything", where, self._server)
         else:
-            log.warning("no room in %s: server %d %s; free space there", where, self._server, _STILL_TAKEN[room])
+            log.warning("no room in %s: server %d %s; free space there", where, self._server, _SPACE_EFFECTS[room])
         self._answer([])
 
     def _wait_for_room(self) -> bool:
         """Wait briefly when a write finds even the reserve used up.  Return True to retry, or False on shutdown."""
         self.compaction.make_way()
-        if not self._waits_for_room:
-            self._waits_for_room = True
+        if not self._waits_for_space:
+            self._waits_for_space = True
             log.error("no room at all in %s: server %d waits", self._cluster.data_directory(self._server), self._server)
-        time.sleep(_ROOM_WAIT_S)
+        time.sleep(_SPACE_WAIT_S)
         return self._stopping.signal is None
 
-    def _take_chore(self, chore: Chore) -> None:
+    def _schedule_maintenance(self, chore: Chore) -> None:
         """Schedule a maintenance task.  This is called in the middle of a batch, so the work itself is deferred."""
         if chore is Chore.REWRITE:
             self.compaction.ask()
@@ -276,10 +276,10 @@ class Service:
 
     def _reload(self) -> None:
         self.reads += 1
-        self._give_word(self._watcher.reload(self._cluster, ordered=True))
-        self._take_place()
+        self._report_reload(self._watcher.reload(self._cluster, ordered=True))
+        self._check_replacement()
 
-    def _take_over(self, new: Cluster) -> None:
+    def _apply_cluster(self, new: Cluster) -> None:
         """Apply a new cluster configuration.  If it cannot be applied, raise LocalError and keep the old one."""
         if new.server_set != self._cluster.server_set:
             log.info("a resize has ended, and server %d is not among the servers that go on", self._server)
@@ -315,7 +315,7 @@ class Service:
             if connection.peer.kind == "client" and connection.peer.index not in self._rights:
                 connection.close("it is not admitted any more")
 
-    def _let_in(self, connection: Connection) -> None:
+    def _admit_during_resize(self, connection: Connection) -> None:
         """Handle a client connecting during a resize.
 
         A resize key may seal this server against ordinary clients or open it to them.  A client that is no longer
@@ -329,7 +329,7 @@ class Service:
             connection.close("the step is not noted")
         self._use_gate()
 
-    def _give_word(self, refused: str | None = None) -> None:
+    def _report_reload(self, refused: str | None = None) -> None:
         """Report the result of a reload to the process that sent SIGHUP."""
         try:
             give_word(self._cluster, self._server, Word(os.getpid(), self.reads, self._cluster.version, refused))
@@ -348,12 +348,12 @@ class Service:
             self._marked = now
             self._answer(self._replica.mark_time(now))
 
-    def _tell_if_unnoted(self) -> None:
+    def _log_unacknowledged_start(self) -> None:
         """Log once when the peers stop acknowledging this server's starts, and once when they resume."""
-        if self._replica.is_unnoted == self._told_unnoted:
+        if self._replica.is_unnoted == self._logged_unacknowledged:
             return
-        self._told_unnoted = not self._told_unnoted
-        if not self._told_unnoted:
+        self._logged_unacknowledged = not self._logged_unacknowledged
+        if not self._logged_unacknowledged:
             log.info("enough servers have noted again how recent the data of server %d is", self._server)
             return
         unreached = ", ".join([f"server {other}" for other in self._others.unreached()])
@@ -375,7 +375,7 @@ class Service:
         link, self._next_link = self._next_link, self._next_link + 1
         self._links[link] = connection
         self._origins[connection] = Origin(connection.peer.kind == "server", connection.peer.index, link)
-        if (connection.file_version or 0) > self._cluster.version and self._may_complain(connection.peer):
+        if (connection.file_version or 0) > self._cluster.version and self._may_warn(connection.peer):
             log.warning(
                 "%s uses version %d of %s, and this server version %d: bring the newest here, then qunfs reload",
                 connection.peer,
@@ -385,7 +385,7 @@ class Service:
             )
         if connection.peer.kind == "client":
             if self._cluster.resize is not None:
-                self._let_in(connection)
+                self._admit_during_resize(connection)
             greeting = self._replica.greeting()
             if greeting:
                 connection.send(greeting)
@@ -436,7 +436,7 @@ class Service:
         self.registers.answer(now)
         self._answer(sends)
         if self._lost:
-            self._put_off(self._lost)
+            self._throttle(self._lost)
 
     def _answer(self, sends: list[Send]) -> None:
         """Commit the changes so far, then send the messages and any status notice for the clients."""
@@ -448,30 +448,30 @@ class Service:
                 if connection.peer.kind == "client":
                     connection.send(news)
         if len(self._store.damaged) > self._damaged_told:
-            self._tell_damage()
+            self._log_damage()
         self._damaged_told = len(self._store.damaged)  # The count drops when a damaged object is reaped.
 
-    def _tell_damage(self) -> None:
+    def _log_damage(self) -> None:
         damaged = sorted(self._store.damaged)
         log.error(
             "the stored data of %d object(s) is damaged, the others do without this server there: check the disk, "
             "then rebuild it from them: %s (objects %s%s)",
             len(damaged),
-            _rebuild(self._cluster, self._server),
+            _rebuild_command(self._cluster, self._server),
             ", ".join([f"{obj:016x}" for obj in damaged[:_DAMAGED_NAMED]]),
             " and more" if len(damaged) > _DAMAGED_NAMED else "",
         )
 
-    def _put_off(self, clients: set[int]) -> None:
+    def _throttle(self, clients: set[int]) -> None:
         """Stop serving these clients for a while, and empty the set."""
         for client in clients:
             peer = Peer("client", client)
             self._turns.put_off(peer)
-            if self._may_complain(peer):
+            if self._may_warn(peer):
                 log.warning("%s asks for too much that comes to nothing: it is served now and then", peer)
         clients.clear()
 
-    def _may_complain(self, peer: Peer) -> bool:
+    def _may_warn(self, peer: Peer) -> bool:
         """Return whether a warning about this peer may be logged now.  If so, start its quiet period."""
         now = time.monotonic()
         if now - self._complained.get(peer, -math.inf) <= COMPLAINT_EVERY_S:
@@ -480,7 +480,7 @@ class Service:
         return True
 
     def _refuse(self, connection: Connection, error: MalformedMessage, wall_ns: int) -> None:
-        if self._may_complain(connection.peer):
+        if self._may_warn(connection.peer):
             log.warning("%s sent a malformed message: %s", connection.peer, error)
         if connection.peer.kind == "server":
             self._replica.malformed(connection.peer.index, str(error), wall_ns)
@@ -522,11 +522,11 @@ class Service:
 
     def _client_releases(self) -> list[tuple[int, str, int]]:
         """Return (newest protocol, release, client number) for each connected client, oldest protocol first."""
-        told = set()
+        releases = set()
         for connection in self._origins:
             if connection.peer.kind == "client" and connection.caller is not None:
-                told.add((connection.caller.newest_protocol, connection.caller.release, connection.peer.index))
-        return sorted(told)[:_RELEASES_NAMED]
+                releases.add((connection.caller.newest_protocol, connection.caller.release, connection.peer.index))
+        return sorted(releases)[:_RELEASES_NAMED]
 
     def _older_clients(self) -> list[int]:
         """Return the clients with a connection that was made under an older cluster.toml."""
@@ -570,12 +570,12 @@ class Service:
         }
 
 
-def _rebuild(cluster: Cluster, server: int) -> str:
+def _rebuild_command(cluster: Cluster, server: int) -> str:
     """Return the shell command that rebuilds a server from its peers."""
     return f"qunfs rebuild {shlex.quote(str(cluster.directory))} --server {server} --from-nothing"
 
 
-class _CarriedOver:
+class _RestartState:
     """The state that survives when a replica restarts within the same process."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -606,7 +606,7 @@ def run(
 
     Raises QunfsError if the replica cannot start.
     """
-    carried = _CarriedOver(cluster)
+    carried = _RestartState(cluster)
     carried.on_reload = on_reload
     carried.on_service = on_service
     while True:
@@ -620,11 +620,11 @@ def run(
             kept = set_aside(cluster.data_directory(server))
             log.error("%s; server %d fetches it from the others, and the old data is kept in %s", why, server, kept)
         except DataLost as lost:
-            raise DataLost(f"{lost}; that is: {_rebuild(cluster, server)}") from lost
+            raise DataLost(f"{lost}; that is: {_rebuild_command(cluster, server)}") from lost
 
 
 def _run_once(
-    carried: _CarriedOver,
+    carried: _RestartState,
     server: int,
     durability: Durability,
     accept_loss: bool,

@@ -31,9 +31,13 @@ ACCEPTED_LOSS: Final = b"accepted loss"
 """Key of the flag that is set when a replica was started although it may have lost acknowledged updates."""
 _REPLACEMENT: Final = b"replacement"
 """Key under which the store records the server's ``replacement`` id from cluster.toml at the time it was created."""
-_ROOM_AGAIN: Final = RESERVE_BYTES * 3 // 4
+_RECOVERED_BYTES: Final = RESERVE_BYTES * 3 // 4
 """Free space needed before a full disk stops counting as full."""
-_LEAST: Final = {Room.ENOUGH: RESERVE_BYTES // 2, Room.SHORT: RESERVE_BYTES // 4, Room.LOW: RESERVE_BYTES // 16}
+_FREE_BYTES_MIN: Final = {
+    Room.ENOUGH: RESERVE_BYTES // 2,
+    Room.SHORT: RESERVE_BYTES // 4,
+    Room.LOW: RESERVE_BYTES // 16,
+}
 """Minimum free bytes for each level.  A removal takes about 400 bytes, so thousands fit below each threshold."""
 
 
@@ -82,8 +86,8 @@ class ReplicaStore(VersionStore):
         Raises StorageError.
         """
         left = self._disk.room()
-        room = next((room for room, least in _LEAST.items() if left >= least), Room.NONE)
-        if self._room is not Room.ENOUGH and left < _ROOM_AGAIN:
+        room = next((room for room, least in _FREE_BYTES_MIN.items() if left >= least), Room.NONE)
+        if self._room is not Room.ENOUGH and left < _RECOVERED_BYTES:
             room = max(room, Room.SHORT)
         self._room = room
         return room
@@ -96,7 +100,7 @@ class ReplicaStore(VersionStore):
         """
         if is_unused(self):
             self.set_note(_REPLACEMENT, replacement)
-            if replacement or _has_older_beside(self.directory):
+            if replacement or _has_set_aside_data(self.directory):
                 self.set_note(HAS_PAST, b"1")
             self.commit()
         elif replacement and replacement != self.note(_REPLACEMENT):
@@ -178,7 +182,7 @@ def set_aside(directory: Path) -> Path:
     raise StorageError(f"{directory.parent} has too many old data directories: remove some")
 
 
-def _has_older_beside(directory: Path) -> bool:
+def _has_set_aside_data(directory: Path) -> bool:
     return any(directory.parent.glob(f"{directory.name}.old*"))
 
 

@@ -19,9 +19,9 @@ HURRIED_IDLE_S: Final = 1.0
 """Idle time after which an unthrottled pass prunes an object."""
 _PASSES_PER_REST: Final = 4
 _PASS_S_MIN: Final = 0.25
-_LOOKED_AT: Final = 128
+_HEADERS_PER_READ: Final = 128
 """Number of object headers read at a time."""
-_RESTED_MAX: Final = 128
+_PRUNED_MAX: Final = 128
 """Maximum number of objects pruned per checkpoint.  In a large store, each dirties its own page."""
 _STEP_S_MAX: Final = 1.0
 """Maximum time between steps, which bounds how late a change of limits or free space is noticed."""
@@ -80,7 +80,7 @@ class Sweep:
         }
 
     def _needs_checkpoint(self) -> bool:
-        return self._store.has_leftovers() or self._store.about_to_rest() >= _RESTED_MAX
+        return self._store.has_leftovers() or self._store.about_to_rest() >= _PRUNED_MAX
 
     def _pass_s(self) -> float:
         return max(_PASS_S_MIN, self.limits.rest_after_s / _PASSES_PER_REST)
@@ -105,14 +105,14 @@ class Sweep:
         idle_s = min(self.limits.rest_after_s, HURRIED_IDLE_S) if self.is_hurried else self.limits.rest_after_s
         before_ms = now_ms - int(idle_s * 1000)
         is_over = False
-        while not is_over and time.monotonic() < end and store.about_to_rest() < _RESTED_MAX:
-            awake, last = store.awake(after, _LOOKED_AT)
+        while not is_over and time.monotonic() < end and store.about_to_rest() < _PRUNED_MAX:
+            awake, last = store.awake(after, _HEADERS_PER_READ)
             for obj, written_ms in awake:
                 self._seen += 1
                 # A write time in the future comes from a wrong clock and must not prevent pruning.
                 if not before_ms < written_ms <= now_ms:
                     store.rest_soon(obj)
-                    if time.monotonic() >= end or store.about_to_rest() >= _RESTED_MAX:
+                    if time.monotonic() >= end or store.about_to_rest() >= _PRUNED_MAX:
                         last = obj
                         break
             is_over = last is None

@@ -25,19 +25,19 @@ from qunfs.protocol.store.interface import StoreView
 
 PAGE: Final = 64
 """Maximum number of objects in one request to the peers.  A page costs each replica a few milliseconds."""
-_LOOKED_AT: Final = 512
+_CHECKED_PER_STEP: Final = 512
 """Maximum number of removed objects whose removal time is checked in one step."""
 _PASSES: Final = 10
 """Number of scans of the removed objects per ``bury_after_s``."""
-_ALL_EVERY: Final = 24
+_FULL_SCAN_EVERY: Final = 24
 """Interval between scans of all objects, as a multiple of ``bury_after_s``."""
-_ALL_PAUSE_S: Final = 0.5
+_FULL_SCAN_PAUSE_S: Final = 0.5
 """Pause between pages in a scan of all objects.  A million objects take two hours."""
-_LATE_S: Final = 2.0
+_REPLY_TIMEOUT_S: Final = 2.0
 """Timeout for peer replies.  Until a peer that missed it replies again, it is awaited only to complete a quorum."""
 
 
-class _Pass:
+class _Scan:
     """The state of one scan over the objects, in order of id."""
 
     def __init__(self) -> None:
@@ -62,8 +62,8 @@ class Burial:
     ) -> None:
         self._server, self._quorums, self._store, self._lives = server, quorums, store, lives
         self._others = (1 << quorums.n) - 1 & ~(1 << server)
-        self._removed, self._all = _Pass(), _Pass()
-        self._all_goes_on_at = 0.0
+        self._removed, self._all = _Scan(), _Scan()
+        self._next_full_page_at = 0.0
         self._page: tuple[int, ...] = ()
         self._number = 0
         self._asked_at = 0.0
@@ -96,7 +96,7 @@ class Burial:
     def begin_what_is_due(self, limits: Limits, now: float) -> None:
         """Start the scans that are due.  The first scan of each kind is due soon after startup."""
         often_s = limits.bury_after_s / _PASSES
-        for one, every_s in ((self._removed, often_s), (self._all, limits.bury_after_s * _ALL_EVERY)):
+        for one, every_s in ((self._removed, often_s), (self._all, limits.bury_after_s * _FULL_SCAN_EVERY)):
             one.begins_at = now + often_s if one.begins_at is None else min(one.begins_at, now + every_s)
             if now >= one.begins_at and not one.is_on:
                 one.begin()
@@ -107,7 +107,7 @@ class Burial:
         """Process the current page once enough peers have replied, then request the next page."""
         before_ns = due_before(limits, wall_ns)
         if self._page:
-            if not self._has_heard_enough(now):
+            if not self._has_enough_replies(now):
                 return
             self._late = self._others & ~mask_of(list(self._replies))
             self._judge(before_ns)
@@ -130,11 +130,11 @@ class Burial:
 
     def _next_page(self, before_ns: int, now: float) -> tuple[int, ...]:
         if self._removed.is_on:
-            ended, more = self._store.ended(self._removed.after, _LOOKED_AT)
+            ended, more = self._store.ended(self._removed.after, _CHECKED_PER_STEP)
             return _page_of(self._removed, [(obj, time < before_ns) for obj, time in ended], more)
-        if self._all.is_on and (self._all.is_hurried or now >= self._all_goes_on_at):
+        if self._all.is_on and (self._all.is_hurried or now >= self._next_full_page_at):
             listed, more = self._store.roll(self._all.after, PAGE)
-            self._all_goes_on_at = now + _ALL_PAUSE_S
+            self._next_full_page_at = now + _FULL_SCAN_PAUSE_S
             return _page_of(self._all, [(one.obj, True) for one in listed], more)
         return ()
 
@@ -145,10 +145,10 @@ class Burial:
         question = Recall(0, PAGE, self._page).pack(INQUIRIES + self._number)
         self.outgoing += [(server, question) for server in range(self._quorums.n) if server != self._server]
 
-    def _has_heard_enough(self, now: float) -> bool:
+    def _has_enough_replies(self, now: float) -> bool:
         replied = mask_of(list(self._replies))
         is_quorum = self._quorums.contains_quorum(replied | 1 << self._server)
-        return (is_quorum and not self._others & ~replied & ~self._late) or now >= self._asked_at + _LATE_S
+        return (is_quorum and not self._others & ~replied & ~self._late) or now >= self._asked_at + _REPLY_TIMEOUT_S
 
     # ---- evaluating replies
 
@@ -187,15 +187,15 @@ class Burial:
             self.promises += 1
 
 
-def _page_of(way: _Pass, ahead: list[tuple[int, bool]], more: bool) -> tuple[int, ...]:
+def _page_of(scan: _Scan, ahead: list[tuple[int, bool]], more: bool) -> tuple[int, ...]:
     """Return up to one page of the wanted objects in ``ahead``, and advance the scan past them."""
     page: list[int] = []
     for obj, is_wanted in ahead:
         if len(page) == PAGE:
             return tuple(page)
-        way.after = obj
+        scan.after = obj
         if is_wanted:
             page.append(obj)
     if not more:
-        way.is_on = way.is_hurried = False
+        scan.is_on = scan.is_hurried = False
     return tuple(page)

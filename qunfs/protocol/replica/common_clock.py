@@ -9,12 +9,12 @@ from typing import Final
 
 from qunfs.protocol.model.quorum import QuorumSystem
 
-_LATE_S: Final = 1.0
+_ROUND_TRIP_S_MAX: Final = 1.0
 """Maximum round-trip time of a usable clock reading."""
 _AGREED_S: Final = 0.002
 _CHECKED_EVERY_S: Final = 1.0
 """Interval between readings of the peers' clocks while they agree.  Otherwise they are reread after each adjustment."""
-_AGAIN_S: Final = 10.0
+_RETRY_AFTER_S: Final = 10.0
 """Delay before an unreachable server is queried again."""
 _NUMBERS: Final = 1 << 32
 
@@ -61,12 +61,12 @@ class CommonClock:
     def told(self, server: int, number: int, time_us: int, now: float) -> None:
         """Record a peer's clock reading, corrected by half the round-trip time, unless the reply took too long."""
         took = (self.number(now) - number) % _NUMBERS / 1e6
-        if took <= _LATE_S:
+        if took <= _ROUND_TRIP_S_MAX:
             self._others[server] = time_us / 1e6 + took / 2 - now
 
     def unreachable(self, server: int, now: float) -> None:
         """Stop querying an unreachable server for a while."""
-        self._unreachable[server] = now + _AGAIN_S
+        self._unreachable[server] = now + _RETRY_AFTER_S
 
     def _middle(self, mine: float) -> float | None:
         """Return the midpoint of the clock offsets after discarding outliers, or None without a quorum of readings.

@@ -42,12 +42,12 @@ _END: Final = (1 << 64) - 1
 WHOLE: Final = -1
 """Value of ``learnt_to`` that means there is nothing left to rebuild."""
 _AFTER_UNSETTLED_S: Final = 0.5
-_PATIENCE_S_MAX: Final = 8.0
-_GONE_ON_KEPT: Final = 65_536
-"""Maximum size of ``Learning._gone_on``.  Losing an entry only means that the object's siblings are requested twice."""
+_TIMEOUT_S_MAX: Final = 8.0
+_ESTABLISHED_KEPT: Final = 65_536
+"""Maximum size of ``Learning._established_at``.  Losing an entry only means that siblings are requested twice."""
 _TOGETHER_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
 
-_UNSETTLED_TOLD: Final = 65_536
+_UNSETTLED_REPORTED_MAX: Final = 65_536
 """Maximum number of unsettled objects with which a rebuilding server still serves its peers' rebuilds."""
 
 Group = dict[int, Found]
@@ -121,7 +121,7 @@ class Learning:
         self._recalls: dict[int, RecallReply] = {}
         self._quorum_since = -1.0
         """Time at which a quorum had replied to the current request, or -1."""
-        self._patience_s = ASK_AGAIN_S
+        self._timeout_s = ASK_AGAIN_S
         """Time to wait for the remaining peers if the quorum's replies are not sufficient."""
         self._ids: tuple[int, ...] = ()
         """Objects that the current request names explicitly.  If empty, it asks for the next page of the scan."""
@@ -130,7 +130,7 @@ class Learning:
         """True if the current request gives priority to objects that clients asked for.  It alternates."""
         self._together: dict[int, tuple[int, ...]] = {}
         """Map from an object to the objects that must be rebuilt together with it."""
-        self._gone_on: dict[int, LogicalTimestamp] = {}
+        self._established_at: dict[int, LogicalTimestamp] = {}
         """Map from object to the start time of its newest version known to be established before this request."""
         self._at_once: dict[int, None] = {}
         """Objects in ``_together`` that have not yet been requested along with their siblings."""
@@ -138,7 +138,7 @@ class Learning:
         self._fetching: dict[tuple[int, LogicalTimestamp], Group] = {}
         self._end = 0
         """Last object id of the page being processed, or 0 if there is none."""
-        self._again_at = 0.0
+        self._retry_at = 0.0
         self.outgoing: list[tuple[int, bytes]] = []
 
     def knows(self, obj: int) -> bool:
@@ -168,7 +168,7 @@ class Learning:
 
         Return None if the scan is incomplete or too many objects are unsettled.
         """
-        if self.learnt_to < _END or len(self.unsettled) > _UNSETTLED_TOLD:
+        if self.learnt_to < _END or len(self.unsettled) > _UNSETTLED_REPORTED_MAX:
             return None
         objects: Iterable[int] = among if among else self.unsettled
         return {obj for obj in objects if not self.knows(obj)}
@@ -256,14 +256,14 @@ class Learning:
         if self._is_for_clients:
             wanted = [obj for obj in self._wanted if not self.knows(obj)]
             self._wanted.clear()
-        self._ids = self._with_others(wanted)
+        self._ids = self._with_siblings(wanted)
         if not wanted and self._at_once:
-            self._ids = self._with_others(list(self._at_once))
+            self._ids = self._with_siblings(list(self._at_once))
             for obj in self._ids:
                 self._at_once.pop(obj, None)
-        elif not wanted and self.unsettled and now >= self._again_at:
-            self._again_at = now + _AFTER_UNSETTLED_S
-            self._ids = self._with_others(self.unsettled)
+        elif not wanted and self.unsettled and now >= self._retry_at:
+            self._retry_at = now + _AFTER_UNSETTLED_S
+            self._ids = self._with_siblings(self.unsettled)
             for obj in self._ids:  # Move these objects to the back of the queue.
                 if obj in self.unsettled:
                     self.unsettled[obj] = self.unsettled.pop(obj)
@@ -273,9 +273,9 @@ class Learning:
         if self._quorum_since < 0:
             self._quorum_since = now
         if len(self._recalls) == self._hosts.bit_count():
-            self._patience_s = ASK_AGAIN_S
+            self._timeout_s = ASK_AGAIN_S
             return False
-        if now - self._quorum_since >= self._patience_s:
+        if now - self._quorum_since >= self._timeout_s:
             self._wait_longer_next_time()
             return False
         without: dict[int, int] = {}
@@ -287,11 +287,11 @@ class Learning:
         replied = mask_of(list(self._recalls))
         if any(not self._quorums.contains_quorum(replied & ~servers) for servers in without.values()):
             return True
-        return not self._ids and self._lists_hardly_any()
+        return not self._ids and self._covers_too_few()
 
     def _wait_longer_next_time(self) -> None:
         """Double the timeout, because the servers that missed it may be slow but correct."""
-        self._patience_s = min(_PATIENCE_S_MAX, 2 * self._patience_s)
+        self._timeout_s = min(_TIMEOUT_S_MAX, 2 * self._timeout_s)
 
     def _reach(self) -> dict[int, int]:
         """Return a map from server to the object id up to which its reply is complete."""
@@ -305,7 +305,7 @@ class Learning:
             if self._quorums.contains_quorum(mask_of([s for s, far in reach.items() if far >= end]))
         )
 
-    def _lists_hardly_any(self) -> bool:
+    def _covers_too_few(self) -> bool:
         """Return whether, in b+1 replies, less than half of the objects lie in the range that a quorum has covered."""
         end = self._listed_by_quorum(self._reach())
         ahead = []
@@ -314,7 +314,7 @@ class Learning:
                 ahead.append(server)
         return self._quorums.exceeds_malevolent(mask_of(ahead))
 
-    def _with_others(self, objects: Iterable[int]) -> tuple[int, ...]:
+    def _with_siblings(self, objects: Iterable[int]) -> tuple[int, ...]:
         """Return as many of ``objects`` as fit in one request, each with the siblings that must be rebuilt with it."""
         ids: dict[int, None] = {}
         for obj in objects:
@@ -351,7 +351,7 @@ class Learning:
                 self.unsettled.pop(obj, None)  # The object is either rebuilt or damaged.
             elif obj in found:
                 self._plan(obj, found)
-        self._note_gone_on(found)
+        self._record_established(found)
         self._inquiry.begin_anew()
         self._recalls.clear()
         self._quorum_since = -1.0
@@ -406,21 +406,21 @@ class Learning:
 
     def _had_gone_on(self, obj: int, record: Candidate) -> bool:
         """Return whether the object had an established version later than ``record`` before the current request."""
-        return record.lt < self._gone_on.get(obj, ZERO.lt)
+        return record.lt < self._established_at.get(obj, ZERO.lt)
 
-    def _note_gone_on(self, found: Mapping[int, Found]) -> None:
+    def _record_established(self, found: Mapping[int, Found]) -> None:
         """Remember, for later requests, the newest established version of each object of a multi-object record."""
         for other in found.values():
             for obj in other.history.head.objects if len(other.history.head.objects) > 1 else ():
-                latest = self._gone_on.get(obj, ZERO.lt)
+                latest = self._established_at.get(obj, ZERO.lt)
                 if self.knows(obj):
                     latest = max(latest, history_of_sibling(self._store, obj).base.src)
                 shown = found.get(obj)
                 if shown is not None:
                     latest = max(latest, newest_established(shown))
-                if len(self._gone_on) >= _GONE_ON_KEPT:
-                    self._gone_on.clear()
-                self._gone_on[obj] = latest
+                if len(self._established_at) >= _ESTABLISHED_KEPT:
+                    self._established_at.clear()
+                self._established_at[obj] = latest
 
     def _begin_fetching(self, group: Group, now: float) -> bool:
         """Start fetching the versions that a group needs.  Return False if too many fetches are running."""

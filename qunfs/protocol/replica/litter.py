@@ -22,12 +22,12 @@ ALLOWANCE: Final = 1000
 _EVERY_MS: Final = 1000
 _FORGIVEN_MS: Final = 86_400
 """Time after which one abandoned id stops counting towards a warning.  This tolerates a thousand ids a day."""
-_NAMED_MS: Final = ALLOWANCE // 2 * _FORGIVEN_MS
-_NAMED_MS_MAX: Final = 4 * _NAMED_MS
+_WARNING_MS: Final = ALLOWANCE // 2 * _FORGIVEN_MS
+_WARNING_MS_MAX: Final = 4 * _WARNING_MS
 _OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
 """Maximum number of objects in one request, and so the most by which a client can overdraw its allowance."""
 _NOTE: Final = b"litter"
-_NOTED_EVERY: Final = 128
+_SAVED_EVERY: Final = 128
 """Number of charges between forced writes of the accounts, and so the most that a crash can lose.
 
 Each forced write costs a checkpoint.
@@ -52,7 +52,7 @@ class LitterLimit:
         self._accounts: dict[int, _Account] = _noted(store)
         self._charged: dict[int, int] = {}
         """Map from a recent id to the client charged for it, to refund a creation that lost a race and is retried."""
-        self._unnoted = 0
+        self._unsaved = 0
 
     def admits(
         self, request: Request, own: Sequence[ReplicaHistory], changes: Mapping[int, Overlay], wall_ns: int
@@ -85,7 +85,7 @@ class LitterLimit:
     def told(self) -> list[tuple[int, int, int]]:
         """Return (client, number of abandoned ids, time in ns until which to warn about it) for each client."""
         accounts = sorted(self._accounts.items())
-        return [(client, one.objects, (one.forgiven_at - _NAMED_MS) * 1_000_000) for client, one in accounts]
+        return [(client, one.objects, (one.forgiven_at - _WARNING_MS) * 1_000_000) for client, one in accounts]
 
     def _fills(self, obj: int, changes: Overlay | None) -> bool:
         """Return whether the method's changes create a real object with this id, even if they also remove it."""
@@ -112,12 +112,12 @@ class LitterLimit:
         account = self._accounts[client] = _Account(
             before.objects + objects,
             _later(before.paid_at, objects * _EVERY_MS, now, (ALLOWANCE + _OBJECTS_MAX) * _EVERY_MS),
-            _later(before.forgiven_at, objects * _FORGIVEN_MS, now, _NAMED_MS_MAX),
+            _later(before.forgiven_at, objects * _FORGIVEN_MS, now, _WARNING_MS_MAX),
         )
         if objects:
-            self._unnoted = (self._unnoted + 1) % _NOTED_EVERY
+            self._unsaved = (self._unsaved + 1) % _SAVED_EVERY
             note = pack([(number, *one) for number, one in self._accounts.items()])
-            self._store.set_note(_NOTE, note, can_wait=self._unnoted != 0)
+            self._store.set_note(_NOTE, note, can_wait=self._unsaved != 0)
         return account
 
 

@@ -28,7 +28,7 @@ _LIFE: Final = struct.Struct(">QQ")
 WANTS_REPLY: Final = 1
 """Message number of a LivesReply that asks the receiver to send back the incarnations it has heard of."""
 _YOUNGER: Final = b"lives are younger"
-_TELL_AGAIN_S: Final = 1.0
+_RESEND_S: Final = 1.0
 
 
 class Lives:
@@ -49,8 +49,8 @@ class Lives:
         """Map from peer to the incarnation numbers that it reports having heard of."""
         self.are_untold = any(life.number for life in self._heard)
         """True while some peer may not have heard of all incarnations."""
-        self._tell_at = 0.0
-        self._other_time: dict[int, float] = {}
+        self._resend_at = 0.0
+        self._skewed_heard_at: dict[int, float] = {}
         """Map from server to the last time an incarnation number far from the current time was allowed for it.
 
         Such a number means that the peers have known the incarnation for long, or that a clock was wrong.
@@ -82,7 +82,7 @@ class Lives:
             self.forget(server)
             self.renewed.append(server)
             if self._hear(server, life):
-                self._tell_all()
+                self._broadcast()
 
     def hear(self, server: int, life: Life) -> None:
         """Handle an incarnation and start reported by the server itself or by b+1 servers."""
@@ -93,7 +93,7 @@ class Lives:
         elif life.number <= known.number:
             self.note(server, life)
         elif self._hear(server, life):
-            self._tell_all()
+            self._broadcast()
             self._settle(server)
 
     def _hear(self, server: int, life: Life) -> bool:
@@ -120,9 +120,9 @@ class Lives:
         """
         if is_of_now(number, self._wall_ns):
             return True
-        if now < self._other_time.get(server, -LIFE_STEP) + LIFE_STEP * 1e-6:
+        if now < self._skewed_heard_at.get(server, -LIFE_STEP) + LIFE_STEP * 1e-6:
             return False
-        self._other_time[server] = now
+        self._skewed_heard_at[server] = now
         return True
 
     def _may_hear_of(self, server: int, number: int, now: float) -> bool:
@@ -130,15 +130,15 @@ class Lives:
         if not is_of_now(number, self._wall_ns, clocks=2):
             return self._may_hear(server, number, now)
         if not is_of_now(number, self._wall_ns):
-            self._other_time[server] = now
+            self._skewed_heard_at[server] = now
         return True
 
     # ---- broadcast
 
     def tick(self, now: float) -> None:
         """Resend the incarnation numbers, once a second, to the peers that may not have heard of them."""
-        if now >= self._tell_at:
-            self._tell_at = now + _TELL_AGAIN_S
+        if now >= self._resend_at:
+            self._resend_at = now + _RESEND_S
             unaware = self._unaware()
             self.are_untold = unaware != []
             self._tell(unaware)
@@ -165,25 +165,25 @@ class Lives:
                 self._settle(server)
         self.are_untold = self._unaware() != []
 
-    def _lives_told(self, server: int) -> list[int]:
+    def _reported_lives(self, server: int) -> list[int]:
         """Return the incarnation numbers of a server that peers have reported and that are eligible for confirmation.
 
         Once some servers have heard of a high number, a Byzantine peer could get every lower number confirmed, one at a
         time.  So a number is eligible only if it is close to the current time, which few are, or if b+1 peers report
         exactly that number.
         """
-        tellers: dict[int, int] = {}
+        reporters: dict[int, int] = {}
         for teller, told in self._told.items():
-            tellers[told[server]] = tellers.get(told[server], 0) | 1 << teller
+            reporters[told[server]] = reporters.get(told[server], 0) | 1 << teller
         exceeds = self._quorums.exceeds_malevolent
-        return [number for number, some in tellers.items() if is_of_now(number, self._wall_ns) or exceeds(some)]
+        return [number for number, mask in reporters.items() if is_of_now(number, self._wall_ns) or exceeds(mask)]
 
     def forget(self, server: int) -> None:
         """Discard a peer's reports, because a new process, possibly run by someone else, has taken its place."""
         self._told.pop(server, None)
         self.are_untold = True
 
-    def _tell_all(self) -> None:
+    def _broadcast(self) -> None:
         self.are_untold = True
         self._tell([other for other in range(self._quorums.n) if other != self._server])
 
@@ -209,7 +209,7 @@ class Lives:
         owner does not count, because it forgets the incarnation if it gets its old disk back.
         """
         heard = self._heard[server]
-        for number in sorted({heard.number, *self._lives_told(server)}, reverse=True):
+        for number in sorted({heard.number, *self._reported_lives(server)}, reverse=True):
             if number <= self._known[server].number:
                 return
             if self._quorums.contains_repairable(self._who_heard(server, number) & ~(1 << server)):

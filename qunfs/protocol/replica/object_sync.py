@@ -30,10 +30,10 @@ ANSWER_WAIT_S: Final = 0.25
 """Time to wait for a peer's reply before asking the next peer."""
 LATE_FOR_S: Final = 10.0
 """Time for which a silent or slow peer is asked last.  A prompt reply ends it early."""
-_SOON_S: Final = 0.05
+_PROMPT_S: Final = 0.05
 """A peer that replies within this time never counts as slow."""
-_MUCH_LATER: Final = 8
-"""A peer that takes longer than ``_SOON_S`` counts as slow if it also takes this many times as long as the fastest."""
+_SLOW_FACTOR: Final = 8
+"""A peer is slow if it takes longer than ``_PROMPT_S`` and this many times as long as the fastest peer."""
 GIVE_UP_S: Final = 5.0
 """Time without progress after which a job is aborted.  The client then retries with fresher histories."""
 
@@ -144,7 +144,7 @@ class Job:
 
     def is_slow(self, took_s: float) -> bool:
         """Return whether a reply took much longer than the fastest one."""
-        return took_s > max(_SOON_S, _MUCH_LATER * self.soonest_s)
+        return took_s > max(_PROMPT_S, _SLOW_FACTOR * self.soonest_s)
 
     def question(self, whole: bool) -> Vouch | Sync:
         """Return the request to send to a peer.  ``whole`` asks for the rows instead of their digest."""
@@ -414,7 +414,7 @@ class Synchroniser:
         job.bases.pop(0)
         if not job.bases:
             return self._finish(key, job, success=False)
-        self._let_go(job)
+        self._discard_rows(job)
         job.after = b""
         self._ask_anew(key, job, now)
         return None
@@ -443,7 +443,7 @@ class Synchroniser:
                     return self._next_base(key, job, now)
                 building = self._store.build(job.obj)
                 self._store.extend(building, job.rows.items())
-                self._let_go(job)
+                self._discard_rows(job)
                 job.building = building
         if more and rows:
             job.after = rows[-1][0]
@@ -489,7 +489,7 @@ class Synchroniser:
             self._store.add_version(job.obj, job.target, job.bases[0], job.rows, job.answer)
         return True
 
-    def _let_go(self, job: Job) -> None:
+    def _discard_rows(self, job: Job) -> None:
         """Discard the rows that the job has received so far."""
         self._held_bytes -= job.size
         job.size = 0
@@ -505,6 +505,6 @@ class Synchroniser:
             del self._large[job.asker, job.obj]
         self._forget_numbers(job)
         self._drop_chunks(job)
-        self._let_go(job)
+        self._discard_rows(job)
         self.completed += success
         return Finished(job, success)

@@ -129,14 +129,14 @@ class Reader:
         except VersionMissing:
             parts.add(Code.NO_VERSION, heads, b"", shown)
             return
-        told = _with_leases(execution, views)
-        answer = told.answer if whole else rows_digest(((told.answer, None),), False)
+        result = _with_leases(execution, views)
+        answer = result.answer if whole else rows_digest(((result.answer, None),), False)
         # Charge for the full answer, because computing it was just as much work.
-        parts.size += len(told.answer) - len(answer)
+        parts.size += len(result.answer) - len(answer)
         onward = None
         if method.follow is not None and execution.code is _OK:
             onward = self._follow(method.follow(execution.answer), operation, want_auth, parts, client, now)
-        parts.add(told.code, heads, answer, shown, onward)
+        parts.add(result.code, heads, answer, shown, onward)
 
     def _follow(
         self,

@@ -139,9 +139,9 @@ class Beginning:
         self._now = now
         if self.stage is Stage.ASKING:
             self._ask(Begin(*self._life, settled=False), mask_of(list(self._begins)), now)
-            self._judge_past(wall_ns)
+            self._check_for_loss(wall_ns)
         if self.stage is Stage.ANNOUNCING:
-            if self._is_unheard(wall_ns):
+            if self._is_life_rejected(wall_ns):
                 self._begin_life(wall_ns)
             self._ask(Begin(*self._life, settled=True), self._noted(), now)
             self._judge_noted()
@@ -160,7 +160,7 @@ class Beginning:
         elif self._inquiry.expects(server, number):
             self._begins[server] = reply
             self._hear_of_all(server, reply, now, wall_ns)
-            if self.stage is not Stage.ASKING and _said_of(self._server, reply).number >= self._life.number:
+            if self.stage is not Stage.ASKING and _reported_life(self._server, reply).number >= self._life.number:
                 self._hosts |= 1 << server
             if self.stage is Stage.ANNOUNCING:
                 self._require_latest_start()
@@ -190,7 +190,7 @@ class Beginning:
         self.learning.forget(server)
         self._see_noted()
 
-    def _is_unheard(self, wall_ns: int) -> bool:
+    def _is_life_rejected(self, wall_ns: int) -> bool:
         """Return whether the peers will never accept this incarnation, so that a new one must be begun.
 
         That happens if its number is not recent, because the clock was wrong or no peer was up when it began.
@@ -215,7 +215,7 @@ class Beginning:
                 self._lives.hear_from(other, Life(*life), now, wall_ns)
             self._lives.note(other, self._latest_known(other))
 
-    def _judge_past(self, wall_ns: int) -> None:
+    def _check_for_loss(self, wall_ns: int) -> None:
         """Decide, once a quorum has replied, whether to continue, start fresh or rebuild.
 
         Raises Outdated if the data is an old copy or belongs to another server.
@@ -259,7 +259,7 @@ class Beginning:
 
     def _said(self, teller: int) -> Life:
         """Return this server's incarnation and start as reported by the peer ``teller``."""
-        return _said_of(self._server, self._begins[teller])
+        return _reported_life(self._server, self._begins[teller])
 
     def _is_news(self, known: Life) -> bool:
         """Return whether a reported incarnation or start shows that the local data is outdated.
@@ -275,7 +275,7 @@ class Beginning:
 
     def _latest_known(self, server: int) -> Life:
         """Return a server's latest incarnation and start that b+1 peers know of."""
-        known = {teller: _said_of(server, said) for teller, said in self._begins.items()}
+        known = {teller: _reported_life(server, said) for teller, said in self._begins.items()}
         teller = completing(self._quorums.exceeds_malevolent, sorted(known, key=lambda s: known[s], reverse=True))
         if teller is None:
             return UNKNOWN
@@ -394,7 +394,7 @@ def is_unused(store: StoreView) -> bool:
     return store.note(_OWN) == b"" and not has_objects(store)
 
 
-def _said_of(server: int, said: BeginReply) -> Life:
+def _reported_life(server: int, said: BeginReply) -> Life:
     return Life(*said.lives[server]) if server < len(said.lives) else UNKNOWN
 
 

@@ -118,7 +118,7 @@ _KEPT_ANSWER_BYTES_MAX: Final = 8 * 1024
 
 The duplicate-request cache answers late retries of longer ones.
 """
-_MADE_UP_COST: Final = 100.0
+_FORGED_COST: Final = 100.0
 """Rate-limit cost, in adoptions, of a forged record.  It is high because every peer was asked to vouch for it."""
 _DEBT_S: Final = 60.0
 """Maximum time for which a client's adoptions are refused after it has sent forged records."""
@@ -209,7 +209,7 @@ class Replica:
         """Level of free disk space, set by the driver."""
         self.on_chore: Callable[[Chore], None] | None = None
         """Callback that asks the driver to schedule a maintenance task."""
-        self._told_short = False
+        self._reported_short = False
         self._accepted_before = 0
         """Count of accepted changes at the last :meth:`mark_time`."""
 
@@ -233,7 +233,7 @@ class Replica:
         Usually both have their default values, and the result is empty.
         """
         numbers = self._lives.numbers()
-        return LivesReply(numbers, self._told_short).pack() if any(numbers) or self._told_short else b""
+        return LivesReply(numbers, self._reported_short).pack() if any(numbers) or self._reported_short else b""
 
     def news(self) -> bytes:
         """Return a notice of new incarnations or disk state for all clients, or b"" if nothing has changed.
@@ -242,9 +242,9 @@ class Replica:
         effect with this call, so the MACs in earlier replies do not cover them.
         """
         is_short = self.room is not Room.ENOUGH
-        if not self._lives.are_new and is_short is self._told_short:
+        if not self._lives.are_new and is_short is self._reported_short:
             return b""
-        self._told_short = is_short
+        self._reported_short = is_short
         self._lives.go_by_all()
         return LivesReply(self._lives.numbers(), is_short).pack()
 
@@ -314,7 +314,7 @@ class Replica:
                 reply = self._news(origin, number, message, wall_ns)
             else:
                 assert isinstance(message, StatusQuery)
-                taken = self._take_chore(origin, message.chore, now)
+                taken = self._request_maintenance(origin, message.chore, now)
                 values = {**self.status(), **taken, **self._unsettled_for(origin), "wall_ns": wall_ns}
                 reply = StatusReply(values).pack(number)
             sends = [] if reply is None else [new_tuple(Send, (origin, _NO_SERVER, reply))]
@@ -348,11 +348,11 @@ class Replica:
         """Start reaping now, with a scan of all objects.  ``burial_passes`` in the status increases when it is done."""
         self._burial.hurry()
 
-    def _may_bury(self) -> bool:
+    def _may_reap(self) -> bool:
         return self._burial.is_busy and self._beginning is None and self.room is not Room.NONE
 
     def _bury(self, now: float, wall_ns: int) -> list[Send]:
-        if self._may_bury():
+        if self._may_reap():
             self._burial.tick(self.limits, now, wall_ns)
         return _to_servers(self._burial.outgoing)
 
@@ -383,7 +383,7 @@ class Replica:
 
     def busy(self) -> bool:
         """Return whether :meth:`tick` has work: syncs, reaping, a hold, time slicing, startup or announcements."""
-        if self._may_bury() or self._holds.link is not None:
+        if self._may_reap() or self._holds.link is not None:
             return True
         is_beginning = self._beginning is not None or (self._life is not None and self._life.is_unnoted)
         return len(self._sync) > 0 or len(self._taking_turns.contests) > 0 or self._lives.are_untold or is_beginning
@@ -402,12 +402,12 @@ class Replica:
         suspects = [(f.server, f.ground.value, f.times, f.first_ns, f.last_ns) for f in self._evidence.findings()]
         syncs = {"syncs_running": len(self._sync), "syncs": self._sync.completed, "synced_bytes": self._sync.bytes}
         beginning = {} if self._beginning is None else self._beginning.progress()
-        told: dict[str, Any] = {"suspects": suspects, "lives": self._lives.all(), "litter": self._litter.told()}
-        told["burial_passes"] = self._burial.passes
+        details: dict[str, Any] = {"suspects": suspects, "lives": self._lives.all(), "litter": self._litter.told()}
+        details["burial_passes"] = self._burial.passes
         unnoted = {"unnoted": True} if self.is_unnoted else {}
-        return {**self._describe(), **self.counters, **syncs, **beginning, **told, **unnoted}
+        return {**self._describe(), **self.counters, **syncs, **beginning, **details, **unnoted}
 
-    def _take_chore(self, origin: Origin, chore: Chore, now: float) -> dict[str, Any]:
+    def _request_maintenance(self, origin: Origin, chore: Chore, now: float) -> dict[str, Any]:
         """Pass a requested maintenance task to the driver, if permitted.  Return the status fields that confirm it."""
         if chore is Chore.NONE or self.on_chore is None or not may_hurry(self._rights_of(origin)):
             return {}
@@ -517,7 +517,7 @@ class Replica:
         rights = self._rights_of(origin)
         if rights is None:
             return UpdateReply(Status.REFUSED, answer=b"only clients of the cluster file may update")
-        if self.room >= Room.LOW and self._lacks_room(request, now):
+        if self.room >= Room.LOW and self._lacks_space(request, now):
             self.counters["no_room"] += 1
             return UpdateReply(Status.BUSY)
         if request.operation is None:
@@ -535,7 +535,7 @@ class Replica:
             return UpdateReply(Status.TIME, answer=b"%d" % wall_ns)
         return None
 
-    def _lacks_room(self, request: Request, now: float) -> bool:
+    def _lacks_space(self, request: Request, now: float) -> bool:
         """Return whether this replica has too little disk space for a request.  Other replicas may still accept it."""
         return self.room is Room.NONE or not self._rationing.allows(request, self.store, self._registry, now)
 
@@ -740,7 +740,7 @@ class Replica:
             self._beginning.fetched(job.obj, job.target, now, wall_ns)
         if job.record is not None:
             if not finished.success and job.is_made_up:
-                self._adoption_rate.charge(job.asker, ANY_OBJECT, _MADE_UP_COST, now)
+                self._adoption_rate.charge(job.asker, ANY_OBJECT, _FORGED_COST, now)
             elif finished.success:
                 self._vouched[job.target] = (job.record, job.give_up)
                 if len(self._vouched) > self.limits.waiting_requests_max:

@@ -15,13 +15,13 @@ SLOT_S: Final = 0.08
 """Length of a slot: several round trips within a site, or one or two between sites."""
 _PLACES: Final = 16
 """Number of slots in a round.  With up to this many contenders, each has top priority at least once per round."""
-_LAST_S: Final = 10.0
+_DURATION_S: Final = 10.0
 """Time for which an object stays time-sliced after a client requests it."""
 _IDLE_S: Final = 0.15
 """Time of silence after which a client loses its time slice."""
 _PRESENT_S: Final = 1.5
 """Time for which a deferred client still counts as a contender.  A waiting client retries within a second."""
-_TOLD_MAX: Final = 16
+_WAIT_REPLIES_MAX: Final = 16
 """Maximum number of "wait" replies to one client per round and object.  A correct client needs two or three."""
 _OBJECTS_MAX: Final = 256
 """Maximum number of time-sliced objects per client.  Each is charged to its latest requester within this limit."""
@@ -83,7 +83,7 @@ class Turns:
                 else:
                     self._asked[contest.asker] -= 1
                     contest.asker = client
-            contest.ends = time + _LAST_S
+            contest.ends = time + _DURATION_S
 
     def _may_ask_for_more(self, client: int) -> bool:
         """Return whether a client may start time slicing on another object.  Each takes memory, so there is a limit."""
@@ -117,7 +117,7 @@ class Turns:
     def is_deaf(self, client: int, objects: Sequence[int], time: float) -> bool:
         """Return whether a client was told to wait so often in this round that further replies would be wasted."""
         last, times = self._told.get(self._key(client, objects), (0, 0))
-        return times >= _TOLD_MAX and last == _round(time)
+        return times >= _WAIT_REPLIES_MAX and last == _round(time)
 
     def _key(self, client: int, objects: Sequence[int]) -> tuple[int, int]:
         """Return the key for counting "wait" replies.  It is per object, as a busy client may update many at once."""
