@@ -119,4 +119,4 @@ class Compaction:
     def _abort(self, why: str) -> None:
         self._failure = why
         self.close()
-        log.warning("server %d has not rewritten its database, and serves on: %s", self._server, why)
+        log.warning("server %d could not rewrite its database, but keeps serving: %s", self._server, why)

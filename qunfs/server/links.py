@@ -88,7 +88,7 @@ class Links:
         link.is_calling = False
         if link.is_logged:
             link.is_logged = False
-            log.info("reaches %s again", connection.peer)
+            log.info("can reach %s again", connection.peer)
         for payload in link.queued:
             connection.send(payload)
         link.queued.clear()

@@ -144,7 +144,7 @@ class RegisterService:
 
     def _fail(self, error: Exception, now: float) -> None:
         """Close the files after a storage error and drop the queued replies.  Clients retry and get OUT_OF_ORDER."""
-        log.error("the registers in %s are out of order; the file system goes on: %s", self._directory, error)
+        log.error("the registers in %s are unavailable, but the file system keeps running: %s", self._directory, error)
         self._replies, self._reopen_at = [], now + REOPEN_S
         self._close_files()
 

@@ -198,7 +198,7 @@ class Rewrite:
 
     def _require_in_place(self) -> None:
         if not self._old.is_at(self._directory / _DATA):
-            raise NotRewritten(f"{self._directory / _DATA} is a link, or was moved; link the whole folder instead")
+            raise NotRewritten(f"{self._directory / _DATA} is a link, or was moved; link the whole directory instead")
 
     def _require_free(self, needed: int) -> None:
         free = shutil.disk_usage(self._directory).free

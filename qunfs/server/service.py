@@ -65,9 +65,9 @@ _DAMAGED_NAMED: Final = 5
 _RELEASES_NAMED: Final = 256
 
 _SPACE_EFFECTS: Final = {
-    Room.SHORT: "asks clients to make nothing new",
-    Room.LOW: "takes removals and changes, and nothing new",
-    Room.NONE: "takes no changes",
+    Room.SHORT: "asks clients not to create anything",
+    Room.LOW: "accepts only removals and changes to existing objects",
+    Room.NONE: "accepts no updates",
 }
 
 SHUNNED_S: Final = 60.0
@@ -80,7 +80,7 @@ class Stumbled(QunfsError):
     """A peer's message caused an unexpected exception in the replica, which is a bug."""
 
     def __init__(self, peer: Peer) -> None:
-        super().__init__(f"something that {peer} has sent was not thought of")
+        super().__init__(f"a message from {peer} caused an unexpected error")
         self.peer = peer
 
 
@@ -249,9 +249,11 @@ class Service:
         where = self._cluster.data_directory(self._server)
         if room is Room.ENOUGH:
             self._waits_for_space = False
-            log.info("there is room again in %s: server %d takes everything", where, self._server)
+            log.info("%s has free space again: server %d accepts all updates", where, self._server)
         else:
-            log.warning("no room in %s: server %d %s; free space there", where, self._server, _SPACE_EFFECTS[room])
+            log.warning(
+                "low disk space in %s: server %d %s; free space there", where, self._server, _SPACE_EFFECTS[room]
+            )
         self._answer([])
 
     def _wait_for_room(self) -> bool:
@@ -259,7 +261,11 @@ class Service:
         self.compaction.make_way()
         if not self._waits_for_space:
             self._waits_for_space = True
-            log.error("no room at all in %s: server %d waits", self._cluster.data_directory(self._server), self._server)
+            log.error(
+                "no disk space left in %s: server %d waits for some",
+                self._cluster.data_directory(self._server),
+                self._server,
+            )
         time.sleep(_SPACE_WAIT_S)
         return self._stopping.signal is None
 
@@ -282,7 +288,7 @@ class Service:
     def _apply_cluster(self, new: Cluster) -> None:
         """Apply a new cluster configuration.  If it cannot be applied, raise LocalError and keep the old one."""
         if new.server_set != self._cluster.server_set:
-            log.info("a resize has ended, and server %d is not among the servers that go on", self._server)
+            log.info("a resize has ended, and server %d is no longer part of the cluster", self._server)
             os.kill(os.getpid(), signal.SIGTERM)
             raise LocalError("it is not needed any more, and stops")
         before, now = self._cluster.servers[self._server], new.servers[self._server]
@@ -354,12 +360,12 @@ class Service:
             return
         self._logged_unacknowledged = not self._logged_unacknowledged
         if not self._logged_unacknowledged:
-            log.info("enough servers have noted again how recent the data of server %d is", self._server)
+            log.info("enough servers acknowledge again how recent the data of server %d is", self._server)
             return
         unreached = ", ".join([f"server {other}" for other in self._others.unreached()])
         log.warning(
-            "too few servers have noted how recent the data of server %d is: it serves on, but if its data were "
-            "replaced by an older copy now, nobody would notice; %s: see qunfs status",
+            "too few servers have acknowledged how recent the data of server %d is: it keeps serving, but if its data "
+            "were replaced by an older copy now, nobody would notice; %s: see qunfs status",
             self._server,
             f"it cannot reach {unreached}" if unreached else "it is connected to all, but some do not answer",
         )
@@ -377,7 +383,7 @@ class Service:
         self._origins[connection] = Origin(connection.peer.kind == "server", connection.peer.index, link)
         if (connection.file_version or 0) > self._cluster.version and self._may_warn(connection.peer):
             log.warning(
-                "%s uses version %d of %s, and this server version %d: bring the newest here, then qunfs reload",
+                "%s uses version %d of %s, and this server version %d: copy the newer file here, then run qunfs reload",
                 connection.peer,
                 connection.file_version,
                 FILE_NAME,
@@ -406,7 +412,7 @@ class Service:
                 continue
             if self._shunned and now < self._shunned.get(connection.peer, 0.0):
                 done_with.add(connection)
-                connection.close("this server has stumbled over what was sent, and takes nothing for a while")
+                connection.close("blocked for a while, because an earlier message crashed this server")
                 continue
             try:
                 if is_about_registers(payload):
@@ -454,8 +460,8 @@ class Service:
     def _log_damage(self) -> None:
         damaged = sorted(self._store.damaged)
         log.error(
-            "the stored data of %d object(s) is damaged, the others do without this server there: check the disk, "
-            "then rebuild it from them: %s (objects %s%s)",
+            "the stored data of %d object(s) is damaged, so only the other servers serve them: check the disk, "
+            "then rebuild this server: %s (objects %s%s)",
             len(damaged),
             _rebuild_command(self._cluster, self._server),
             ", ".join([f"{obj:016x}" for obj in damaged[:_DAMAGED_NAMED]]),
@@ -468,7 +474,7 @@ class Service:
             peer = Peer("client", client)
             self._turns.put_off(peer)
             if self._may_warn(peer):
-                log.warning("%s asks for too much that comes to nothing: it is served now and then", peer)
+                log.warning("%s sends too many useless requests and is being throttled", peer)
         clients.clear()
 
     def _may_warn(self, peer: Peer) -> bool:
@@ -614,13 +620,13 @@ def run(
             return _run_once(carried, server, durability, accept_loss, replica_factory)
         except Stumbled as error:
             bug = error.__cause__ or error.__context__  # mypyc drops the "from" clause of a raise.
-            log.error("%s: server %d starts again without it; this is a bug", error, server, exc_info=bug)
+            log.error("%s: server %d starts again and blocks the sender; this is a bug", error, server, exc_info=bug)
             carried.shunned[error.peer] = time.monotonic() + SHUNNED_S
         except Outdated as why:
             kept = set_aside(cluster.data_directory(server))
             log.error("%s; server %d fetches it from the others, and the old data is kept in %s", why, server, kept)
         except DataLost as lost:
-            raise DataLost(f"{lost}; that is: {_rebuild_command(cluster, server)}") from lost
+            raise DataLost(f"{lost}; to rebuild, run: {_rebuild_command(cluster, server)}") from lost
 
 
 def _run_once(

@@ -229,8 +229,8 @@ def _refuse_loss(directory: Path, boot: str) -> None:
     if durability != "async":
         what = f"{mark} cannot be read"
     raise DataLost(
-        f"{what}, so {directory} may have lost answered updates: rebuild this server from the others (or start it once "
-        "with --accept-loss, to go on with what is there)"
+        f"{what}, so {directory} may have lost acknowledged updates: rebuild this server from the others (or start it "
+        "once with --accept-loss, to continue with the remaining data)"
     )
 
 

@@ -149,7 +149,7 @@ class Lives:
         Raises MalformedMessage unless the report has one number per server.
         """
         if len(numbers) != self._quorums.n:
-            raise MalformedMessage("not the lives of all servers")
+            raise MalformedMessage("wrong number of incarnations")
         self._told[teller], self._wall_ns = numbers, wall_ns
         if wants_reply:
             self._tell([teller], wants_reply=False)

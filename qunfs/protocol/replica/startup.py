@@ -47,8 +47,8 @@ _STARTS_KEPT: Final = 4
 """Number of recent starts to persist.  A few suffice, since each start waits for b+1 peers to acknowledge the last."""
 _AHEAD_MAX: Final = 1 << 5
 """Limit on how far a peer's claimed start count may exceed the local one, so that it cannot exhaust the numbers."""
-_DAMAGED: Final = "what this server has noted of itself is damaged: rebuild it from the others"
-_OLDER: Final = "the others know of a start of this server that its data does not know of"
+_DAMAGED: Final = "this server's startup state is damaged: rebuild it from the others"
+_OLDER: Final = "the data is an older copy: the other servers know of a later start of this server"
 _LATE_S: Final = 2.0
 """Interval at which a new incarnation is announced again to the remaining peers once a quorum knows of it."""
 

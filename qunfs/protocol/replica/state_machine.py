@@ -441,7 +441,7 @@ class Replica:
         Return None while this replica may lack objects, because its reply would count towards a quorum.
         """
         if not may_list(self._rights_of(origin)):
-            raise MalformedMessage("only a client that may act for root asks for news")
+            raise MalformedMessage("only a client that may act for root may read the change feed")
         if self._beginning is not None:
             return None
         return NewsReply(news_of(self.store, question.cursor, wall_ns)).pack(number)
@@ -786,7 +786,7 @@ class Replica:
         wall_ns: int,
     ) -> bytes:
         if not origin.is_server:
-            raise MalformedMessage("a client asked what servers ask each other")
+            raise MalformedMessage("a client sent a request that only servers may send")
         if isinstance(question, ClockQuestion):
             return ClockReply(int(self._common_clock.read(now, wall_ns) * 1e6)).pack(number)
         if isinstance(question, Begin):
@@ -798,7 +798,7 @@ class Replica:
 
     def _recall(self, origin: Origin, question: Recall, wall_ns: int) -> RecallReply:
         if not origin.is_server and not question.objects:
-            raise MalformedMessage("a client asked what servers ask each other")
+            raise MalformedMessage("a client sent a request that only servers may send")
         lacking = () if self._beginning is None else self._beginning.lacking(question.objects)
         reply = answer_recall(self._bare_store, question, lacking, due_before(self.limits, wall_ns))
         return reply._replace(lives=self._lives.numbers())
@@ -820,7 +820,7 @@ class Replica:
                 self._life.told(origin.principal, number, reply, now, wall_ns)
             return self._outgoing()
         if not isinstance(reply, VouchReply | SyncReply):
-            raise MalformedMessage("a server sent a reply that servers are not asked for")
+            raise MalformedMessage("a server sent a type of reply that only clients expect")
         finished = self._sync.on_reply(origin.principal, number, reply, now)
         if self._sync.contradicted:
             for server in servers_of(self._sync.contradicted):
