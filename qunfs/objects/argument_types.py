@@ -1,8 +1,10 @@
-"""Checks of an argument's exact types, made before any annotated code touches it.
+"""Exact type checks of a method's argument, made before any annotated code uses it.
 
-Compiled code converts True to an int where an annotation says so, and raises TypeError where interpreted code goes on.
-A malevolent client's argument must have the same effect at every replica, compiled or not.  So each method declares the
-shapes of its argument, and is called with no others.
+The *shape* of a value is its type or, for a tuple, the types of its fields.  Each method declares the shapes that it
+accepts, and is never called with any other.
+
+The reason is that a Byzantine client's argument must have the same effect at every replica, compiled or not.  Compiled
+code converts True to an int where an annotation says so, and raises TypeError where interpreted code continues.
 """
 
 from collections.abc import Iterable
@@ -10,24 +12,27 @@ from itertools import product
 from typing import Any, Final
 
 Shapes = frozenset[object]
-"""Each a type, or the tuple of the types of a tuple's fields."""
+"""A set of accepted argument shapes.  Each is a type, or a tuple with the type of each field."""
 
 Nothing: Final = type(None)
 
 
 def one_of(*types: type) -> Shapes:
-    """A value of one of these types."""
+    """Return the shapes that accept a value of any of the given types."""
     return frozenset(types)
 
 
 def fields(*types: type | tuple[type, ...]) -> Shapes:
-    """A tuple of so many fields, each of a type or of one of several; what is in tuples inside is not looked at."""
+    """Return the shapes that accept a tuple with one field for each of ``types``.
+
+    A field given as a tuple of types may have any of them.  The contents of nested tuples are not checked.
+    """
     choices: list[Iterable[type]] = [kind if isinstance(kind, tuple) else (kind,) for kind in types]
     return frozenset(product(*choices))
 
 
 def shape_of(value: Any) -> object:
-    """The type of a value, or for a tuple the types of its fields."""
+    """Return the type of a value or, for a tuple, the types of its fields."""
     kind: object = type(value)
     if kind is not tuple:
         return kind

@@ -1,8 +1,8 @@
-"""Methods that check and repair the namespace as a whole; only the superuser may call them.
+"""Replica methods with which fsck checks and repairs the namespace.  Only the superuser may call them.
 
-They repair states that no other method leaves behind, so they verify whatever they can see for themselves.  The rest is
-guarded by the object's ctime, which advances whenever its names change: they answer RETRY if the object has changed
-since the caller looked.
+They repair states that no other method produces, so they recheck every condition that is visible in their own objects.
+Other conditions are guarded by the object's ctime, which advances whenever its names change: the methods answer RETRY
+if the object has changed since the caller read it.
 """
 
 from typing import Any, Final
@@ -35,10 +35,10 @@ from qunfs.protocol.model.operation import FIRST_ROW, TYPE_KEY, ObjectView
 from qunfs.protocol.model.removal import make_final, removed_at
 
 MENDS_MAX: Final = 4096
-"""Entries and cookies that one ``fsck.index`` mends: the version that it makes stays small."""
+"""Maximum number of entries and cookies that one ``fsck.index`` call repairs, to keep the new version small."""
 
 _ROWS_BYTES_MAX: Final = 512 * 1024
-"""Half of Limits.answer_bytes_max."""
+"""Approximate size limit of one ``fsck.rows`` page: half of Limits.answer_bytes_max."""
 _AFTER_ENTRY_ROWS: Final = bytes((ENTRY_ROWS[0] + 1,))
 _AFTER_COOKIE_ROWS: Final = bytes((COOKIE_ROWS[0] + 1,))
 _DIRECTORY: Final = int(ftype3.NF3DIR)
@@ -46,7 +46,7 @@ _NAME: Final = fields(int, bytes)
 
 
 def lost_name(obj: int) -> bytes:
-    """What an object without a name is called in ``/lost+found``."""
+    """Return the name that an orphaned object gets in ``/lost+found``."""
     return b"#%016x" % obj
 
 
@@ -57,10 +57,11 @@ def _require_superuser(call: Invocation) -> None:
 
 @query("fsck.rows", fields(bytes, int))
 def rows(call: Invocation) -> tuple[list[tuple[bytes, bytes]], bool]:
-    """Of (key, bytes at most): the rows behind the key that make a directory, and whether there are more.
+    """Return one page of a directory's raw rows, and whether more follow.  The argument is (last key, maximum bytes).
 
-    Those are attributes, header, entries and cookies, as they are; at least one if there is one.  A directory whose
-    attributes are missing is absent to everybody else, but not here: what it names must not seem to have no name.
+    The page has the attribute, header, entry and cookie rows after that key: at least one row, if any is left.  Other
+    methods treat a directory without an attribute row as absent.  This one does not, because its children would then
+    look orphaned.
     """
     after, bytes_max = call.argument
     _require_superuser(call)
@@ -82,10 +83,10 @@ def rows(call: Invocation) -> tuple[list[tuple[bytes, bytes]], bool]:
 
 @query("fsck.names", fields(int, tuple))
 def names(call: Invocation) -> tuple[list[tuple[int, int, int] | None], bool, int | None]:
-    """Read several names of an object atomically.  The argument is (id, (directory, name) ...).
+    """Read an object and several of its directory entries atomically.  The argument is (id, ((directory, name), ...)).
 
-    Returns each name's entry (id, type, cookie), whether the object exists, and its parent.  Its attributes are in the
-    answer.
+    Return the entry (id, type, cookie) or None for each name, whether the object exists, and its parent if it is a
+    directory.  The answer also carries the object's attributes.
     """
     obj, wanted = call.argument
     _require_superuser(call)
@@ -108,7 +109,7 @@ def names(call: Invocation) -> tuple[list[tuple[int, int, int] | None], bool, in
 
 
 def _bound(call: Invocation, where: int, name: bytes, obj: int) -> tuple[Directory, Entry]:
-    """A directory and its entry of that name, if it names the object; RETRY otherwise."""
+    """Return the directory ``where`` and its entry ``name``.  Refuse with RETRY unless the entry refers to ``obj``."""
     directory = Directory(call.node(where))
     entry = directory.find(parse_name(name))
     if entry is None or entry.obj != obj:
@@ -118,10 +119,11 @@ def _bound(call: Invocation, where: int, name: bytes, obj: int) -> tuple[Directo
 
 @update("fsck.unbind", fields(int, bytes, int, int, bytes), any_id=True)
 def unbind(call: Invocation) -> None:
-    """Remove a name of a missing object, or the second name of a directory.
+    """Remove an entry that refers to a missing object, or that is a directory's second name.
 
     The argument is (directory, name, id, directory of the name to keep, name to keep).  The last two are 0 and empty if
-    no name is kept.  No update may name a removed object, so the caller is believed if it leaves the object out.
+    no name is kept.  An update may not include a removed object, so if the caller leaves the object out, the method
+    trusts that it is missing.
     """
     where, name, obj, keep_dir, keep_name = call.argument
     _require_superuser(call)
@@ -140,7 +142,7 @@ def unbind(call: Invocation) -> None:
 
 @update("fsck.retype", fields(int, bytes, int))
 def retype(call: Invocation) -> None:
-    """Set the type in the entry (directory, name, id) to that of its object."""
+    """Correct the file type in a directory entry to match its object.  The argument is (directory, name, id)."""
     where, name, obj = call.argument
     _require_superuser(call)
     call.expect(where, obj)
@@ -169,7 +171,7 @@ def reparent(call: Invocation) -> None:
 
 @update("fsck.relink", fields(int, int))
 def relink(call: Invocation) -> None:
-    """Set the link count of a file that has this (ctime, number of names)."""
+    """Correct a file's link count.  The argument is (expected ctime, number of names)."""
     ctime, links = call.argument
     _require_superuser(call)
     node = call.node(call.only)
@@ -183,9 +185,10 @@ def relink(call: Invocation) -> None:
 
 @update("fsck.attach", fields(int, int, int, (Nothing, int)))
 def attach(call: Invocation) -> bytes:
-    """Give an object without a name one: (directory right below the root, id, ctime, topology generation).
+    """Link an orphaned object into a directory just below the root, and return its new name.
 
-    The last is for directories only, which get another parent.  Says the name.
+    The argument is (directory, id, expected ctime, topology generation).  The generation is None unless the orphan is a
+    directory, whose parent changes.
     """
     where, obj, ctime, generation = call.argument
     _require_superuser(call)
@@ -213,10 +216,10 @@ def attach(call: Invocation) -> bytes:
 
 @update("fsck.index", NO_ARGUMENT)
 def index(call: Invocation) -> bool:
-    """Make the cookies, the counters and the link count of a directory agree with its entries; whether all now do.
+    """Rebuild a directory's cookie rows, counters and link count from its entries.  Return whether all is repaired.
 
-    An entry keeps its cookie where it can, and gets a new one otherwise, as if it had just been made.  This reads the
-    whole directory: nothing else does, and nobody needs it often.
+    An entry keeps its cookie if possible, and otherwise gets a new one, as if it had just been created.  This method
+    reads the whole directory, which is acceptable because it is rarely needed.
     """
     _require_superuser(call)
     directory = Directory(call.node(call.only))
@@ -248,6 +251,7 @@ def index(call: Invocation) -> bool:
 
 
 def _give_cookie(directory: Directory, view: ObjectView, name: bytes, entry: Entry) -> None:
+    """Write the cookie row of an entry that lacks one.  Assign a new cookie if the old one is invalid or in use."""
     header, cookie = directory.header, entry.cookie
     free = FIRST_COOKIE <= cookie < header.next_cookie and view.get(cookie_key(cookie)) is None
     if not free:
@@ -261,7 +265,7 @@ def _give_cookie(directory: Directory, view: ObjectView, name: bytes, entry: Ent
 
 @update("fsck.refresh", NO_ARGUMENT)
 def refresh(call: Invocation) -> None:
-    """Change nothing: a new version that is the same as the old one, for replicas that lack the old one."""
+    """Create a new version with the same state as the current one, for replicas that lack the current version."""
     _require_superuser(call)
     view = call.views[call.only]
     if view.get(TYPE_KEY) is None or removed_at(view) is not None:
@@ -270,7 +274,7 @@ def refresh(call: Invocation) -> None:
 
 @query("fsck.may_end")
 def may_end(call: Invocation) -> bool:
-    """Whether an object was removed by a release that made no final versions."""
+    """Return whether an older release removed the object without writing its final version."""
     _require_superuser(call)
     obj = call.only
     view = call.views[obj]
@@ -278,12 +282,12 @@ def may_end(call: Invocation) -> bool:
         return False
     for _ in view.scan(FIRST_ROW):
         return False
-    return not last_of(view)[0]  # a nameless file ends with its last claim
+    return not last_of(view)[0]  # An unlinked file with lock claims becomes final with its last claim.
 
 
 @update("fsck.end", NO_ARGUMENT)
 def end(call: Invocation) -> None:
-    """Give such an object a final version."""
+    """Write the final version of an object that an older release removed.  Refuse with RETRY for any other object."""
     if not may_end(call):
         raise Refusal(nfsstat3.RETRY)
     make_final(call.views[call.only], call.now)

@@ -1,53 +1,53 @@
-"""The vocabulary of RFC 1813 that methods answer in, and the bounds of names, links and extended attributes.
+"""The file types and status codes of RFC 1813, and the limits on names, links, sizes and extended attributes.
 
-The bounds are part of the methods' version: replicas that disagreed on one would answer differently.
+The limits are part of the methods' version: replicas with different limits would give different answers.
 """
 
 from enum import IntEnum
 from typing import Final
 
 NAME_MAX: Final = 255
-"""Bytes of a name, as on every local file system."""
+"""Maximum length of a file name in bytes, as on local file systems."""
 
 PATH_MAX: Final = 4096
-"""Bytes of a symlink's target with its terminating NUL, as Linux counts."""
+"""Maximum length of a symlink's target in bytes.  As on Linux, it includes the terminating NUL."""
 
 LINK_MAX: Final = 65_000
-"""Links to one file, as on ext4."""
+"""Maximum number of hard links to one file, as on ext4."""
 
 SUBDIRECTORIES_MAX: Final = (1 << 31) - 3
-"""Keeps a directory's link count within a signed 32-bit word."""
+"""Maximum number of subdirectories, which keeps a directory's link count within a signed 32-bit integer."""
 
 COOKIE_MAX: Final = (1 << 63) - 1
-"""Cookies travel through the kernel as signed 64-bit offsets."""
+"""Upper limit of READDIR cookies, which pass through the kernel as signed 64-bit offsets."""
 
 FILE_BYTES_MAX: Final = (1 << 63) - 1
-"""Sizes travel through the kernel as signed 64-bit offsets."""
+"""Maximum file size.  Sizes pass through the kernel as signed 64-bit offsets."""
 
 TIME_MIN: Final = -(1 << 63)
 TIME_MAX: Final = (1 << 63) - 1
-"""Nanoseconds since the epoch, from 1677 to 2262: a signed 64-bit word."""
+"""Range of timestamps: signed 64-bit nanoseconds since the epoch, which covers the years 1677 to 2262."""
 
 XATTR_NAME_MAX: Final = 255
-"""Bytes of an extended attribute's name, as on Linux."""
+"""Maximum length of an extended attribute's name in bytes, as on Linux."""
 
 XATTR_BYTES_MAX: Final = 60 * 1024
-"""Bytes of one extended attribute's value: with its framing it must fit an argument (Limits.argument_bytes_max)."""
+"""Maximum size of one extended attribute's value.  With its framing it must fit into Limits.argument_bytes_max."""
 
 XATTRS_BYTES_MAX: Final = 64 * 1024
-"""Bytes of all names and values of one object: SETXATTR adds them up every time."""
+"""Maximum total size of one object's extended attributes, names included.  Every SETXATTR recomputes the total."""
 
 VERIFIER_BYTES: Final = 8
-"""createverf3 (RFC 1813, section 2.4)."""
+"""Length of an exclusive CREATE's verifier (createverf3, RFC 1813, section 2.4)."""
 
 HOLE_BYTES: Final = 256 * 1024
-"""The unit in which the holes of replicated contents are counted: a block."""
+"""The unit in which the holes of a sparse replicated file are counted: one block."""
 
 STORE_BYTES: Final = 16
-"""A contents store is named by a UUID."""
+"""Length of the UUID that identifies a contents store."""
 
 REPLICATED: Final = b"\xff" * STORE_BYTES
-"""In place of a store: the cluster's block servers have the contents."""
+"""The store id which means that a file's contents are on the cluster's block servers."""
 
 
 class ftype3(IntEnum):
@@ -63,7 +63,7 @@ class ftype3(IntEnum):
 
 
 class nfsstat3(IntEnum):
-    """Statuses (RFC 1813, section 2.6); those of extended attributes from RFC 8276."""
+    """Status codes (RFC 1813, section 2.6).  The codes for extended attributes are from RFC 8276."""
 
     NFS3_OK = 0
     NFS3ERR_PERM = 1
@@ -97,4 +97,7 @@ class nfsstat3(IntEnum):
     NFS4ERR_NOXATTR = 10095
     NFS4ERR_XATTR2BIG = 10096
     RETRY = 20000
-    """Ours, never seen by a program: what the caller had read is no longer so; the answer says what is."""
+    """Internal status that programs never see: what the caller read earlier is out of date.
+
+    The answer carries the current values.
+    """

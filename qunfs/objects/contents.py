@@ -1,4 +1,7 @@
-"""Methods on the root of a file's replicated contents (file-layer.md).  Replicas never see the blocks."""
+"""Replica methods that read and set the root hash of a file's replicated contents (file-layer.md).
+
+Replicas store only the root hash, and never see the blocks.
+"""
 
 from typing import Final
 
@@ -17,19 +20,19 @@ COMMIT: Final = "attr.commit"
 PUSH: Final = "attr.push"
 
 FRESH_NS: Final = 15 * 60 * 1_000_000_000
-"""How long after its blocks were stored a root is taken.  After that a mount stores them again."""
+"""Maximum time between storing blocks and committing their root hash.  After that, a mount stores the blocks again."""
 
 _ROOT_BYTES: Final = 33
 _DEPTH_MAX: Final = 6
-"""Enough for the largest file."""
+"""Maximum depth of a block tree, which is enough for the largest file."""
 _STACKED: Final = 0x80
-"""Beside the depth: the root names pieces that lie over a tree."""
+"""Flag in a root's depth byte: the root refers to a stack of partial writes that overlay a block tree."""
 _REGULAR: Final = int(ftype3.NF3REG)
 
 
 @query("attr.contents")
 def contents(call: Invocation) -> bytes:
-    """The root; empty if there is none."""
+    """Return the file's root hash, or empty bytes if it has none.  Refuse with ACCES if the caller may not read it."""
     node = call.node(call.only)
     root = _root_of(node)
     if root and not may_have_root(node.attributes, call.credentials):
@@ -43,10 +46,13 @@ def contents(call: Invocation) -> bytes:
     | fields(tuple, (Nothing, int), (Nothing, bytes), int, int, bytes, int),
 )
 def commit(call: Invocation) -> None:
-    """SETATTR with a new root: (changes, guard, old root, old size, root, when storing its blocks began).
+    """Set a file's root hash together with its size and other attributes.
 
-    RETRY unless the file still has the old root and size.  Without an old root, whatever it has is replaced.
-    If the new root has more holes than the old one, or fewer, that difference comes before it.
+    The argument is (changes, guard, old root, old size, new root, time at which storing the blocks began).  If the
+    number of holes changes, the difference is an extra field before the new root.
+
+    Refuse with RETRY unless the file still has the old root and size.  If the old root is None, replace the contents
+    unconditionally.
     """
     argument, guard, old_root, old_size = call.argument[:4]
     root, stored = call.argument[-2:]
@@ -65,9 +71,10 @@ def commit(call: Invocation) -> None:
 
 @update(PUSH, fields(int, bytes, int) | fields(int, int, bytes, int), grows=True)
 def push(call: Invocation) -> None:
-    """Replace local contents by the same bytes in blocks: (ctime, root, when storing began).  For the owner.
+    """Switch a file from local contents to the same bytes on block servers.  Only the owner may do this.
 
-    If the root has holes, their number comes before it.
+    The argument is (expected ctime, root, time at which storing the blocks began).  If the file has holes, their number
+    is an extra field before the root.
     """
     ctime = call.argument[0]
     root, stored = call.argument[-2:]
@@ -86,7 +93,10 @@ def push(call: Invocation) -> None:
 
 
 def _age_untrusted(operation: Operation, wall_ns: int) -> int:
-    """Of the blocks below a new root, by a replica's clock.  0 where the method will set no such root anyway."""
+    """Return the age in ns, by the replica's clock, of the blocks that a commit or push refers to.
+
+    Return 0 if the method would not set a new root anyway.  The argument has not been validated yet.
+    """
     try:
         argument = msgpack.unpackb(operation.argument)
     except (ValueError, TypeError):
@@ -101,7 +111,7 @@ REGISTRY.ages[COMMIT] = REGISTRY.ages[PUSH] = _age_untrusted
 
 
 def is_root(root: bytes, size: int) -> bool:
-    """Whether a file of this size can have this root."""
+    """Return whether ``root`` is a well-formed root hash for a file of this size.  An empty root always is."""
     return not root or (size > 0 and len(root) == _ROOT_BYTES and root[0] & ~_STACKED <= _DEPTH_MAX)
 
 
@@ -115,13 +125,19 @@ def _require_unchanged(node: Node, root: bytes, size: int) -> None:
 
 
 def _require_fresh(now: int, stored: int) -> None:
-    """A client that was cut off or suspended must not name blocks that have been collected meanwhile."""
+    """Refuse with RETRY if the blocks were stored too long ago.
+
+    A client that was disconnected or suspended must not commit blocks that have since been garbage-collected.
+    """
     if now - stored > FRESH_NS:
         raise Refusal(nfsstat3.RETRY)
 
 
 def _set_root(call: Invocation, node: Node, root: bytes, stored: int, holes: int) -> None:
-    """Files of earlier releases have holes that nobody has counted, so the difference may go below 0."""
+    """Store the root hash and the number of holes.
+
+    The number is clamped: earlier releases did not count holes, so applying a difference can make it negative.
+    """
     node.attributes.holes = min(max(holes, 0), blocks_in(node.attributes.size))
     if root:
         _require_fresh(call.now, stored)

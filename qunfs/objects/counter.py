@@ -23,7 +23,10 @@ REGISTRY.places[_VALUE_ROW] = (FIRST_COUNTER, FIRST_COUNTER + COUNTERS_MAX)
 
 @REGISTRY.update("counter.increment")
 def increment(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Add the argument, an integer (None: one), and answer the new value; past 64 bits it is refused."""
+    """Add the argument (1 if it is None) to the counter, and return the new value.
+
+    Fail if the result would be negative or exceed a signed 64-bit integer.
+    """
     view = _only(views, context, _STEP)
     step: int = 1 if context.argument is None else context.argument
     old = _value(view)
@@ -37,9 +40,9 @@ def increment(views: Mapping[int, ObjectView], context: Context) -> bytes | Meth
 
 @REGISTRY.query("counter.fetch")
 def fetch(views: Mapping[int, ObjectView], context: Context) -> bytes:
-    """The value; a counter never touched is zero."""
+    """Return the counter's value, which is zero until the first increment."""
     view = _only(views, context, NO_ARGUMENT)
-    if removed_at(view) is not None:  # a tombstone has no type that could be the wrong one
+    if removed_at(view) is not None:  # A tombstone has no type, so the usual type check does not reject it.
         raise ValueError("not a counter")
     return pack(_value(view))
 
@@ -50,7 +53,7 @@ def _only(views: Mapping[int, ObjectView], context: Context, takes: Shapes) -> O
     view = views[context.objects[0]]
     if len(views) != 1:
         raise ValueError("more than one object")
-    # anybody may count, but not there
+    # Any client may use counters, so keep these methods off file system objects.
     if view.get(ATTRIBUTES_ROW) is not None or view.get(GENERATION_ROW) is not None:
         raise ValueError("not a counter")
     return view

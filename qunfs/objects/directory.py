@@ -1,4 +1,4 @@
-"""Directories: entries, and the queries LOOKUP and READDIR."""
+"""Directory entries, and the replica methods for LOOKUP and READDIR."""
 
 from collections.abc import Iterator
 from typing import Any, Final
@@ -29,7 +29,7 @@ from qunfs.protocol.model.operation import ObjectView
 
 _PAGE_ENTRIES_MAX: Final = 2048
 _PAGE_BYTES_MAX: Final = 256 * 1024
-"""A page stays well below Limits.answer_bytes_max whatever the caller asks for."""
+"""Size limit of a READDIR page, which keeps the answer well below Limits.answer_bytes_max for any request."""
 
 _DOT_COOKIE: Final = 1
 _DOT_DOT_COOKIE: Final = 2
@@ -41,7 +41,7 @@ _NUL: Final = 0
 
 
 class Directory:
-    """A directory that a method has opened."""
+    """Access to a directory's entries and header during one method call."""
 
     __slots__ = ("_view", "attributes", "header", "node")
 
@@ -55,12 +55,12 @@ class Directory:
         self._view: Final[ObjectView] = node.view
 
     def find(self, name: bytes) -> Entry | None:
-        """What a name is bound to."""
+        """Return the entry with this name, or None."""
         row = self._view.get(entry_key(name))
         return None if row is None else unpack_entry(row)
 
     def enter(self, name: bytes, obj: int, kind: int) -> None:
-        """Bind a new name, under a cookie that was never used."""
+        """Add an entry with a new name, and give it a READDIR cookie that was never used before."""
         header = self.header
         cookie = header.next_cookie
         if cookie >= COOKIE_MAX:
@@ -74,18 +74,18 @@ class Directory:
         self.write_header()
 
     def rebind(self, name: bytes, old: Entry, obj: int, kind: int) -> None:
-        """Bind a name to something else; its place in a listing stays."""
+        """Point an existing entry at another object.  The entry keeps its cookie, and so its position in listings."""
         self.count_subdirectory(int(kind == _DIRECTORY) - int(old.type == _DIRECTORY))
         self._view.put(entry_key(name), pack_entry(obj, kind, old.cookie))
 
     def rename(self, name: bytes, old: Entry, new_name: bytes) -> None:
-        """Bind a new name instead of another; the place in a listing stays, so that none shows both or neither."""
+        """Rename an entry.  It keeps its cookie, so a listing in progress shows exactly one of the two names."""
         self._view.delete(entry_key(name))
         self._view.put(entry_key(new_name), pack_entry(old.obj, old.type, old.cookie))
         self._view.put(cookie_key(old.cookie), new_name)
 
     def drop(self, name: bytes, old: Entry) -> None:
-        """Unbind a name."""
+        """Remove an entry."""
         if old.type == _DIRECTORY:
             self.count_subdirectory(-1)
         self._view.delete(entry_key(name))
@@ -94,33 +94,33 @@ class Directory:
         self.write_header()
 
     def count_subdirectory(self, change: int) -> None:
-        """A subdirectory's ``..`` is a link to its parent.  MLINK when there are too many."""
+        """Adjust the link count, which includes each subdirectory's ``..``.  Refuse with MLINK at the limit."""
         self.attributes.nlink += change
         if change > 0 and self.attributes.nlink > SUBDIRECTORIES_MAX + DIRECTORY_LINKS:
             raise Refusal(nfsstat3.NFS3ERR_MLINK)
 
     def move_to(self, parent: int) -> None:
-        """Give the directory another parent."""
+        """Record a new parent for this directory."""
         self.header.parent = parent
         self.write_header()
 
     def require_empty(self) -> None:
-        """Refuse with NOTEMPTY while there are entries."""
+        """Refuse with NOTEMPTY if the directory has entries."""
         if self.header.entries:
             raise Refusal(nfsstat3.NFS3ERR_NOTEMPTY)
 
     def write_header(self) -> None:
-        """Bring parent and counters into the state."""
+        """Write the header (parent and counters) to its row."""
         self._view.put(DIRECTORY_ROW, self.header.pack())
 
 
 def start_directory(node: Node, parent: int) -> None:
-    """Make a fresh object an empty directory."""
+    """Initialize a new object as an empty directory."""
     node.view.put(DIRECTORY_ROW, DirectoryHeader(parent).pack())
 
 
 def open_directory(call: Invocation, obj: int) -> Directory:
-    """A directory that exists and that the caller may search; STALE, NOTDIR or ACCES otherwise."""
+    """Open a directory that the caller may search.  Refuse with STALE, NOTDIR or ACCES otherwise."""
     if not is_directory(obj):
         raise Refusal(nfsstat3.NFS3ERR_NOTDIR)
     directory = Directory(call.node(obj))
@@ -129,7 +129,7 @@ def open_directory(call: Invocation, obj: int) -> Directory:
 
 
 def parse_name(name: bytes) -> bytes:
-    """A name that an entry can have or ask for: any bytes but ``/`` and NUL."""
+    """Validate and return a file name: 1 to NAME_MAX bytes, without ``/`` or NUL."""
     if len(name) > NAME_MAX:
         raise Refusal(nfsstat3.NFS3ERR_NAMETOOLONG)
     if not name or _SLASH in name or _NUL in name:
@@ -138,25 +138,28 @@ def parse_name(name: bytes) -> bytes:
 
 
 def is_dot(name: bytes) -> bool:
-    """Whether a name is ``.`` or ``..``, which directories have and no entry may take."""
+    """Return whether a name is ``.`` or ``..``, which are implicit and cannot be stored as entries."""
     return name in (b".", b"..")
 
 
 def _follow_lookup(answer: bytes) -> tuple[int, str, str] | None:
-    """The child whose attributes travel along with LOOKUP's answer, unless they are in it already (``.``)."""
+    """Return the GETATTR query (id, type, method) whose answer is sent along with a LOOKUP answer.
+
+    Return None if the lookup failed, or if its answer already has the child's attributes (as for ``.``).
+    """
     try:
         status, result, nodes = msgpack.unpackb(answer, use_list=False)
         child: Any = result[0]
         if type(child) is not int or status != _OK or child in [node[0] for node in nodes]:
             return None
         return child, type_of(child), "attr.getattr"
-    except Exception:  # a single replica's answer can be anything, and there is nothing to follow in it then
+    except Exception:  # A single replica's answer may be malformed.  Then there is no child to query.
         return None
 
 
 @query("dir.lookup", one_of(bytes), follow=_follow_lookup)
 def lookup(call: Invocation) -> tuple[int, int] | Refusal:
-    """LOOKUP: (id, type) of what a name is bound to."""
+    """Handle LOOKUP: return the (id, type) that a name refers to."""
     name, obj = parse_name(call.argument), call.only
     directory = open_directory(call, obj)
     if name == b".":
@@ -165,29 +168,30 @@ def lookup(call: Invocation) -> tuple[int, int] | Refusal:
         return directory.header.parent, _DIRECTORY
     entry = directory.find(name)
     if entry is None:
-        return Refusal(nfsstat3.NFS3ERR_NOENT)  # not raised: this is the usual answer before a CREATE
+        # Returned, because raising is slower and this is the usual answer before a CREATE.
+        return Refusal(nfsstat3.NFS3ERR_NOENT)
     return entry.obj, entry.type
 
 
 query("dir.find", one_of(bytes))(lookup)
-"""LOOKUP for those who want to know only what the name is bound to."""
+"""A variant of LOOKUP that does not fetch the child's attributes."""
 
 
 @query("dir.parent")
 def parent(call: Invocation) -> int:
-    """The parent's id, for the walk to the root before a directory moves.
+    """Return the id of a directory's parent.  Clients use it to check for cycles before they move a directory.
 
-    Nobody's permission is asked: whoever may move a directory need not be able to search all that lies above.
+    There is no permission check: a user who may move a directory need not be able to search all its ancestors.
     """
     return Directory(call.node(call.only)).header.parent
 
 
 @query("dir.readdir", fields(int, int, int, int))
 def readdir(call: Invocation) -> tuple[list[tuple[bytes, int, int, int]], bool]:
-    """READDIR of (cookie, entries at most, bytes at most, bytes an entry has besides its name).
+    """Handle READDIR.  The argument is (cookie, maximum entries, maximum bytes, overhead per entry in bytes).
 
-    Gives entries (name, id, type, cookie) behind the cookie, and whether they are the last; TOOSMALL if none fits.
-    An id gives access to its object, so a caller who may not search the directory gets stand-in ids.
+    Return the entries (name, id, type, cookie) after the cookie, and whether the end was reached.  Refuse with TOOSMALL
+    if no entry fits.  An id gives access to its object, so a caller without search permission gets fake ids.
     """
     cookie, entries_max, bytes_max, overhead = call.argument
     if overhead < 0:
@@ -199,7 +203,7 @@ def readdir(call: Invocation) -> tuple[list[tuple[bytes, int, int, int]], bool]:
     entries_max, room = min(entries_max, _PAGE_ENTRIES_MAX), min(bytes_max, _PAGE_BYTES_MAX)
     page: list[tuple[bytes, int, int, int]] = []
     for entry in _entries_behind(obj, directory, cookie):
-        room -= overhead + (len(entry[0]) + 3 & ~3)  # XDR pads a name to a multiple of four bytes
+        room -= overhead + (len(entry[0]) + 3 & ~3)  # XDR pads a name to a multiple of four bytes.
         if room < 0 and not page:
             raise Refusal(nfsstat3.NFS3ERR_TOOSMALL)
         if room < 0 or len(page) >= entries_max:

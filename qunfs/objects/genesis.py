@@ -16,7 +16,7 @@ from qunfs.protocol.model.operation import TYPE_KEY
 
 
 def genesis_rows(uid: int, gid: int, mode: int, time_ns: int) -> dict[int, dict[bytes, bytes]]:
-    """The rows of the initial version of the root directory and the topology object, types included."""
+    """Return the initial rows of the root directory and of the topology object, including their type rows."""
     times = (time_ns, time_ns, time_ns)
     root = Attributes(ftype3.NF3DIR, mode & 0o7777, DIRECTORY_LINKS, uid, gid, DIRECTORY_BYTES, (0, 0), *times, b"", 0)
     return {

@@ -1,8 +1,10 @@
-"""Object ids: what NFS calls a file handle and FUSE an inode number.
+"""Object ids, which serve as NFS file handles and FUSE inode numbers.
 
-An id is below 2^63 and says by itself whether it names a directory, so that nobody must ask.  ``id mod n`` picks the
-preferred quorum: a file's attribute object takes its directory's, and so do the first few directories in a directory,
-which files are likely to be moved between; the directories in the root, and the rest, spread over all.
+An id is below 2^63, and shows whether its object is a directory, so no query is needed to find that out.
+
+``id mod n`` selects the preferred quorum.  A file gets the quorum of its directory.  So do the first few subdirectories
+of a directory, since files are likely to be moved between them.  Other directories, and all those directly in the root,
+are spread over all quorums.
 """
 
 import struct
@@ -16,14 +18,14 @@ ROOT: Final = 1
 """The root directory."""
 
 TOPOLOGY: Final = 2
-"""The object that every move of a directory to another parent goes through."""
+"""The object that serializes all moves of directories to a new parent."""
 
 RESERVED_MAX: Final = 1023
-"""Ids up to here are never made at random."""
+"""Highest reserved id.  Randomly generated ids are always above it."""
 
 FIRST_COUNTER: Final = 1 << 32
 COUNTERS_MAX: Final = 1 << 20
-"""The counters of benchmarks.  Ids that follow each other spread over all preferred quorums."""
+"""The id range of the benchmarks' counters.  Consecutive ids are spread over all preferred quorums."""
 
 _DIRECTORY_BIT: Final = 1 << 62
 _FILE_BIT: Final = 1 << 61
@@ -37,38 +39,39 @@ TOPOLOGY_TYPE: Final = "topo"
 
 
 def is_directory(obj: int) -> bool:
-    """Whether an id names a directory object."""
+    """Return whether an id belongs to a directory."""
     return obj == ROOT or bool(obj & _DIRECTORY_BIT)
 
 
 def is_file(obj: int) -> bool:
-    """Whether an id can name an attribute object (a file of any type but directory)."""
+    """Return whether an id is in the range for files, which covers every file type except directories."""
     return RESERVED_MAX < obj < _DIRECTORY_BIT
 
 
 def is_valid(obj: int) -> bool:
-    """Whether an id can name an object of the namespace."""
+    """Return whether an id is in the range for files or directories."""
     return obj == ROOT or RESERVED_MAX < obj < _DIRECTORY_BIT << 1
 
 
 def part_of_files(obj: float) -> float:
-    """The fraction of all files with an id up to this one.  Ids are random; those of directories come last.
+    """Estimate the fraction of all files whose id is at most ``obj``, for progress reports.
 
-    Private ids come before the others, and each kind counts as if it were alone.
+    File ids are uniformly random, and directory ids come after them.  Private ids come before the other file ids, and
+    the estimate runs from 0 to 1 over each of the two ranges separately.
     """
     low = _FILE_BIT if obj >= _FILE_BIT else 1 << HASH_BITS
     return min(1.0, max(0.0, (obj - low) / low))
 
 
 def type_of(obj: int) -> str:
-    """The object type that an id of the namespace implies."""
+    """Return the object type that the id of a file, a directory or the topology object implies."""
     if obj == TOPOLOGY:
         return TOPOLOGY_TYPE
     return DIRECTORY_TYPE if is_directory(obj) else ATTRIBUTES_TYPE
 
 
 def disguised(where: int, cookie: int, directory: bool) -> int:
-    """A stand-in id for a directory entry.  It differs between entries, names no object and hides the real id."""
+    """Return a fake id that hides a directory entry's real id.  It differs between entries and names no object."""
     digest = blake2b(_ID.pack(cookie), digest_size=8, key=_ID.pack(where), person=b"disguised").digest()
     low = _DIRECTORY_BIT if directory else _FILE_BIT
     word: int = _ID.unpack(digest)[0]
@@ -76,7 +79,7 @@ def disguised(where: int, cookie: int, directory: bool) -> int:
 
 
 def new_id(residue: int, n: int, directory: bool, randbits: Callable[[int], int]) -> int:
-    """A random id with ``id % n == residue``, which any client may use."""
+    """Return a random id with ``id % n == residue``.  Unlike a private id, any client may create it."""
     low = _DIRECTORY_BIT if directory else _FILE_BIT
     obj = low + randbits(RANDOM_BITS)
     obj += (residue - obj) % n
@@ -84,7 +87,7 @@ def new_id(residue: int, n: int, directory: bool, randbits: Callable[[int], int]
 
 
 def new_private_id(client: int, residue: int, n: int, directory: bool, number: int) -> tuple[int, bytes]:
-    """Return an id that only this client can make, and its nonce, from a random number of 63 bits."""
+    """Return an id that only this client can create, and the nonce that proves it.  ``number`` is 63 random bits."""
     low = PRIVATE_RANGES[directory] << HASH_BITS
     while (obj := low + hash_of(nonce := nonce_of(client, number))) % n != residue:
         number += 1

@@ -1,8 +1,8 @@
-"""What every method of the namespace has in common: its argument's shape, opening objects, refusing, and answers.
+"""The framework for file system methods: argument checks, access to objects, refusals and the answer format.
 
-An answer is ``(status, result, nodes)``: an nfsstat3, what the method has to say, and for each object that it looked at
-``(id, (size, mtime, ctime) before or None, attribute row after)``, from which post-op attributes and wcc_data are made.
-A refusal has the same form, with the attributes as they are.
+An answer is ``(status, result, nodes)``: an nfsstat3, the method's result, and one tuple ``(id, (size, mtime, ctime)
+before or None, attribute row after)`` for each object that the method opened.  Clients build post-op attributes and
+wcc_data from the nodes.  A refusal has the same form, with unchanged attributes.
 """
 
 from collections.abc import Callable, Mapping
@@ -31,18 +31,18 @@ _ATTRIBUTES_TYPE: Final = ATTRIBUTES_TYPE.encode()
 
 
 class Refusal(Exception):
-    """The method refuses; what the caller may learn beyond the status is in ``result``."""
+    """Raised to end a method with an NFS status and no changes.  ``result`` has optional details for the caller."""
 
     def __init__(self, status: nfsstat3, result: object = None) -> None:
         self.status, self.result = status, result
 
 
 Before = tuple[int, int, int]
-"""Size, mtime and ctime as the method found them."""
+"""An object's size, mtime and ctime before the method ran."""
 
 
 class Node:
-    """An object that a method has opened; changed attributes are written when the method is done."""
+    """A file or directory that a method has opened.  Changed attributes are written back when the method returns."""
 
     __slots__ = ("attributes", "before", "obj", "removed", "row", "view")
 
@@ -57,22 +57,22 @@ class Node:
         self.removed = False
 
     def touch(self, now: int) -> None:
-        """Move ctime on, strictly."""
+        """Set ctime to ``now``, but advance it by at least one nanosecond."""
         ctime = self.attributes.ctime + 1
         self.attributes.ctime = ctime if ctime > now else now
 
     def modify(self, now: int) -> None:
-        """Move ctime on, strictly, and mtime with it: the contents were modified."""
+        """Record a change of the contents: advance ctime, and set mtime to the same value."""
         self.touch(now)
         self.attributes.mtime = self.attributes.ctime
 
     def remove(self) -> None:
-        """Make the object absent for good; what the protocol keeps with it stays until it is buried."""
+        """Mark the object as permanently removed.  The protocol's own rows stay until a tombstone replaces it."""
         self.removed = True
         self.attributes.nlink = 0
 
     def unlink(self, now: int) -> None:
-        """Take one link away, and the object with the last one."""
+        """Decrement the link count, and remove the object if this was its last link."""
         self.touch(now)
         if self.attributes.nlink > 1:
             self.attributes.nlink -= 1
@@ -80,7 +80,7 @@ class Node:
             self.remove()
 
     def write(self, now: int = 0) -> bytes:
-        """Bring the state up to date and return the attribute row (nlink 0 when the object went away)."""
+        """Write the changes to the object's rows, and return its attribute row (with nlink 0 if it was removed)."""
         row = self.attributes.pack()
         if self.removed:
             for key, _ in list(self.view.scan(FIRST_ROW)):
@@ -99,7 +99,7 @@ class Node:
 
 
 class Invocation:
-    """One call of a method.  Raises TypeError for an argument of none of the shapes that the method takes."""
+    """One call of a method.  Raises TypeError if the argument has none of the shapes in ``takes``."""
 
     __slots__ = ("_nodes", "argument", "credentials", "lease", "now", "protocol", "views")
 
@@ -117,12 +117,12 @@ class Invocation:
 
     @property
     def only(self) -> int:
-        """The object of a method that takes one."""
+        """The id of the operation's object, for methods that take exactly one."""
         (obj,) = self.views
         return obj
 
     def expect(self, first: int, second: int, *more: int) -> None:
-        """Fail unless the operation names exactly these objects (some may be the same)."""
+        """Raise ValueError unless the operation is on exactly these objects.  The ids may repeat."""
         views = self.views
         if more:
             sound = views.keys() == {first, second, *more}
@@ -132,7 +132,7 @@ class Invocation:
             raise ValueError("operation on other objects than its argument says")
 
     def node(self, obj: int) -> Node:
-        """An object that must exist; STALE otherwise."""
+        """Open an existing object.  Refuse with STALE if it does not exist."""
         node = self._nodes.get(obj)
         if node is None:
             view = self.views[obj]
@@ -143,9 +143,10 @@ class Invocation:
         return node
 
     def fresh(self, obj: int, attributes: Attributes) -> Node:
-        """An object that must never have been there; RETRY (with another id) otherwise.
+        """Create an object.  If its id was ever used before, refuse with RETRY, so that the caller picks another.
 
-        What is gone keeps its type: somebody may have it open, and its contents may lie in a folder still.
+        A removed object keeps its type row, so its id is never reused: a program may still have the file open, and its
+        bytes may still be in a contents folder.
         """
         if not (is_directory(obj) and is_valid(obj) if attributes.is_directory else is_file(obj)):
             raise ValueError("an id of another kind than the object")
@@ -154,7 +155,7 @@ class Invocation:
             raise Refusal(nfsstat3.RETRY)
         for _ in view.scan(FIRST_ROW):
             raise Refusal(nfsstat3.RETRY)
-        # whatever the operation says: a wrong one would last
+        # Ignore the type that the operation declares, because a wrong type would be permanent.
         view.put(TYPE_KEY, _DIRECTORY_TYPE if attributes.is_directory else _ATTRIBUTES_TYPE)
         if self.lease:
             view.put(MARK_KEY, self.lease)
@@ -162,12 +163,12 @@ class Invocation:
         return node
 
     def changed(self, result: object) -> bytes:
-        """Write what changed; the answer of an update that takes effect."""
+        """Write all opened nodes, and return the answer of a successful update."""
         shown = [(node.obj, node.before, node.write(self.now)) for node in self._opened()]
         return pack((_OK, result, shown))
 
     def unchanged(self, status: int, result: object) -> bytes:
-        """The answer of a query or a refusal."""
+        """Return the answer of a query or a refusal, without writing anything."""
         shown: list[tuple[int, Before | None, bytes]] = []
         for node in self._opened():
             if node.row is not None:
@@ -175,7 +176,7 @@ class Invocation:
         return pack((status, result, shown))
 
     def _opened(self) -> list[Node]:
-        """The nodes in the order of their ids."""
+        """Return the opened nodes, sorted by id."""
         nodes = self._nodes
         if len(nodes) > 1:
             return [nodes[obj] for obj in sorted(nodes)]
@@ -188,9 +189,9 @@ Body = Callable[[Invocation], object]
 def query(
     name: str, takes: Shapes = NO_ARGUMENT, *, follow: Callable[[bytes], tuple[int, str, str] | None] | None = None
 ) -> Callable[[Body], Body]:
-    """Register a query of the namespace, of an argument of these shapes.
+    """Return a decorator that registers a file system query.  ``takes`` has the accepted argument shapes.
 
-    The body returns its result; it raises a refusal, or returns it, which is cheaper.
+    The decorated function returns its result.  To refuse, it raises a :class:`Refusal` or returns one, which is faster.
     """
 
     def decorate(body: Body) -> Body:
@@ -211,9 +212,10 @@ def query(
 
 
 def update(name: str, takes: Shapes, *, grows: bool = False, any_id: bool = False) -> Callable[[Body], Body]:
-    """Register an update of the namespace, as :func:`query` does; the body changes nodes and returns its result.
+    """Return a decorator that registers a file system update, which changes nodes and returns its result.
 
-    ``grows``: it is refused when disks are full.  ``any_id``: see :class:`qunfs.protocol.model.operation.Method`.
+    ``takes`` is as for :func:`query`.  With ``grows``, the update is refused when disks are full.  For ``any_id``, see
+    :class:`qunfs.protocol.model.operation.Method`.
     """
 
     def decorate(body: Body) -> Body:

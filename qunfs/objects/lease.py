@@ -1,7 +1,7 @@
-"""Lease objects, and delegating an existing object to a lease (docs/internals/delegations.md).
+"""Replica methods for lease objects, and for delegating an object to a lease (docs/internals/delegations.md).
 
-A method of a lease object answers its row as it leaves it.  Replicas admit an update only with a
-lease of its own client, so ``context.lease`` says who calls.
+Each method of a lease object answers with the lease's row after the call.  Replicas accept an update only if the lease
+in it belongs to the sending client, so ``context.lease`` identifies the caller.
 """
 
 from collections.abc import Mapping
@@ -39,10 +39,13 @@ from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocols import HEARTBEATS
 
 TAKEN_BYTES_MAX: Final = 32 * 1024
-"""Rows of an object that can be taken, some 500 names: they all travel in the answer, which replicas store."""
+"""Maximum total size of the rows of an object that is to be delegated, which is about 500 directory entries.
+
+All rows are sent in the answer, and replicas store answers.
+"""
 
 _STATE_KEY: Final = b"\x00s"
-"""Among the protocol's keys, which no method of another type touches."""
+"""Key of the lease's row.  It is in the protocol's key range, which methods of other object types do not touch."""
 _NEVER_OPENED: Final = pack((0, LeaseState.RETURNED))
 _HIDDEN_ROWS: Final = xattr_key(b"trusted.")
 _SERIAL: Final = one_of(int)
@@ -51,13 +54,16 @@ _SERIAL_AND_STEPS: Final = fields(int, int)
 
 @REGISTRY.query(CHECK)
 def check(views: Mapping[int, ObjectView], context: Context) -> bytes:
-    """Only answer."""
+    """Return the lease's current row."""
     return _row(_only(views, context, NO_ARGUMENT)).pack()
 
 
 @REGISTRY.update(OPEN, grows=True)
 def open_(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Open the caller's lease, if it is the next one.  The caller has seen to it that the last one is over."""
+    """Open the caller's lease if it has the next serial number.
+
+    The caller must have made sure that its previous lease is over.
+    """
     view, serial = _own(views, context), serial_of(context.lease)
     row = _row(view)
     if serial != next_serial(row.serial, writes_back(context.lease)):
@@ -67,7 +73,7 @@ def open_(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFa
 
 @REGISTRY.update(RECALL)
 def recall(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Recall the lease with this serial number, if it is open.  Anybody may."""
+    """Recall the lease with the given serial number, if it is open.  Any client may do this."""
     view = _only(views, context, _SERIAL)
     row = _row(view)
     if row.serial != context.argument or row.state != LeaseState.OPEN:
@@ -77,7 +83,10 @@ def recall(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodF
 
 @REGISTRY.update(STEP)
 def step(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Move an open lease that writes back to its next stage, if it has this serial number and count of steps."""
+    """Advance an open write-back lease to its next stage, if its serial number and step count match the argument.
+
+    Any client may advance it from the queuing stage.  Only the holder may advance it from the other stages.
+    """
     view = _only(views, context, _SERIAL_AND_STEPS)
     row, serial, steps = _row(view), context.argument[0], context.argument[1]
     is_allowed = row.stage is Stage.QUEUING or object_of(context.lease) == context.objects[0]
@@ -88,7 +97,7 @@ def step(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFai
 
 @REGISTRY.update(HEARTBEAT, version=HEARTBEATS)
 def heartbeat(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Show that the caller is still sending the updates that it has queued under its lease."""
+    """Increment the heartbeat counter, to show that the holder is still sending the updates that it has queued."""
     view = _own(views, context)
     row = _row(view)
     if row.is_over(context.lease):
@@ -98,7 +107,10 @@ def heartbeat(views: Mapping[int, ObjectView], context: Context) -> bytes | Meth
 
 @REGISTRY.update(OVERTAKE, version=HEARTBEATS)
 def overtake(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Record that the caller has stopped waiting for the recalled lease with this serial number.  Anybody may."""
+    """Record that the caller has stopped waiting for the recalled lease with this serial number.
+
+    Any client may do this.
+    """
     view = _only(views, context, _SERIAL)
     row = _row(view)
     if row.serial != context.argument or row.state != LeaseState.RECALLED or row.is_overtaken:
@@ -108,7 +120,7 @@ def overtake(views: Mapping[int, ObjectView], context: Context) -> bytes | Metho
 
 @REGISTRY.update(RETURN)
 def return_(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Give the caller's lease back."""
+    """Mark the caller's lease as returned."""
     view = _own(views, context)
     row = _row(view)
     if serial_of(context.lease) != row.serial:
@@ -118,9 +130,11 @@ def return_(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
 
 @update(TAKE, one_of(Nothing, bytes), grows=True)
 def take(call: Invocation) -> None:
-    """Delegate an object to the caller's lease.  The caller learns all its rows, and so must be allowed to see them.
+    """Delegate an object to the caller's lease.  The caller receives all its rows, so it needs permission to see them.
 
-    Queued updates may depend on an undisturbed mark.  So it stays unless the argument names its lease as returned.
+    A delegated object stores its lease in a row, the *mark*.  Another holder's queued updates may depend on its mark if
+    no other client has changed the object since.  Such a mark is replaced only if the argument names its lease as
+    returned.
     """
     if not call.lease:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)

@@ -1,8 +1,8 @@
-"""Methods that load the tree of a dump into a new cluster; only the superuser may call them.
+"""Replica methods that load a dump into a new cluster.  Only the superuser may call them.
 
-The root directory is hidden first and restored last, so nobody sees half a tree.  Objects keep their ids and times, so
-each id must be unused or left over from an interrupted load.  An object arrives in one or more pieces.  The last has
-its attributes; until then the object is absent.
+The root directory is hidden first and restored last, so no client sees a partial tree.  Objects keep their ids and
+times, so each id must be unused or left over from an interrupted load.  An object arrives in one or more pieces.  The
+last piece has its attributes, and until then the object counts as absent.
 """
 
 from typing import Any, Final
@@ -52,14 +52,14 @@ from qunfs.objects.xattr import parse_xattr_name
 from qunfs.protocol.model.operation import TYPE_KEY, ObjectView
 
 DUMP_BYTES: Final = 16
-"""A dump is named by a UUID."""
+"""Length of the UUID that identifies a dump."""
 
 CTIME_MAX: Final = TIME_MAX - (1 << 60)
-"""Every change advances a ctime; this bound leaves 36 years before it overflows."""
+"""Latest ctime that a dump may contain.  Every change advances ctime, and this leaves 36 years before overflow."""
 
 _PIECE: Final = fields(int, (Nothing, tuple), bytes, tuple, int, int, tuple)
 _ATTRIBUTES: Final = fields(*[int] * 11, bytes, int) | fields(*[int] * 11, bytes, int, int)
-"""The longer one ends with the number of holes."""
+"""The accepted shapes of a piece's attributes.  The longer one ends with the number of holes."""
 _ENTRY: Final = fields(bytes, int, int, int)
 _XATTR: Final = fields(bytes, bytes)
 _TYPES: Final = frozenset([int(kind) for kind in ftype3])
@@ -73,9 +73,9 @@ _AFTER_XATTR_ROWS: Final = bytes((XATTR_ROWS[0] + 1,))
 
 @update("load.begin", one_of(bytes))
 def begin(call: Invocation) -> None:
-    """Hide the root directory, which must be empty, while the named dump is loaded.
+    """Hide the root directory, which must be empty, while the dump with the given UUID is loaded.
 
-    Does nothing if it is already hidden for this dump; EXIST if it is hidden for another.
+    Do nothing if it is already hidden for this dump.  Refuse with EXIST if it is hidden for another.
     """
     dump: bytes = call.argument
     _require_superuser(call)
@@ -97,11 +97,13 @@ def begin(call: Invocation) -> None:
 
 @update("load.put", fields(tuple), grows=True, any_id=True)
 def put(call: Invocation) -> None:
-    """Of (pieces): put pieces of objects there, one of each object.
+    """Store pieces of dumped objects, one piece for each object of the operation.  The argument is (pieces,).
 
-    A piece is (id, attributes or None, target of a symlink or root of replicated contents, extended attributes, and of
-    a directory parent, next cookie and entries).  Refused with the id: INVAL for what no object can have, EXIST when
-    there is something else, STALE when there has been and is no more.
+    A piece is (id, attributes or None, symlink target or root hash, extended attributes, parent, next cookie, entries).
+    The last three are for directories.
+
+    A refusal carries the id of the offending object: INVAL for invalid values, EXIST if something different is already
+    stored, and STALE if the object has been removed.
     """
     _require_superuser(call)
     pieces: tuple[Any, ...] = call.argument[0]
@@ -127,7 +129,7 @@ def _put(view: ObjectView, piece: Any) -> None:
     obj, last, target, xattrs, parent, next_cookie, entries = piece
     attributes = None if last is None else parse_attributes(obj, last, target)
     there = view.get(ATTRIBUTES_ROW)
-    if there is not None:  # an earlier load has come to its last piece
+    if there is not None:  # An earlier load has already stored the object's last piece.
         if attributes is not None and attributes.pack() != there:
             raise Refusal(nfsstat3.NFS3ERR_EXIST)
         return
@@ -135,7 +137,7 @@ def _put(view: ObjectView, piece: Any) -> None:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     if view.get(TYPE_KEY) is None:
         view.put(TYPE_KEY, (DIRECTORY_TYPE if is_directory(obj) else ATTRIBUTES_TYPE).encode())
-    elif not any(True for _ in view.scan(ATTRIBUTES_ROW)):  # what is gone keeps its type
+    elif not any(True for _ in view.scan(ATTRIBUTES_ROW)):  # A type row without other rows means a removed object.
         raise Refusal(nfsstat3.NFS3ERR_STALE)
     if is_directory(obj):
         _enter(view, parent, next_cookie, entries)
@@ -152,7 +154,7 @@ def _put(view: ObjectView, piece: Any) -> None:
 
 
 def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
-    """Attributes as an object with this id can have them; refused with INVAL otherwise."""
+    """Parse dumped attributes.  Refuse with INVAL unless they are valid for an object with this id."""
     if shape_of(argument) not in _ATTRIBUTES:
         raise TypeError("not attributes")
     kind, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, store, generation = argument[:13]
@@ -185,7 +187,7 @@ def _is_target(kind: int, target: bytes) -> bool:
 
 
 def _enter(view: ObjectView, parent: int, next_cookie: int, entries: Any) -> None:
-    """Bind names, each at its place in the listing."""
+    """Add dumped entries to a directory with their original cookies, and write its header."""
     if not (is_valid(parent) and is_directory(parent) and FIRST_COOKIE <= next_cookie <= COOKIE_MAX):
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     row = view.get(DIRECTORY_ROW)

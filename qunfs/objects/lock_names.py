@@ -1,7 +1,8 @@
-"""Whose a claim is, and the objects that locks need beside files (docs/internals/locks.md).
+"""The format of lock claim names, and the ids of the two per-client objects that locks use (docs/internals/locks.md).
 
-All of those have the id of some client's bell, to which nobody can give another type.  Ledgers take numbers that no
-client has, so they come behind the bells.
+Each client has a recall mailbox (*bell*) and a revocation list (*ledger*).  Both have the id of a lease object, so no
+client can create them with another type.  A revocation list has the mailbox id of a client number that is never
+assigned, so its id sorts after all real mailboxes.
 """
 
 from typing import Final
@@ -10,25 +11,28 @@ from qunfs.protocol.model.lease import BELL_TAG, new_lease, object_of
 
 CLIENT_BYTES: Final = 4
 NAME_BYTES: Final = 24
-"""Of a claim's name, which begins with the number of its client."""
+"""Length of a claim's name.  The name begins with the number of the claim's client."""
 CLIENTS_END: Final = 1 << 30
 
 
 def badge_of(client: int) -> bytes:
-    """A lease that is never opened.  Replicas take it from this client alone, so it tells a method who calls."""
+    """Return the lease that identifies a client to the lock methods.
+
+    It is never opened, but replicas accept it only from this client.
+    """
     return new_lease(client, BELL_TAG, 0)
 
 
 def bell_of(client: int) -> int:
-    """The id of a client's bell, which is that of a lease object."""
+    """Return the id of a client's recall mailbox, which is a lease object."""
     return object_of(badge_of(client))
 
 
 def ledger_of(client: int) -> int:
-    """The id of the object that has a client's revoked claims."""
+    """Return the id of the object that lists a client's revoked claims."""
     return bell_of(CLIENTS_END | client)
 
 
 def client_of(name: bytes) -> int:
-    """Whose claim it is."""
+    """Return the number of the client that owns the claim with this name."""
     return int.from_bytes(name[:CLIENT_BYTES], "big")

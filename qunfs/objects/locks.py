@@ -1,9 +1,14 @@
-"""Claims on files, and the bells of their holders (docs/internals/locks.md).
+"""Replica methods for file locks: claims, and the recall mailboxes of their holders (docs/internals/locks.md).
 
-A *span* is (kinds, start, end, exclusive, pid, host).  A claim's row is (asked, answered, is exact, label, held,
-wanted, queued, access): three lists of spans, and the file's owner, group and mode when the claim was made.  Its name
-begins with the number of its client.  An answer is (status, the file's access, the time in a nameless file,
-[(name, row)]).  No two claims ever hold spans that exclude each other.
+A *claim* has the byte ranges of one file that one mount or NFS server may lock.  No two claims ever hold conflicting
+ranges.  A *recall* asks the holder to publish which ranges it really has locked, and is announced in the recall mailbox
+(*bell*) of the holder's client.
+
+A *span* is one range: (kinds, start, end, exclusive, pid, host).  A claim's row is (recalls received, recalls answered,
+is exact, label, held, wanted, queued, access).  Held, wanted and queued are lists of spans.  *Access* is the file's
+owner, group and mode, here as they were when the claim was made.  A claim's name begins with the number of its client.
+
+An answer is (status, the file's access, time of the last change if the file is unlinked, [(name, row)]).
 """
 
 from collections.abc import Mapping
@@ -31,24 +36,24 @@ ASK: Final = "lock.ask"
 REVOKE: Final = "lock.revoke"
 HEAR: Final = "lock.hear"
 UNDER: Final = "lock.under."
-"""Before the name of a method: the same with the name of a claim before its arguments, if that claim stands."""
+"""Prefix of a method's fenced variant, which takes a claim's name first and fails if that claim no longer exists."""
 SETATTR: Final = "attr.setattr"
 FENCED: Final = (COMMIT, SETATTR)
 NO_CLAIM: Final = b"\xc1fenced"
-"""The answer of such a method otherwise.  It is invalid msgpack, so no other says it."""
+"""Answer of a fenced method whose claim no longer exists.  It is invalid msgpack, so it matches no other answer."""
 
 END: Final = 1 << 63
 ALL_KINDS: Final = 3
 CLAIMS_MAX: Final = 64
 CLIENT_CLAIMS_MAX: Final = 16
-"""On one file."""
+"""Maximum number of claims on one file: in total, and for each client."""
 HELD_MAX: Final = 128
 WANTED_MAX: Final = 8
-"""Spans of one claim; as many may be queued as wanted."""
+"""Maximum number of held and of wanted spans in one claim.  WANTED_MAX also limits the queued spans."""
 LABEL_BYTES_MAX: Final = 128
 HOST_BYTES_MAX: Final = 40
 RINGS_MAX: Final = 64
-"""Files that a bell remembers."""
+"""Maximum number of files that a recall mailbox remembers."""
 
 _EVERYTHING: Final = (ALL_KINDS, 0, END, True, 0, b"")
 _SPAN: Final = fields(int, int, int, bool, int, bytes)
@@ -60,7 +65,7 @@ _NEVER_RUNG: Final = pack((0, 0, 0, ()))
 
 
 def excludes(one: tuple[Any, ...], other: tuple[Any, ...]) -> bool:
-    """Whether two holders cannot have these spans at once."""
+    """Return whether two spans conflict: they overlap, share a lock kind, and at least one is exclusive."""
     return bool(one[1] < other[2] and other[1] < one[2] and (one[3] or other[3]) and one[0] & other[0])
 
 
@@ -84,7 +89,10 @@ class _Claim:
 
 
 class _File:
-    """An object of the namespace with its claims.  Its access is empty, and it has none, if it is final or unused."""
+    """A file or directory and the lock claims on it.
+
+    If the object has a final version or its id is unused, ``access`` is empty and there are no claims.
+    """
 
     def __init__(self, views: Mapping[int, ObjectView], context: Context, takes: Shapes, objects: int) -> None:
         view = self._view = _first(views, context, takes, objects)
@@ -105,7 +113,7 @@ class _File:
         return len(self.claims) < CLAIMS_MAX and len(same) < CLIENT_CLAIMS_MAX
 
     def is_free(self, span: tuple[Any, ...], name: bytes) -> bool:
-        """Whether the claim of this name may hold a span."""
+        """Return whether a span conflicts with no span held by a claim other than ``name``."""
         for other, claim in self.claims.items():
             if other != name:
                 for held in claim.held:
@@ -114,7 +122,7 @@ class _File:
         return True
 
     def serve(self, last: bytes) -> None:
-        """Give the claims what they want and can have: in the order of their names, which begins behind ``last``."""
+        """Grant every wanted span that is free.  Claims are served round-robin by name, starting after ``last``."""
         names = sorted(self.claims)
         for name in [one for one in names if one > last] + [one for one in names if one <= last]:
             claim = self.claims[name]
@@ -128,7 +136,7 @@ class _File:
         self._view.delete(CLAIM_ROWS + name)
 
     def write(self, now: int) -> bytes:
-        """Store the claims, and end a nameless file that has none left; the answer."""
+        """Store the claims and return the answer.  An unlinked file with no claims left gets its final version."""
         for name, claim in self.claims.items():
             if self._view.get(CLAIM_ROWS + name) != claim.row():
                 self._view.put(CLAIM_ROWS + name, claim.row())
@@ -145,17 +153,19 @@ class _File:
 
 @REGISTRY.query(LOOK)
 def look(views: Mapping[int, ObjectView], context: Context) -> bytes:
-    """Only answer.  Anybody may, as anybody may see a file's attributes."""
+    """Return the claims on a file.  Any user may read them, as any user may read a file's attributes."""
     return _File(views, context, NO_ARGUMENT, 1).answer(nfsstat3.NFS3_OK)
 
 
 @REGISTRY.update(PUBLISH)
 def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Make or replace a claim of the caller's.
+    """Create or replace one of the caller's claims, then grant the wanted spans that are free.
 
-    Of (name, is new, is greedy, lingers, answered, is exact, label, held, wanted, queued).
-    RETRY if it is not new and has been revoked.  A greedy one that is the only one gets everything.
-    A claim that neither holds nor wants anything ends, unless it lingers and the file is nameless.
+    The argument is (name, is new, is greedy, lingers, answered, is exact, label, held, wanted, queued).
+
+    Refuse with RETRY if the claim is not new and has been revoked.  A greedy claim gets the whole file if it is the
+    only claim.  A claim that neither holds nor wants a span is deleted, unless ``lingers`` is set and the file is
+    unlinked.
     """
     file = _File(views, context, _PUBLISHING, 1)
     name, is_new, is_greedy, lingers, answered, is_exact, label, held, wanted, queued = context.argument
@@ -192,7 +202,10 @@ def _admission(file: _File, context: Context, name: bytes) -> nfsstat3:
 
 @REGISTRY.update(ASK)
 def ask(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """On a file and the bell of a claim's client: count a question to the claim of this name, and ring."""
+    """Recall the claim with the given name: increment its recall count, and notify its client's recall mailbox.
+
+    The operation's objects are the file and that mailbox.
+    """
     name, file = context.argument, _File(views, context, _NAME, 2)
     if not file.may_open(context):
         return file.refusal(nfsstat3.NFS3ERR_ACCES)
@@ -205,7 +218,11 @@ def ask(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFail
 
 @REGISTRY.update(REVOKE)
 def revoke(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """On those and its ledger, of (name, number): remove the claim unless it has answered that question, if not 0."""
+    """Remove a claim, and record it in its client's revocation list.  The argument is (name, recall number).
+
+    If the number is not 0 and the claim has answered that recall, refuse with RETRY.  The operation's objects are the
+    file, and the recall mailbox and revocation list of the claim's client.
+    """
     file = _File(views, context, _NAME_AND_NUMBER, 3)
     name, number = context.argument
     if not context.lease:
@@ -215,7 +232,7 @@ def revoke(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodF
     if name not in file.claims or (number and file.claims[name].answered >= number):
         return file.refusal(nfsstat3.RETRY)
     if not note_revocation(views[ledger_of(client_of(name))], name, file.claims[name].access, context):
-        return file.refusal(nfsstat3.NFS3ERR_ACCES)  # The file's owner and root still can.
+        return file.refusal(nfsstat3.NFS3ERR_ACCES)  # The file's owner and root can still revoke the claim.
     file.drop(name)
     file.serve(name)
     _ring(views[bell_of(client_of(name))], context.objects[0], 1)
@@ -224,7 +241,10 @@ def revoke(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodF
 
 @REGISTRY.query(HEAR)
 def hear(views: Mapping[int, ObjectView], context: Context) -> bytes:
-    """Of a bell and a count of its rings: (the present count, that of revocations, the files since, if that is all)."""
+    """Read the caller's recall mailbox.  The argument is the notification count that the caller last saw.
+
+    Return (current count, number of revocations, files notified since, whether that list is complete).
+    """
     if not context.lease or context.objects[0] != bell_of(holder_of(context.lease)):
         raise ValueError("not the caller's bell")
     count, forgotten, revoked, rings = msgpack.unpackb(_first(views, context, _NUMBER, 1).get(BELL_ROW) or _NEVER_RUNG)
@@ -233,6 +253,7 @@ def hear(views: Mapping[int, ObjectView], context: Context) -> bytes:
 
 
 def _ring(bell: ObjectView, obj: int, revocations: int) -> None:
+    """Add a notification about a file to a recall mailbox.  If the mailbox is full, forget the oldest."""
     count, forgotten, revoked, rings = msgpack.unpackb(bell.get(BELL_ROW) or _NEVER_RUNG)
     rings = [ring for ring in rings if ring[0] != obj] + [[obj, count + 1]]
     if len(rings) > RINGS_MAX:
@@ -241,7 +262,10 @@ def _ring(bell: ObjectView, obj: int, revocations: int) -> None:
 
 
 def _first(views: Mapping[int, ObjectView], context: Context, takes: Shapes, objects: int) -> ObjectView:
-    """Check a call, and give its first object.  That is the file: ids ascend, and those of bells are the highest."""
+    """Check the argument and the number of objects, and return the first object.
+
+    Objects are sorted by id, and mailboxes have higher ids than files.  So in a call on a file, the file comes first.
+    """
     if shape_of(context.argument) not in takes or len(context.objects) != objects:
         raise TypeError("not a call of this method")
     return views[context.objects[0]]
@@ -259,6 +283,8 @@ def _spans(spans: tuple[Any, ...], most: int) -> list[Any]:
 
 
 def _under(body: MethodBody) -> MethodBody:
+    """Wrap a method so that it fails with NO_CLAIM if the file lacks the claim named by the first argument."""
+
     def run(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
         argument = context.argument
         if type(argument) is not tuple or not argument or shape_of(argument[0]) not in _NAME:

@@ -1,7 +1,8 @@
-"""A resize reads and writes all rows of an object with these methods, the protocol's own rows included.
+"""Replica methods with which a resize copies the raw rows of objects, including the protocol's own rows.
 
-A *page* has the rows from one position to the next.  A position is a key and an offset in its value, because a value
-may be longer than an argument.  Only the keys of a resize may call these methods, except :func:`read_namespace`.
+A *page* has the rows between two positions.  A position is a key and an offset into its value, because a value may be
+too long for one argument.  Except for :func:`read_namespace`, these methods can be called only with the credentials of
+a resize.
 """
 
 from collections.abc import Mapping
@@ -27,16 +28,16 @@ READ: Final = "move.read"
 READ_NAMESPACE: Final = "move.namespace"
 PUT: Final = "move.put"
 PAGE_BYTES: Final = 48 * 1024
-"""A page of this size fits into an argument even with one more chunk."""
+"""Target size of a page.  A page that exceeds it by one chunk still fits into an argument."""
 _CHUNK_BYTES: Final = 8 * 1024
 _FRAMING_BYTES: Final = 16
 _REMOVED: Final = pack(([(FINAL_KEY, 0, LONG_AGO)], None))
 
 
 def read(views: Mapping[int, ObjectView], context: Context) -> bytes:
-    """Answer with the page that begins at a position, and with the next position or None.
+    """Return the page that starts at the given position, and the next position or None.
 
-    The page is a list of keys, offsets and chunks.  A buried object reads as one that was removed long ago.
+    The page is a list of (key, offset, chunk).  A tombstone reads as an object that was removed long ago.
     """
     start, skipped = context.argument
     view = views[context.objects[0]]
@@ -44,7 +45,10 @@ def read(views: Mapping[int, ObjectView], context: Context) -> bytes:
 
 
 def read_namespace(views: Mapping[int, ObjectView], context: Context) -> bytes:
-    """Answer like :func:`read`, with whole values and without the protocol's rows.  Other types read as empty."""
+    """Return a page like :func:`read`, but with whole values and without the protocol's rows.
+
+    An object whose type is not the file system type that its id implies reads as empty.
+    """
     obj = context.objects[0]
     if views[obj].get(FINAL_KEY) is not None:
         return _REMOVED
@@ -66,9 +70,9 @@ def _page(view: ObjectView, start: bytes, skipped: int, chunk_bytes: int) -> byt
 
 
 def put(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Make ranges of keys equal to some pages.  Each comes as an id, the first key, the key behind it and the chunks.
+    """Replace key ranges of objects by the given pages.  Each page is (id, first key, end key, chunks).
 
-    Running it twice does no harm.  It fails if one of the objects is final, since nothing may build on that.
+    The method is idempotent.  It fails if one of the objects has a final version, since no version may follow that.
     """
     for view in views.values():
         if view.get(FINAL_KEY) is not None:
@@ -80,7 +84,10 @@ def put(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFail
 
 
 def _put_page(view: ObjectView, start: bytes, stop: bytes | None, chunks: Any) -> None:
-    """Only rows that differ are written, so a large directory that is copied again takes no more room."""
+    """Make the rows from ``start`` up to ``stop`` equal to the chunks.
+
+    Only rows that differ are written, so copying a large directory again uses no extra space.
+    """
     there = dict(view.scan(start, stop))
     for key, offset, chunk in chunks:
         value = (view.get(key) or b"")[:offset] + chunk if offset else chunk

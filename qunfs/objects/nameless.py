@@ -1,6 +1,7 @@
-"""A *nameless* file has been removed while it had claims.  It becomes final with the last (docs/internals/locks.md).
+"""Support for *nameless* files: files that were unlinked while they had lock claims (docs/internals/locks.md).
 
-It has no attributes, so only the methods of locks can tell it from any other removed file.
+Such a file gets its final version when its last claim ends.  It has no attributes, so only the lock methods can
+distinguish it from any other removed file.
 """
 
 from qunfs.objects.state import ACCESS, AFTER_CLAIM_ROWS, CLAIM_ROWS, NAMELESS_ROW
@@ -9,7 +10,10 @@ from qunfs.protocol.model.removal import make_final
 
 
 def end_unless_claimed(view: ObjectView, now: int, access: bytes) -> None:
-    """Make a removed object final, or else keep its access and this time."""
+    """Give a removed object its final version, unless it still has lock claims.
+
+    If it has claims, store ``access`` (owner, group and mode) and the current time instead.
+    """
     for _ in view.scan(CLAIM_ROWS, AFTER_CLAIM_ROWS):
         view.put(NAMELESS_ROW, access + now.to_bytes(8, "big"))
         return
@@ -19,6 +23,9 @@ def end_unless_claimed(view: ObjectView, now: int, access: bytes) -> None:
 
 
 def last_of(view: ObjectView) -> tuple[bytes, int]:
-    """A nameless file's access, and when its claims last changed.  For other objects the access is empty."""
+    """Return an unlinked, still claimed file's access (owner, group and mode), and when its claims last changed.
+
+    For any other object the access is empty.
+    """
     row = view.get(NAMELESS_ROW) or b""
     return row[: ACCESS.size], int.from_bytes(row[ACCESS.size :], "big")

@@ -1,6 +1,7 @@
-"""Methods that give and take names: CREATE, MKDIR, SYMLINK, MKNOD, LINK, REMOVE and RMDIR.
+"""Replica methods that add and remove directory entries: CREATE, MKDIR, SYMLINK, MKNOD, LINK, REMOVE and RMDIR.
 
-Each is one atomic update of the directory, which is its home, and of the object that gets or loses the name.
+Each is one atomic update of the directory and of the object that gains or loses the name.  The directory is the
+update's session object, which holds the duplicate-request cache.
 """
 
 from typing import Any, Final
@@ -28,11 +29,14 @@ REGISTRY.naming_rows.add(ENTRY_ROWS)
 
 @update(CREATE, fields(int, bytes, int, tuple, (Nothing, bytes, int)), grows=True)
 def create(call: Invocation) -> int:
-    """CREATE of (directory, name, new id, changes, verifier or None): a regular file, unless the name exists.
+    """Handle CREATE of a regular file.  The argument is (directory, name, new id, changes, verifier or None).
 
-    The answer names the id, as those of the others do: a repeated operation may have been issued with another.
-    EXIST tells (id, type) of what is there, with which an unchecked or repeated exclusive CREATE goes on.
-    One that also stands for SETATTRs has no verifier, but the nanoseconds by which those have moved the ctime on.
+    Return the new id, as the other creating methods do, because a retried operation may first have run with a different
+    id.  If the name exists, refuse with EXIST and the (id, type) of its object, which an unchecked or retransmitted
+    exclusive CREATE then uses.
+
+    If write-back has merged later SETATTRs into the CREATE, the verifier is replaced by an integer: the nanoseconds by
+    which they advanced ctime.
     """
     where, name, obj, changes, verifier = call.argument
     node = _make(call, where, name, obj, _REGULAR, changes)
@@ -47,7 +51,7 @@ def create(call: Invocation) -> int:
 
 @update("dir.mkdir", fields(int, bytes, int, tuple), grows=True)
 def mkdir(call: Invocation) -> int:
-    """MKDIR of (directory, name, new id, changes)."""
+    """Handle MKDIR.  The argument is (directory, name, new id, changes)."""
     where, name, obj, changes = call.argument
     node = _make(call, where, name, obj, _DIRECTORY, changes)
     start_directory(node, where)
@@ -56,7 +60,7 @@ def mkdir(call: Invocation) -> int:
 
 @update("dir.symlink", fields(int, bytes, int, tuple, bytes), grows=True)
 def symlink(call: Invocation) -> int:
-    """SYMLINK of (directory, name, new id, changes, target)."""
+    """Handle SYMLINK.  The argument is (directory, name, new id, changes, target)."""
     where, name, obj, changes, target = call.argument
     if len(target) >= PATH_MAX:
         raise Refusal(nfsstat3.NFS3ERR_NAMETOOLONG)
@@ -70,7 +74,10 @@ def symlink(call: Invocation) -> int:
 
 @update("dir.mknod", fields(int, bytes, int, tuple, int, tuple), grows=True)
 def mknod(call: Invocation) -> int:
-    """MKNOD of (directory, name, new id, changes, type, (major, minor)); only the superuser makes devices."""
+    """Handle MKNOD.  The argument is (directory, name, new id, changes, type, (major, minor)).
+
+    Only the superuser may create devices.
+    """
     where, name, obj, changes, kind, rdev = call.argument
     if shape_of(rdev) not in PAIR:
         raise TypeError("not a device")
@@ -89,7 +96,7 @@ def mknod(call: Invocation) -> int:
 
 @update("dir.link", fields(int, int, bytes), grows=True)
 def link(call: Invocation) -> None:
-    """LINK of (file, directory, name)."""
+    """Handle LINK.  The argument is (file, directory, name)."""
     file, where, name = call.argument
     call.expect(file, where)
     directory = _open_for_new(call, where, name)
@@ -107,7 +114,10 @@ def link(call: Invocation) -> None:
 
 @update("dir.remove", _REMOVAL)
 def remove(call: Invocation) -> int:
-    """REMOVE of (directory, name, id); RETRY tells the id when the name is bound to another."""
+    """Handle REMOVE.  The argument is (directory, name, expected id).
+
+    If the name refers to another object, refuse with RETRY and that object's id.
+    """
     where, name, obj = call.argument
     call.expect(where, obj)
     directory, entry = _open_for_removal(call, where, name, obj)
@@ -123,7 +133,10 @@ def remove(call: Invocation) -> int:
 
 @update("dir.rmdir", _REMOVAL)
 def rmdir(call: Invocation) -> int:
-    """RMDIR of (directory, name, id); RETRY tells the id when the name is bound to another."""
+    """Handle RMDIR.  The argument is (directory, name, expected id).
+
+    If the name refers to another object, refuse with RETRY and that object's id.
+    """
     where, name, obj = call.argument
     call.expect(where, obj)
     directory, entry = _open_for_removal(call, where, name, obj)
@@ -138,12 +151,15 @@ def rmdir(call: Invocation) -> int:
 
 
 def require_new(directory: Directory, call: Invocation) -> None:
-    """Refuse unless the caller may put an entry into a directory."""
+    """Refuse with ACCES unless the caller may add an entry to the directory."""
     require(directory.attributes, call.credentials, WRITE | SEARCH)
 
 
 def _open_for_new(call: Invocation, where: int, name: bytes) -> Directory:
-    """The directory, when the name is free and may be given; EXIST tells (id, type)."""
+    """Open a directory in which the caller may create ``name``.
+
+    If the name exists, refuse with EXIST and the (id, type) of its object.
+    """
     parse_name(name)
     directory = open_directory(call, where)
     taken = Entry(where, _DIRECTORY, 0) if is_dot(name) else directory.find(name)
@@ -154,7 +170,7 @@ def _open_for_new(call: Invocation, where: int, name: bytes) -> Directory:
 
 
 def _make(call: Invocation, where: int, name: bytes, obj: int, kind: int, argument: Any) -> Node:
-    """A new object under a new name."""
+    """Create an object and its directory entry."""
     call.expect(where, obj)
     changes = parse_changes(argument)
     directory = _open_for_new(call, where, name)
@@ -165,7 +181,7 @@ def _make(call: Invocation, where: int, name: bytes, obj: int, kind: int, argume
 
 
 def _open_for_removal(call: Invocation, where: int, name: bytes, obj: int) -> tuple[Directory, Entry]:
-    """The directory and the entry that is to go, when it is the one that the caller means."""
+    """Return the directory and the entry to remove.  Refuse with RETRY if the entry does not refer to ``obj``."""
     parse_name(name)
     directory = open_directory(call, where)
     if is_dot(name):

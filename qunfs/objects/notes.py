@@ -1,7 +1,9 @@
-"""What the writers of a file tell each other (file-layer.md): that bytes were lost, and that one wants a pause.
+"""Two *notes* that writers leave in a file's attributes for other clients (file-layer.md).
 
-Both notes lie in the words of the device number, which no other method uses in a regular file.  So every answer with
-attributes brings them.  Programs see neither, and no time moves.
+The loss note records that written data was lost.  The pause note asks other writers to wait briefly.
+
+The notes are stored in the two words of the device number, which a regular file does not otherwise use, so every answer
+with attributes includes them.  Programs see neither note, and setting one changes no timestamp.
 """
 
 from typing import Final
@@ -15,11 +17,13 @@ NOTE: Final = "attr.note"
 
 PAUSE_MS_MAX: Final = 10_000
 AUTHOR_BITS: Final = 24
-"""The first word has the author of a loss's note above its status."""
+"""Width of the id of a loss note's author.  The first word has that id above the 8-bit status."""
 
 CUT_SHORT: Final = 0xFF
-"""In place of a status: a mount has ended without the file's last writes.  It keeps the file only from replacing
-another, so that logrotate goes on after a crash."""
+"""Loss status meaning that a mount died before it committed the file's last writes.
+
+It only stops the file from replacing another, so that logrotate still works after a crash.
+"""
 
 _REGULAR: Final = int(ftype3.NF3REG)
 _LOSSES: Final = (0, int(nfsstat3.NFS3ERR_IO), int(nfsstat3.NFS3ERR_NOSPC), int(nfsstat3.NFS3ERR_DQUOT), CUT_SHORT)
@@ -27,10 +31,12 @@ _LOSSES: Final = (0, int(nfsstat3.NFS3ERR_IO), int(nfsstat3.NFS3ERR_NOSPC), int(
 
 @update(NOTE, fields((Nothing, int), int, int))
 def note(call: Invocation) -> None:
-    """Set (the status for which bytes were lost, author, milliseconds of a pause); status None leaves a loss alone.
+    """Update a file's notes.  The argument is (loss status, author, pause in milliseconds).
 
-    An author, a number of its own choice, takes a loss back with status 0 if no other has noted one.  Author 0 takes
-    back any.  The longest pause stays, until its negative takes it back.
+    The status is the error that caused the loss, and None leaves the loss note unchanged.  The author is a number that
+    the writer chooses.  Status 0 clears the loss note if only this author has set it, or if the author is 0.
+
+    The longest requested pause is kept, until its negated value clears it.
     """
     loss, author, pause_ms = call.argument
     attributes = call.node(call.only).attributes
@@ -50,14 +56,14 @@ def note(call: Invocation) -> None:
 
 
 def refusal_for(loss: int, replaces: bool) -> nfsstat3:
-    """Of a new name for a file with this note."""
+    """Return the status with which to refuse a new name for a file that has this loss note, or NFS3_OK to allow it."""
     if loss == CUT_SHORT:
         return nfsstat3.NFS3ERR_IO if replaces else nfsstat3.NFS3_OK
     return nfsstat3(loss)
 
 
 def require_whole(node: Node, replaces: bool = False) -> None:
-    """Refuse with the reason of a file's loss: it gets no new name."""
+    """Refuse to give a new name to a file that has lost data, with the status that caused the loss."""
     loss = node.attributes.rdev[0] & 0xFF
     if loss and node.attributes.type == _REGULAR:
         status = refusal_for(loss, replaces)

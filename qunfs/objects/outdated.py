@@ -1,4 +1,7 @@
-"""How much an idle object holds that only an update can drop: old receipts, and old entries of its duplicate cache."""
+"""A query for the size of an object's expired receipts and duplicate-request cache entries.
+
+Only an update can delete those, so they stay in an idle object.
+"""
 
 from typing import Final
 
@@ -14,7 +17,7 @@ OUTDATED: Final = "fsck.outdated"
 
 @query(OUTDATED, one_of(int))
 def outdated(call: Invocation) -> int:
-    """Of the present time: so many bytes."""
+    """Return the bytes taken by the object's expired receipts and cached replies.  The argument is the current time."""
     if not is_superuser(call.credentials):
         raise Refusal(nfsstat3.NFS3ERR_PERM)
     view = call.views[call.only]

@@ -1,7 +1,7 @@
-"""Who may do what: the checks that every method shares.
+"""Permission checks that the file system methods share.
 
-They follow POSIX as Linux applies it; like every method they see nothing but state, argument and credentials.  User 0
-is the superuser.
+They follow POSIX as Linux implements it.  Like the methods, they depend only on state, argument and credentials.  User
+0 is the superuser.
 """
 
 from typing import Final
@@ -24,24 +24,24 @@ MODE_BITS: Final = 0o7777
 
 
 def is_superuser(cred: Credentials) -> bool:
-    """Whether no check applies to these credentials."""
+    """Return whether the credentials are those of root (uid 0)."""
     return cred.uid == 0
 
 
 def is_owner(cred: Credentials, attributes: Attributes) -> bool:
-    """Whether these credentials own an object, or need not."""
+    """Return whether the caller is the object's owner or the superuser."""
     return cred.uid in (0, attributes.uid)
 
 
 def in_group(cred: Credentials, gid: int) -> bool:
-    """Whether a group is the credentials' own or a supplementary one."""
+    """Return whether ``gid`` is the caller's primary group or one of its supplementary groups."""
     return gid == cred.gid or gid in cred.groups
 
 
 def granted(mode: int, uid: int, gid: int, cred: Credentials) -> int:
-    """What the mode of an object with this owner and group grants: a sum of READ, WRITE and EXECUTE.
+    """Return the READ, WRITE and EXECUTE bits that ``mode`` gives the caller on an object with this owner and group.
 
-    The superuser needs no grant.
+    The superuser gets no special treatment here.
     """
     if cred.uid == uid:
         return mode >> 6 & 7
@@ -51,14 +51,14 @@ def granted(mode: int, uid: int, gid: int, cred: Credentials) -> int:
 
 
 def allows(attributes: Attributes, cred: Credentials, wanted: int) -> bool:
-    """Whether the mode bits grant all of ``wanted`` (a sum of READ, WRITE and EXECUTE)."""
+    """Return whether the caller has all the ``wanted`` permissions (a sum of READ, WRITE and EXECUTE)."""
     if is_superuser(cred):
         return not wanted & EXECUTE or attributes.is_directory or bool(attributes.mode & 0o111)
     return granted(attributes.mode, attributes.uid, attributes.gid, cred) & wanted == wanted
 
 
 def may_have_root(attributes: Attributes, cred: Credentials) -> bool:
-    """Return whether a user may learn the root of a file's contents, which gives access to its bytes.
+    """Return whether a user may read the root hash of a file's contents, which gives access to its bytes.
 
     Running a program counts as reading it (RFC 1813, section 4.4).
     """
@@ -66,39 +66,44 @@ def may_have_root(attributes: Attributes, cred: Credentials) -> bool:
 
 
 def require(attributes: Attributes, cred: Credentials, wanted: int) -> None:
-    """Refuse with ACCES unless the mode bits grant all of ``wanted``."""
+    """Refuse with ACCES unless the caller has all the ``wanted`` permissions."""
     if not allows(attributes, cred, wanted):
         raise Refusal(nfsstat3.NFS3ERR_ACCES)
 
 
 def require_write(attributes: Attributes, cred: Credentials) -> None:
-    """Refuse to change contents unless the mode bits or ownership grant it.
+    """Refuse with ACCES unless the caller owns the file or has write permission.
 
-    An owner may write whatever the mode says: the file may have been opened for writing when it was created with a
-    mode that forbids it, which only the client knows (RFC 1813, section 4.4).
+    The owner may write regardless of the mode: a file can be created with a read-only mode and still be open for
+    writing, which only the client knows (RFC 1813, section 4.4).
     """
     if not is_owner(cred, attributes):
         require(attributes, cred, WRITE)
 
 
 def require_unlink(directory: Attributes, cred: Credentials, victim: Attributes) -> None:
-    """Refuse unless an entry may be taken out of a directory: write and search, and in a sticky one ownership."""
+    """Refuse unless the caller may remove an entry from the directory.
+
+    That needs write and search permission.  In a sticky directory, the caller must also own the directory or
+    ``victim``.
+    """
     require(directory, cred, WRITE | SEARCH)
     if directory.mode & S_ISVTX and not (is_owner(cred, directory) or is_owner(cred, victim)):
         raise Refusal(nfsstat3.NFS3ERR_PERM)
 
 
 def without_set_id(attributes: Attributes, cred: Credentials) -> int:
-    """The mode once somebody has written to the object or given it away; a directory's stays."""
+    """Return the object's mode after a write or chown has cleared its set-id bits.  A directory keeps them."""
     if attributes.is_directory:
         return attributes.mode
     return mode_without_set_id(attributes.mode, attributes.gid, cred)
 
 
 def mode_without_set_id(mode: int, gid: int, cred: Credentials) -> int:
-    """The mode of a file of this group once somebody has written to it or given it away.
+    """Return a file's mode after a write or chown has cleared its set-id bits.
 
-    A set-gid bit that lets nobody execute, which once meant mandatory locking, is spared for members of the group.
+    Set-gid without group execute once meant mandatory locking.  That bit is kept if the caller is the superuser or a
+    member of the group.
     """
     spared = not mode & S_IXGRP and (is_superuser(cred) or in_group(cred, gid))
     return mode & ~(S_ISUID | (0 if spared else S_ISGID))

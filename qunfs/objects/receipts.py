@@ -1,7 +1,8 @@
-"""Receipts: a directory remembers its answers to recent NFS calls, for any server that is asked again (nfs-server.md).
+"""A replicated reply cache for NFS calls, so that a call retransmitted to any NFS server runs once (nfs-server.md).
 
-``once.METHOD`` takes (tag, argument of METHOD).  If the directory has a receipt for that user and tag, it gives the
-first answer and has no effect.  A refusal leaves no receipt: it had no effect, so the call may as well run again.
+A *receipt* is the answer to a recent call, stored in the directory that the call changed.  ``once.METHOD`` takes (tag,
+argument of METHOD).  If the directory has a receipt for that user and tag, the method returns the stored answer and has
+no effect.  A refusal leaves no receipt: it had no effect, so the call can safely run again.
 """
 
 import struct
@@ -9,7 +10,7 @@ from collections.abc import Mapping
 from typing import Final
 
 import qunfs.objects.naming
-import qunfs.objects.rename  # noqa: F401 - the methods of both have to be registered first
+import qunfs.objects.rename  # noqa: F401 - both modules must register their methods first
 from qunfs.objects.argument_types import fields, one_of, shape_of
 from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import AFTER_RECEIPT_ROWS, RECEIPT_ORDER_ROWS, RECEIPT_ROWS, RECEIPTS_ROW
@@ -20,9 +21,9 @@ ONCE: Final = "once."
 FIND: Final = "once.find"
 TAG_BYTES: Final = 16
 KEPT: Final = 1024
-"""Receipts of one directory."""
+"""Maximum number of receipts in one directory."""
 KEPT_NS: Final = 300 * 1_000_000_000
-"""Long enough to change servers, and too short for a client to come round to the same xid."""
+"""Lifetime of a receipt: long enough for a client to switch servers, and too short for it to reuse an xid."""
 METHODS: Final = {
     "dir.create": 0,
     "dir.mkdir": 0,
@@ -33,12 +34,12 @@ METHODS: Final = {
     "dir.rmdir": 0,
     "dir.rename": 0,
 }
-"""With the place in the argument of the directory that keeps the receipt."""
+"""Map from each method that leaves receipts to the index, in its argument, of the directory that stores them."""
 
 _DROPPED_MAX: Final = 4
-"""Old receipts that go with each new one."""
+"""Maximum number of old receipts that are deleted when a new one is stored."""
 _CLOCKS_APART_NS: Final = 2 * DEFAULT_LIMITS.client_time_window_ns
-"""One client's clock may be ahead of the replicas', and another's behind."""
+"""Maximum skew between two clients' clocks: one may be ahead of the replicas, and the other behind."""
 _TAGGED: Final = fields(bytes, tuple)
 _ID: Final = one_of(int)
 _TAG_AND_TIME: Final = fields(bytes, int)
@@ -49,7 +50,7 @@ _SPAN: Final = struct.Struct(">QQ")
 
 @REGISTRY.query(FIND)
 def find(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Of (tag, the present time): the first answer, or a failure without one."""
+    """Return the stored answer for a tag, or fail if there is no receipt.  The argument is (tag, current time)."""
     if shape_of(context.argument) not in _TAG_AND_TIME or len(views) != 1:
         raise TypeError("not a call of this method")
     tag, now = context.argument
@@ -58,7 +59,7 @@ def find(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFai
 
 
 def _key(context: Context, tag: bytes) -> bytes:
-    """The user is in it, so that nobody can leave or read a receipt for another."""
+    """Return a receipt's row key.  It includes the uid, so that no user can forge or read another user's receipt."""
     if len(tag) != TAG_BYTES:
         raise ValueError("not a tag")
     return RECEIPT_ROWS + _WORD.pack(context.credentials.uid) + tag
@@ -75,26 +76,29 @@ def _is_old(row: bytes, now: int) -> bool:
 
 
 def _is_spent(row: bytes, now: int) -> bool:
-    """Whether it is old by every clock that replicas admit."""
+    """Return whether a receipt has expired by every client clock that the replicas would accept."""
     return _is_old(row, now - _CLOCKS_APART_NS)
 
 
 def _span(view: ObjectView) -> tuple[int, int]:
-    """The numbers of the oldest receipt and of the next."""
+    """Return the sequence numbers of the oldest receipt and of the next one to be stored."""
     row = view.get(RECEIPTS_ROW)
     span: tuple[int, int] = (0, 0) if row is None else _SPAN.unpack(row)
     return span
 
 
 def _drop(view: ObjectView, first: int, kept_from: int, now: int, most: int) -> int:
-    """Drop the oldest receipts while they are spent or come before ``kept_from``; the number of the first left."""
+    """Delete up to ``most`` of the oldest receipts, while they are expired or numbered below ``kept_from``.
+
+    Return the number of the oldest remaining receipt.
+    """
     for _ in range(most):
         place = RECEIPT_ORDER_ROWS + _WORD.pack(first)
         oldest = view.get(place)
         if oldest is None or (first >= kept_from and not _is_spent(oldest, now)):
             break
         made, its_key = oldest[:_WORD_BYTES], oldest[_WORD_BYTES:]
-        if (view.get(its_key) or b"").startswith(made):  # or the tag has been used again since
+        if (view.get(its_key) or b"").startswith(made):  # Otherwise a newer receipt has reused the tag.
             view.delete(its_key)
         view.delete(place)
         first += 1
@@ -102,7 +106,7 @@ def _drop(view: ObjectView, first: int, kept_from: int, now: int, most: int) -> 
 
 
 def sweep(view: ObjectView, now: int) -> None:
-    """Drop the spent receipts of an update's home, whatever the update is."""
+    """Delete an object's expired receipts.  This is called whenever an update sweeps its duplicate-request cache."""
     first, end = _span(view)
     if first == end:
         return
@@ -117,7 +121,7 @@ REGISTRY.sweepers.append(sweep)
 
 
 def spent_bytes(view: ObjectView, now: int) -> int:
-    """The size of the receipts that are of no use to anybody."""
+    """Return the size in bytes of the rows that index an object's expired receipts."""
     rows = view.scan(RECEIPT_ORDER_ROWS, AFTER_RECEIPT_ROWS)
     return sum([len(key) + len(row) for key, row in rows if _is_spent(row, now)])
 
@@ -131,6 +135,7 @@ def _keep(view: ObjectView, key: bytes, answer: bytes, now: int) -> None:
 
 
 def _register(name: str, place: int) -> None:
+    """Register ``once.NAME``, the variant of a method that checks for a receipt and stores one."""
     method = REGISTRY.find(name, 1)
     assert method is not None
     body = method.body
@@ -140,7 +145,7 @@ def _register(name: str, place: int) -> None:
         if shape_of(context.argument) not in _TAGGED:
             raise TypeError("not a call of this method")
         tag, argument = context.argument
-        if shape_of(argument[place]) not in _ID:  # a receipt is found before METHOD checks anything
+        if shape_of(argument[place]) not in _ID:  # The receipt is looked up before METHOD validates its argument.
             raise TypeError("not a directory's id")
         view, key, now = views[argument[place]], _key(context, tag), context.client_time
         first = _answer(view, key, now)

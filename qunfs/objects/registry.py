@@ -1,4 +1,4 @@
-"""The registry that the modules of this package enter their methods in."""
+"""The registry in which the modules of this package register their methods."""
 
 from collections.abc import Callable
 from typing import Final
@@ -9,7 +9,11 @@ REGISTRY: Final = Registry()
 
 
 def register_variant(prefix: str, name: str, wrap: Callable[[MethodBody], MethodBody]) -> None:
-    """Register a method again, with a prefix and wrapped.  One that names blocks must keep the end of its argument."""
+    """Register a wrapped copy of the method ``name`` as ``prefix + name``.
+
+    If the method commits blocks, the wrapper must leave the end of the argument unchanged, because the blocks' age is
+    read from there.
+    """
     method = REGISTRY.find(name, 1)
     assert method is not None
     REGISTRY.register(Method(prefix + name, 1, method.kind, wrap(method.body), grows=method.grows))

@@ -16,14 +16,15 @@ from qunfs.objects.topology import bump
 NOREPLACE: Final = 1
 EXCHANGE: Final = 2
 HIDDEN: Final = b".nfs"
-"""Begins the name that an NFS client gives to an open file instead of removing it."""
+"""Prefix of the name to which an NFS client renames an open file instead of removing it (a "silly rename")."""
 
 
 class _Rename(NamedTuple):
-    """The argument: ``moved`` and ``replaced`` are what the caller saw the names bound to (0: to nothing).
+    """The argument of RENAME.
 
-    ``generation`` is the topology's when a directory changes its parent, else None; ``cycle`` says that the caller,
-    looking up from the new parent at that generation, came upon the directory that is to move.
+    ``moved`` and ``replaced`` are the ids that the caller found under the two names (0 for none).  ``generation`` is
+    the topology generation if a directory changes its parent, and otherwise None.  ``cycle`` is true if, at that
+    generation, the caller found the moving directory among the ancestors of its new parent.
     """
 
     from_dir: int
@@ -39,7 +40,10 @@ class _Rename(NamedTuple):
 
 @update("dir.rename", fields(int, bytes, int, bytes, int, int, int, (Nothing, int), bool))
 def rename(call: Invocation) -> tuple[int, int]:
-    """RENAME: (moved, replaced or 0); RETRY tells the ids that the names are bound to now."""
+    """Handle RENAME: return (moved id, replaced id or 0).
+
+    If the names no longer refer to the expected objects, refuse with RETRY and their current ids.
+    """
     want = _parse(call)
     source = open_directory(call, want.from_dir)
     target = source if want.to_dir == want.from_dir else open_directory(call, want.to_dir)
@@ -90,7 +94,7 @@ def _parse(call: Invocation) -> _Rename:
 
 
 def _find(want: _Rename, source: Directory, target: Directory) -> tuple[Entry, Entry | None]:
-    """The entries, when they are the ones that the caller means."""
+    """Return the source and target entries.  Refuse with RETRY unless they have the ids that the caller expects."""
     entry, other = source.find(want.from_name), target.find(want.to_name)
     if entry is None or (want.flags == EXCHANGE and other is None):
         raise Refusal(nfsstat3.NFS3ERR_NOENT)
@@ -105,7 +109,7 @@ def _find(want: _Rename, source: Directory, target: Directory) -> tuple[Entry, E
 def _check(
     call: Invocation, want: _Rename, source: Directory, target: Directory, moved: Node, replaced: Node | None
 ) -> None:
-    """Refuse what may not be, and claim the topology when a directory gets another parent."""
+    """Refuse a rename that is not allowed.  If a directory changes its parent, also bump the topology generation."""
     cred = call.credentials
     swaps = want.flags == EXCHANGE
     if want.generation is not None:
@@ -123,7 +127,7 @@ def _check(
     if target is not source:
         for node in (moved, replaced) if swaps else (moved,):
             if node is not None and node.attributes.is_directory:
-                require(node.attributes, cred, WRITE)  # its ".." changes
+                require(node.attributes, cred, WRITE)  # The directory's ".." entry changes.
     if replaced is not None and not swaps:
         if moved.attributes.is_directory and not replaced.attributes.is_directory:
             raise Refusal(nfsstat3.NFS3ERR_NOTDIR)
@@ -134,14 +138,14 @@ def _check(
 
 
 def _moved(call: Invocation, node: Node, to: Directory, origin: Directory) -> None:
-    """The ctime of what got another name; and a directory's parent."""
+    """Update the ctime of a renamed object, and its parent if it is a directory that has moved."""
     node.touch(call.now)
     if to is not origin and node.attributes.type == ftype3.NF3DIR:
         Directory(node).move_to(to.node.obj)
 
 
 def _replaced(call: Invocation, node: Node) -> None:
-    """What lost its name loses a link; an empty directory goes away."""
+    """Drop one link of the object that the rename replaced.  A replaced directory, which is empty, is removed."""
     if node.attributes.is_directory:
         node.touch(call.now)
         node.remove()

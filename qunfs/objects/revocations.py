@@ -1,11 +1,13 @@
-"""Each client's *ledger* of revoked claims, and updates that fail once one of some claims is in it (locks.md).
+"""Each client's list of revoked lock claims (*ledger*), and updates that fail if their claims are on it (locks.md).
 
-A *guard* is how many revocations its client knew of, and then name and access of each claim.  The ledger is not the
-bell, which is queried all the time, nor the locked file, which may be buried.
+A queued update carries a *guard*: the number of revocations that its client knew of, followed by the name and access
+(owner, group and mode) of each claim that it depends on.  The list is a separate object, because the recall mailbox is
+polled constantly and the locked file may be replaced by a tombstone.
 
-A *door* is a way to open files: as some owner, in some group, or as anybody.  Each revoking client has a *page* for
-each of these three kinds.  A name that leaves a full page counts against all claims with a door between the page's
-lowest and highest.  A client's users and groups are ranges, so it can crowd out only claims that it could revoke.
+A *door* is the permission class through which a user can open a file: as its owner, through its group, or as any other
+user.  The door's number is the uid, the gid or 0.  Each revoking client has one *page* of the list for each class.
+When a full page evicts a name, every claim whose door number lies between the page's lowest and highest counts as
+possibly revoked.  A client's uids and gids are ranges, so its evictions affect only claims that it could revoke anyway.
 """
 
 import struct
@@ -14,7 +16,7 @@ from typing import Final
 
 import msgpack
 
-from qunfs.objects import attributes  # noqa: F401 - its method has to be registered first
+from qunfs.objects import attributes  # noqa: F401 - must register attr.setattr first
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.lock_names import NAME_BYTES, ledger_of
 from qunfs.objects.permissions import READ, WRITE, granted, in_group
@@ -26,28 +28,31 @@ from qunfs.protocol.model.operation import Context, Credentials, MethodBody, Met
 from qunfs.protocol.model.packing import pack
 
 UNLESS: Final = "lock.unless."
-"""Before the name of a method: the same with a guard before its arguments, and the ledger behind its objects."""
+"""Prefix of a method's guarded variant, which takes a guard first and has the revocation list as its last object."""
 GUARDED: Final = (*METHODS, "attr.setattr")
 REVOKED_MAX: Final = 256
-"""A page has at most so many names."""
+"""Maximum number of claim names in one page."""
 KEPT_NS: Final = 31 * 86_400 * 1_000_000_000
-"""A name is kept for so long, which outlasts the time for which a journal is sure to be sent."""
+"""How long a revoked claim's name is kept.  This exceeds the time for which a journal is guaranteed to be replayed."""
 
 _COUNT_BYTES: Final = 8
 _CLAIM_BYTES: Final = NAME_BYTES + ACCESS.size
 _OPENS: Final = READ | WRITE
 _PAGES: Final = LEDGER_ROW + b"@"
 _AFTER_PAGES: Final = LEDGER_ROW + b"A"
-"""A page's key goes on with client and kind.  Behind the pages lie the rows of earlier releases, one for each door."""
+"""Key range of the pages.  A page's key continues with the revoking client and the permission class.
+
+The rows after this range were written by earlier releases, one for each uid or gid, and one for other users.
+"""
 _HEAD: Final = struct.Struct(">QII")
-"""A page begins with the number of the last revocation that was crowded out, and its lowest and highest door."""
+"""A page's header: the number of the last evicted revocation, and the lowest and highest uid or gid in the page."""
 _ENTRY: Final = struct.Struct(f">{NAME_BYTES}sQQ")
-"""Name, number and time of each revocation follow, the oldest first."""
+"""One revocation in a page: claim name, revocation number and time.  Entries follow the header, oldest first."""
 _REFUSAL: Final = pack((int(nfsstat3.NFS3ERR_IO), None, ()))
 
 
 def door_of(access: bytes, who: Credentials) -> bytes:
-    """Return the kind of door by which a user may open a file, or nothing if there is none."""
+    """Return the permission class through which a user may open a file: ``u``, ``g`` or ``o``, or empty if none."""
     uid, gid, mode = ACCESS.unpack(access)
     if who.uid in (0, uid):
         return b"u"
@@ -57,17 +62,21 @@ def door_of(access: bytes, who: Credentials) -> bytes:
 
 
 def _doors(access: bytes) -> dict[bytes, int]:
+    """Map each permission class that can open the file to its uid, its gid, or 0 for other users."""
     uid, gid, mode = ACCESS.unpack(access)
     return {b"u": uid} | {kind: n for kind, n, bits in ((b"g", gid, mode >> 3), (b"o", 0, mode)) if bits & _OPENS}
 
 
 def guard_of(revocations: int, claims: Sequence[bytes]) -> bytes:
-    """Make a guard, which is empty if there are no claims."""
+    """Return the guard that makes an update depend on these claims, or empty bytes if there are no claims."""
     return revocations.to_bytes(_COUNT_BYTES, "big") + b"".join(claims) if claims else b""
 
 
 def unless_revoked(guard: bytes, member: Operation) -> Operation:
-    """A member of a chain with a guard; its answer is the same."""
+    """Return the variant of a queued update that fails if a claim in ``guard`` was revoked.
+
+    On success it has the same answer as the original.
+    """
     if not guard:
         return member
     return Operation(
@@ -86,14 +95,14 @@ def unless_revoked(guard: bytes, member: Operation) -> Operation:
 
 
 def note_revocation(ledger: ObjectView, name: bytes, access: bytes, context: Context) -> bool:
-    """Note that the caller revokes a claim, and return whether there was room."""
+    """Add a claim that the caller is revoking to the revocation list.  Return False if there is no space for it."""
     count, expired = _counts(ledger)
     expired, kind = _expire(ledger, expired, context.client_time), door_of(access, context.credentials)
     key, door = _PAGES + b"%d " % holder_of(context.lease) + kind, _doors(access).get(kind, 0)
     page = ledger.get(key) or _HEAD.pack(0, door, door)
     (crowded_out, lowest, highest), entries = _HEAD.unpack_from(page), page[_HEAD.size :]
     if len(entries) >= REVOKED_MAX * _ENTRY.size:
-        if not kind:  # The file was opened up after the claim, so the caller has no door and may crowd nothing out.
+        if not kind:  # The caller got access only after the claim was made, so it may not evict entries.
             return False
         crowded_out, entries = _ENTRY.unpack_from(entries)[1], entries[_ENTRY.size :]
     head = _HEAD.pack(crowded_out, min(lowest, door), max(highest, door))
@@ -103,7 +112,7 @@ def note_revocation(ledger: ObjectView, name: bytes, access: bytes, context: Con
 
 
 def _expire(ledger: ObjectView, expired: int, now: int) -> int:
-    """Drop the old names of all pages, and return the number of the last revocation that has gone in this way."""
+    """Delete the expired entries of all pages, and return the number of the last revocation that has expired."""
     for key, page in list(ledger.scan(_PAGES, _AFTER_PAGES)):
         at = _HEAD.size
         while at < len(page) and _ENTRY.unpack_from(page, at)[2] + KEPT_NS < now:
@@ -112,7 +121,7 @@ def _expire(ledger: ObjectView, expired: int, now: int) -> int:
             ledger.delete(key)
         elif at > _HEAD.size:
             ledger.put(key, page[: _HEAD.size] + page[at:])
-    for key, _ in list(ledger.scan(_AFTER_PAGES, CLAIM_ROWS)) if expired else ():  # They are older than any page.
+    for key, _ in list(ledger.scan(_AFTER_PAGES, CLAIM_ROWS)) if expired else ():  # These rows predate all pages.
         ledger.delete(key)
     return expired
 
@@ -122,12 +131,13 @@ def _ledger_for(lease: bytes) -> int:
 
 
 def _counts(ledger: ObjectView) -> tuple[int, int]:
-    """Return the numbers of the last revocation and of the last that has expired."""
+    """Return the number of the latest revocation, and that of the latest expired one."""
     row = ledger.get(LEDGER_ROW) or b""
     return int.from_bytes(row[:_COUNT_BYTES], "big"), int.from_bytes(row[_COUNT_BYTES:], "big")
 
 
 def _holds(guard: bytes, ledger: ObjectView) -> bool:
+    """Return whether it is certain that none of the claims in a guard has been revoked."""
     known, pages = int.from_bytes(guard[:_COUNT_BYTES], "big"), list(ledger.scan(_PAGES, _AFTER_PAGES))
     for at in range(_COUNT_BYTES, len(guard), _CLAIM_BYTES):
         name, doors = guard[at : at + NAME_BYTES], _doors(guard[at + NAME_BYTES : at + _CLAIM_BYTES])
@@ -143,6 +153,8 @@ def _holds(guard: bytes, ledger: ObjectView) -> bool:
 
 
 def _unless(body: MethodBody) -> MethodBody:
+    """Wrap a method so that it fails with IO if a claim in its guard may have been revoked."""
+
     def run(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
         argument, objects = context.argument, context.objects[:-1]
         if type(argument) is not tuple or type(argument[0]) is not bytes:

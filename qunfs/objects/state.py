@@ -1,26 +1,26 @@
-"""How the objects of the namespace lie in rows.
+"""The row layout of file system objects.  An object's state is an ordered map from keys to values.
 
-========================  ====================================================================================
-``a``                     attributes, of every object; an object without this row is absent
-``d``                     of a directory: (parent, next cookie, number of entries)
-``e`` name                of a directory: the entry of that name
-``k`` cookie              of a directory: the name of the entry with that cookie, so that READDIR goes on in order
-``l``                     of a symlink: its target
-``r``                     of a file with replicated contents: their root
-``v``                     of a file made by an exclusive CREATE: the verifier, until the first SETATTR
-``x`` name                an extended attribute
-``m``                     of the root directory while a dump is being loaded: which; it is absent then
-``g``                     of the topology object: its generation
-NUL ``b``                 of a bell: the files about which its client was last asked
-NUL ``bn``                of a file that has claims and no name any more: its access, and when they last changed
-NUL ``br`` page           of a ledger: the claims of its client that another has revoked lately; alone, counts
-NUL ``c`` name            a claim of a mount or an NFS server to locks
-NUL ``op``                of a directory: the numbers of its oldest receipt and of the next
-NUL ``oq`` number         of a directory: time and key of a receipt
-NUL ``or`` user tag       of a directory: a receipt, which is time and answer of an NFS call
-========================  ====================================================================================
+    key                   value
+    a                     the attributes; an object without this row does not exist
+    d                     a directory's header: parent, next cookie, number of entries
+    e NAME                a directory entry
+    k COOKIE              the name of the entry with that cookie, so that READDIR can resume in order
+    l                     a symlink's target
+    r                     the root hash of a file's replicated contents
+    v                     the verifier of an exclusive CREATE, kept until the first SETATTR
+    x NAME                an extended attribute
+    m                     in the root directory, which is hidden meanwhile: the id of the dump being loaded
+    g                     the topology object's generation
+    NUL b                 in a recall mailbox: the files on which the client's claims were recently recalled
+    NUL bn                in an unlinked file with lock claims: owner, group, mode, and when the claims last changed
+    NUL br                in a revocation list: the revocation counters
+    NUL br PAGE           in a revocation list: the client's claims that another client has recently revoked
+    NUL c NAME            a lock claim of a mount or an NFS server
+    NUL op                in a directory: the numbers of its oldest and its next receipt
+    NUL oq NUMBER         in a directory: the time and key of a receipt
+    NUL or USER TAG       in a directory: a receipt, which is the time and answer of an NFS call
 
-Every row is small and a method touches a fixed number of them, however large the directory.
+Every row is small, and an NFS procedure touches a bounded number of rows, however large the directory is.
 """
 
 import struct
@@ -40,7 +40,7 @@ DUMP_ROW: Final = b"m"
 GENERATION_ROW: Final = b"g"
 
 RECEIPTS_ROW: Final = b"\x00op"
-"""Receipts lie among the protocol's keys, which holders of delegations are not sent."""
+"""Receipts (cached NFS replies) use the protocol's key range, whose rows are not sent to delegation holders."""
 RECEIPT_ORDER_ROWS: Final = b"\x00oq"
 RECEIPT_ROWS: Final = b"\x00or"
 AFTER_RECEIPT_ROWS: Final = b"\x00os"
@@ -51,22 +51,22 @@ CLAIM_ROWS: Final = b"\x00c"
 AFTER_CLAIM_ROWS: Final = b"\x00d"
 
 DIRECTORY_BYTES: Final = 4096
-"""The size that a directory shows."""
+"""The size that is reported for every directory."""
 
 DIRECTORY_LINKS: Final = 2
 """The link count of a directory without subdirectories: its name and its ``.``."""
 FIRST_COOKIE: Final = 3
-"""0 starts a listing, 1 and 2 are ``.`` and ``..``."""
+"""Cookie of a directory's first real entry.  Cookie 0 starts a listing, and 1 and 2 are ``.`` and ``..``."""
 
 ATTRIBUTES: Final = struct.Struct(">BIiIIQIIqqQQ")
-"""The attribute row: type, mode, links, user, group, size, device, three times, generation.
+"""Layout of the attribute row: type, mode, links, user, group, size, device, three times, generation.
 
-The store follows if there is one, and then the number of holes unless it is 0.
+The id of the contents store follows if there is one, and then the number of holes unless it is 0.
 """
 HOLES_AT: Final = ATTRIBUTES.size + STORE_BYTES
 _HOLES_BYTES: Final = 8
 ACCESS: Final = struct.Struct(">III")
-"""A file's *access*: owner, group and mode."""
+"""Layout of a file's *access*: its owner, group and mode."""
 _NUMBERS_BYTES: Final = ATTRIBUTES.size
 _HEADER: Final = struct.Struct(">QQq")
 _HEADER_BYTES: Final = _HEADER.size
@@ -81,11 +81,11 @@ _pack_cookie: Final = _COOKIE.pack
 
 
 class Attributes:
-    """The attributes of any object: fattr3 without what follows from the id, and where the contents live.
+    """The attributes of a file or directory: the fattr3 fields that the id does not imply, and the contents' location.
 
-    ``store`` is the UUID of the contents store that owns a file's contents, empty until somebody has written;
-    ``generation`` grows whenever the contents are given up for empty ones in another store.
-    ``holes``: so many blocks of replicated contents are known to take no space.
+    ``store`` is the UUID of the contents store that owns the file's contents, and is empty until the first write.
+    ``generation`` increases whenever the contents move to another store.  ``holes`` is the number of blocks of
+    replicated contents that are known to take no space.
     """
 
     __slots__ = (
@@ -135,7 +135,7 @@ class Attributes:
         self.holes = holes
 
     def pack(self) -> bytes:
-        """The value of the attribute row."""
+        """Return the value of the attribute row."""
         major, minor = self.rdev
         numbers = _pack_attributes(
             self.type,
@@ -157,17 +157,16 @@ class Attributes:
 
     @property
     def access(self) -> bytes:
-        """What decides who may open the object."""
+        """The packed owner, group and mode, which decide who may open the object."""
         return ACCESS.pack(self.uid, self.gid, self.mode)
 
     @property
     def is_directory(self) -> bool:
-        """Whether these are a directory's."""
         return self.type == _DIRECTORY
 
 
 def unpack_attributes(row: bytes) -> Attributes:
-    """The attributes in an attribute row."""
+    """Parse an attribute row.  Raise ValueError if it is malformed."""
     store, holes = row[_NUMBERS_BYTES:], 0
     if len(store) == STORE_BYTES + _HOLES_BYTES:
         store, holes = store[:STORE_BYTES], int.from_bytes(store[STORE_BYTES:], "big")
@@ -179,12 +178,12 @@ def unpack_attributes(row: bytes) -> Attributes:
 
 
 def blocks_in(size: int) -> int:
-    """How many holes a replicated file of this size can have."""
+    """Return the number of blocks that a replicated file of this size spans."""
     return -(-size // HOLE_BYTES)
 
 
 class Entry:
-    """What a name in a directory is bound to."""
+    """A directory entry: the id and type of the object, and the entry's READDIR cookie."""
 
     __slots__ = ("cookie", "obj", "type")
 
@@ -195,18 +194,18 @@ class Entry:
 
 
 def pack_entry(obj: int, kind: int, cookie: int) -> bytes:
-    """The value of the entry row of an object of this type."""
+    """Return the value of a directory entry's row."""
     return _ENTRY.pack(obj, kind, cookie)
 
 
 def unpack_entry(row: bytes) -> Entry:
-    """The entry in an entry row."""
+    """Parse a directory entry's row."""
     obj, kind, cookie = _ENTRY.unpack(row)
     return Entry(obj, kind, cookie)
 
 
 class DirectoryHeader:
-    """A directory's parent (the root's is itself) and counters."""
+    """A directory's parent, next READDIR cookie and number of entries.  The root is its own parent."""
 
     __slots__ = ("entries", "next_cookie", "parent")
 
@@ -216,12 +215,12 @@ class DirectoryHeader:
         self.entries = entries
 
     def pack(self) -> bytes:
-        """The value of the directory row."""
+        """Return the value of the directory header row."""
         return _pack_header(self.parent, self.next_cookie, self.entries)
 
 
 def unpack_header(row: bytes) -> DirectoryHeader:
-    """The header in a directory row."""
+    """Parse a directory header row.  Raise ValueError if it is malformed."""
     if len(row) != _HEADER_BYTES:
         raise ValueError("not a directory row")
     parent, next_cookie, entries = _header_in(row)
@@ -229,32 +228,32 @@ def unpack_header(row: bytes) -> DirectoryHeader:
 
 
 def cookie_key(cookie: int) -> bytes:
-    """The key of a cookie row; keys sort as cookies do."""
+    """Return the key of a cookie's row.  The keys sort in the same order as the cookies."""
     return COOKIE_ROWS + _pack_cookie(cookie)
 
 
 def cookie_of(key: bytes) -> int:
-    """The cookie of a cookie row's key."""
+    """Return the cookie in the key of a cookie row."""
     cookie: int = _COOKIE.unpack_from(key, len(COOKIE_ROWS))[0]
     return cookie
 
 
 def entry_key(name: bytes) -> bytes:
-    """The key of an entry row."""
+    """Return the row key of the directory entry with this name."""
     return ENTRY_ROWS + name
 
 
 def xattr_key(name: bytes) -> bytes:
-    """The key of an extended attribute's row."""
+    """Return the row key of the extended attribute with this name."""
     return XATTR_ROWS + name
 
 
 def pack_generation(generation: int) -> bytes:
-    """The value of the topology object's row."""
+    """Return the value of the topology object's generation row."""
     return _pack_cookie(generation)
 
 
 def unpack_generation(row: bytes) -> int:
-    """The generation in the topology object's row."""
+    """Parse the topology object's generation row."""
     generation: int = _COOKIE.unpack(row)[0]
     return generation

@@ -1,7 +1,8 @@
-"""The topology object: one generation number that every move of a directory to another parent compares and bumps.
+"""The topology object: a generation number that keeps concurrent directory moves from creating a cycle.
 
-A client reads it before it walks from the new parent up to the root to see that it makes no cycle; when any directory
-has moved since, what it saw may be no longer so.
+A client reads the generation, then walks from the new parent up to the root to check for a cycle.  The move compares
+and increments the generation.  It fails if any directory has moved in between, because the check may then be out of
+date.
 """
 
 from qunfs.objects.codes import nfsstat3
@@ -13,13 +14,13 @@ from qunfs.protocol.model.operation import ObjectView
 
 @query("topo.fetch")
 def fetch(call: Invocation) -> int:
-    """The generation."""
+    """Return the current topology generation."""
     call.expect(TOPOLOGY, TOPOLOGY)
     return _generation(call.views[TOPOLOGY])
 
 
 def bump(call: Invocation, generation: int) -> None:
-    """Go to the next generation; RETRY when it is no longer the one that the caller had read."""
+    """Increment the topology generation.  Refuse with RETRY if it has changed since the caller read ``generation``."""
     view = call.views[TOPOLOGY]
     if _generation(view) != generation:
         raise Refusal(nfsstat3.RETRY)

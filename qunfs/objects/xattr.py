@@ -1,4 +1,4 @@
-"""Extended attributes (RFC 8276) of any object, with Linux' rules for their name spaces."""
+"""Replica methods for extended attributes (RFC 8276), with Linux's rules for their namespaces."""
 
 from typing import Final
 
@@ -20,7 +20,7 @@ _AFTER_XATTR_ROWS: Final = bytes((XATTR_ROWS[0] + 1,))
 
 @query("attr.getxattr", one_of(bytes))
 def getxattr(call: Invocation) -> bytes:
-    """GETXATTR of a name."""
+    """Handle GETXATTR: return the value of the named attribute."""
     node, name = call.node(call.only), parse_xattr_name(call.argument)
     _require(call.credentials, node, name, READ)
     value = node.view.get(xattr_key(name))
@@ -31,7 +31,7 @@ def getxattr(call: Invocation) -> bytes:
 
 @query("attr.listxattr")
 def listxattr(call: Invocation) -> list[bytes]:
-    """LISTXATTRS: all names; those in ``trusted.`` show to the superuser only."""
+    """Handle LISTXATTRS: return all attribute names.  Only the superuser sees those in the ``trusted.`` namespace."""
     node, every = call.node(call.only), is_superuser(call.credentials)
     names = (key[len(XATTR_ROWS) :] for key, _ in _rows(node))
     return [name for name in names if every or not name.startswith(_TRUSTED)]
@@ -39,7 +39,7 @@ def listxattr(call: Invocation) -> list[bytes]:
 
 @update("attr.setxattr", fields(bytes, bytes, int), grows=True)
 def setxattr(call: Invocation) -> None:
-    """SETXATTR of (name, value, flags: 0, CREATE or REPLACE)."""
+    """Handle SETXATTR.  The argument is (name, value, flags), where flags is 0, CREATE or REPLACE."""
     argument, value, flags = call.argument
     node, name = call.node(call.only), parse_xattr_name(argument)
     if flags not in (0, CREATE, REPLACE):
@@ -62,7 +62,7 @@ def setxattr(call: Invocation) -> None:
 
 @update("attr.removexattr", one_of(bytes))
 def removexattr(call: Invocation) -> None:
-    """REMOVEXATTR of a name."""
+    """Handle REMOVEXATTR: delete the named attribute."""
     node, name = call.node(call.only), parse_xattr_name(call.argument)
     _require(call.credentials, node, name, WRITE)
     if node.view.get(xattr_key(name)) is None:
@@ -76,7 +76,7 @@ def _rows(node: Node) -> list[tuple[bytes, bytes]]:
 
 
 def parse_xattr_name(name: bytes) -> bytes:
-    """A name that an extended attribute can have."""
+    """Validate and return the name of an extended attribute."""
     if len(name) > XATTR_NAME_MAX:
         raise Refusal(nfsstat3.NFS4ERR_XATTR2BIG)
     if b"\0" in name or name in (b"", _USER, _TRUSTED, _SECURITY):
@@ -85,7 +85,11 @@ def parse_xattr_name(name: bytes) -> bytes:
 
 
 def _require(cred: Credentials, node: Node, name: bytes, wanted: int) -> None:
-    """Refuse as xattr(7) says: ``user.`` by the mode bits of files and directories, the others are the superuser's."""
+    """Refuse access to an extended attribute unless xattr(7) allows it.
+
+    ``user.`` attributes follow the mode bits, and exist only on regular files and directories.  Only the superuser may
+    write ``security.`` attributes, or read or write ``trusted.`` attributes.
+    """
     attributes = node.attributes
     if name.startswith(_USER):
         if attributes.type not in (ftype3.NF3REG, ftype3.NF3DIR):
