@@ -20,14 +20,14 @@ from qunfs.protocol.model.operation import Credentials
 
 _XATTR_NAME_END: Final = XATTR_NAME_MAX + 1
 _XATTR_BYTES_END: Final = XATTR_BYTES_MAX + 1
-"""More is not sent of what is too long in any case: no message may carry it, and the refusal is the method's."""
+"""Lengths to which over-long names and values are cut: they then fit a message, and replicas still refuse them."""
 
 
 class AttributeProcedures(Procedures):
-    """Procedures on one object."""
+    """The NFS procedures that read or change the attributes of a single object."""
 
     async def getattr(self, cred: Credentials, object: nfs_fh3) -> GETATTR3res:
-        """GETATTR (RFC 1813, section 3.3.1)."""
+        """Run GETATTR (RFC 1813, section 3.3.1)."""
         if row := self._row_here(object, cred):
             return GETATTR3res(nfsstat3.NFS3_OK, fattr3_of(object, row))
         reply = await self._query(cred, "attr.getattr", object)
@@ -36,40 +36,40 @@ class AttributeProcedures(Procedures):
     async def setattr(
         self, cred: Credentials, object: nfs_fh3, new_attributes: sattr3, guard: int | None = None
     ) -> SETATTR3res:
-        """SETATTR (RFC 1813, section 3.3.2); ``guard``: the ctime that the object must still have."""
+        """Run SETATTR (RFC 1813, section 3.3.2).  If ``guard`` is given, the object's ctime must still equal it."""
         argument = (changes_of(new_attributes), guard)
         reply = await self._update(cred, "attr.setattr", (object,), argument, home=object, time=new_attributes.when)
         return SETATTR3res(reply.status, reply.wcc(object))
 
     async def access(self, cred: Credentials, object: nfs_fh3, access: int) -> ACCESS3res:
-        """ACCESS (RFC 1813, section 3.3.4)."""
+        """Run ACCESS (RFC 1813, section 3.3.4)."""
         reply = await self._query(cred, "attr.access", object, access)
         return ACCESS3res(reply.status, reply.attributes(object), reply.result if reply.ok else 0)
 
     async def readlink(self, cred: Credentials, symlink: nfs_fh3) -> READLINK3res:
-        """READLINK (RFC 1813, section 3.3.5)."""
+        """Run READLINK (RFC 1813, section 3.3.5)."""
         reply = await self._query(cred, "attr.readlink", symlink)
         return READLINK3res(reply.status, reply.attributes(symlink), reply.result if reply.ok else b"")
 
     async def getxattr(self, cred: Credentials, object: nfs_fh3, name: bytes) -> GETXATTRres:
-        """GETXATTR (RFC 8276, section 8.4.1)."""
+        """Run GETXATTR (RFC 8276, section 8.4.1)."""
         reply = await self._query(cred, "attr.getxattr", object, name[:_XATTR_NAME_END], large=True)
         return GETXATTRres(reply.status, reply.result if reply.ok else b"")
 
     async def setxattr(
         self, cred: Credentials, object: nfs_fh3, name: bytes, value: bytes, flags: int = 0
     ) -> SETXATTRres:
-        """SETXATTR (RFC 8276, section 8.4.2); flags: 0, XATTR_CREATE or XATTR_REPLACE."""
+        """Run SETXATTR (RFC 8276, section 8.4.2).  ``flags`` is 0, XATTR_CREATE or XATTR_REPLACE."""
         argument = (name[:_XATTR_NAME_END], value[:_XATTR_BYTES_END], flags)
         reply = await self._update(cred, "attr.setxattr", (object,), argument, home=object)
         return SETXATTRres(reply.status, reply.wcc(object))
 
     async def listxattr(self, cred: Credentials, object: nfs_fh3) -> LISTXATTRSres:
-        """LISTXATTRS (RFC 8276, section 8.4.3)."""
+        """Run LISTXATTRS (RFC 8276, section 8.4.3)."""
         reply = await self._query(cred, "attr.listxattr", object, large=True)
         return LISTXATTRSres(reply.status, reply.result if reply.ok else ())
 
     async def removexattr(self, cred: Credentials, object: nfs_fh3, name: bytes) -> SETXATTRres:
-        """REMOVEXATTR (RFC 8276, section 8.4.4)."""
+        """Run REMOVEXATTR (RFC 8276, section 8.4.4)."""
         reply = await self._update(cred, "attr.removexattr", (object,), name[:_XATTR_NAME_END], home=object)
         return SETXATTRres(reply.status, reply.wcc(object))

@@ -1,8 +1,8 @@
-"""The waits that let mounts go by cached names for a moment.
+"""Delays that make it safe for mounts to cache name lookups briefly.
 
-For BELIEF_S after it has asked, a mount believes that a directory still has its name, and that a name still has its
-type.  A procedure that makes either untrue returns only when that time is over.  The waits are part of the procedures,
-so no mount, NFS server or program can leave them out.
+For ``BELIEF_S`` after a lookup, a mount assumes that a directory still has its name, and that a name still has its file
+type.  A procedure that invalidates either assumption returns only after that timeout.  The delays are part of the
+procedures, so no mount, NFS server or program can skip them.
 """
 
 from collections import OrderedDict
@@ -13,26 +13,29 @@ import trio
 from qunfs.nfs.types import fattr3, ftype3
 
 BELIEF_S: Final = 0.05
-"""This spans several creations.  With less, a busy mount would ask about as often as it works."""
+"""Timeout of a mount's name cache.
+
+It spans several file creations.  With a shorter one, a busy mount would send about one lookup for each operation.
+"""
 
 WAIT_S: Final = BELIEF_S * 1.1
-"""The rates of clocks agree within a tenth, as they must for leases."""
+"""Time to wait until cached names have expired.  Clock rates may differ by a tenth, as leases also assume."""
 
 BELIEVED_TYPES: Final = (ftype3.NF3REG, ftype3.NF3DIR)
-"""Mounts ask for the names of all other types at each use."""
+"""File types whose names mounts cache.  Names of all other types are looked up at each use."""
 
 
 class Beliefs:
-    """What mounts may still believe of the names that one client has taken from their objects.
+    """Tracker of the names that this client has recently removed, and that mounts may still have cached.
 
-    A simulator runs procedures without trio.  It has no mounts, so nothing is noted or waited for there.
+    The simulator runs procedures without trio and has no mounts, so there nothing is recorded and nothing waits.
     """
 
     def __init__(self) -> None:
         self._taken: OrderedDict[tuple[int, bytes], tuple[ftype3, float]] = OrderedDict()
 
     def name_taken(self, directory: int, name: bytes, loser: fattr3 | None) -> None:
-        """Note that an object has lost a name."""
+        """Record that a name was removed from an object.  ``loser`` has that object's attributes."""
         if loser is None or loser.type not in BELIEVED_TYPES or not trio.lowlevel.in_trio_task():
             return
         taken, now = self._taken, trio.current_time()
@@ -42,13 +45,13 @@ class Beliefs:
         taken.move_to_end((directory, name))
 
     async def outlast_type(self, directory: int, name: bytes, holder: fattr3 | None) -> None:
-        """Return when no mount takes a name for another type than that of the object which has just got it."""
+        """Wait until no mount has a name cached with a file type other than that of its new object, ``holder``."""
         former = self._taken.get((directory, name))
         if former is not None and holder is not None and former[0] is not holder.type:
-            # An earlier run of trio may have noted the time, by a clock of its own.
+            # Cap the wait, because the deadline may come from an earlier trio run with a different clock.
             await trio.sleep_until(min(former[1], trio.current_time() + WAIT_S))
 
     async def outlast_path(self) -> None:
-        """Return when no mount goes by the name that a directory had until now."""
+        """Wait until no mount can still have the old name of a renamed directory cached."""
         if trio.lowlevel.in_trio_task():
             await trio.sleep(WAIT_S)

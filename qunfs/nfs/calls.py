@@ -1,4 +1,7 @@
-"""From procedures to calls of the update core and back: what all procedures share."""
+"""Code that all NFS procedures share: sending operations through the Query/Update client, and parsing the answers.
+
+That client is called the *core* in this package.
+"""
 
 import copy
 from collections.abc import Callable
@@ -18,24 +21,27 @@ from qunfs.protocol.model.operation import Answer, Call, Credentials, QueryUpdat
 from qunfs.protocol.model.packing import new_tuple, pack
 
 ATTEMPTS: Final = 256
-"""How often a procedure starts over because what it had read was no longer so; JUKEBOX after that.
+"""Maximum number of attempts of a procedure whose earlier reads turn out to be stale.  It then fails with JUKEBOX.
 
-Each new start means that another client has made progress.  There is a bound because that client may be malevolent.
+Each retry means that another client has made progress.  The limit is needed because that client may be Byzantine.
 """
 
 NEAR_MAX: Final = 4
-"""So many directories in a directory share its preferred quorum: as many as files are often moved between."""
+"""Number of subdirectories that share their parent's preferred quorum.  Files are often moved among that many."""
 
 _FULL_KEPT: Final = 4096
-"""How many full directories are remembered.  Forgetting one lets one more subdirectory share its quorum."""
+"""Maximum number of directories that are remembered as having NEAR_MAX subdirectories or more.
+
+Forgetting one only lets one more subdirectory share its quorum.
+"""
 
 _RESIDUE_BITS: Final = 32
-"""Random bits that pick a preferred quorum: enough to be uniform modulo any number of servers."""
+"""Number of random bits that select a preferred quorum: enough to be uniform modulo any number of servers."""
 
 _NONCE_BITS: Final = 63
 _BLOCK_BYTES: Final = 512
 _NLINK: Final = 2
-"""Its place in an attribute row."""
+"""Index of the link count among the fields of an attribute row."""
 
 _ARGUMENT_BYTES_MAX: Final = DEFAULT_LIMITS.argument_bytes_max
 _GROUPS_MAX: Final = DEFAULT_LIMITS.groups_max
@@ -49,32 +55,32 @@ _NOTHING_SEEN: Final = wcc_data()
 
 
 class Reply:
-    """A method's answer: status, result, and the attributes of the objects that it looked at."""
+    """A replica method's parsed answer: status, result, and the attributes of the objects that the method opened."""
 
     __slots__ = ("_nodes", "ok", "result", "status")
 
     def __init__(self, status: nfsstat3, result: Any = None, nodes: tuple[Any, ...] = ()) -> None:
         self.status, self.result = status, result
-        self.ok = status is nfsstat3.NFS3_OK  # whether the method did what was asked
+        self.ok = status is nfsstat3.NFS3_OK
         self._nodes = nodes
 
     def saw(self, obj: int) -> bool:
-        """Whether the method came to look at an object."""
+        """Return whether the reply has the attributes of this object."""
         return obj in [node[0] for node in self._nodes]
 
     def attributes(self, obj: int) -> fattr3 | None:
-        """Post-operation attributes of an object, if the method came to look at it."""
+        """Return an object's post-operation attributes, or None if the reply does not have them."""
         for number, _, row in self._nodes:
             if number == obj:
                 return fattr3_of(obj, row)
         return None
 
     def removed(self) -> list[int]:
-        """The objects that have lost their last name."""
+        """Return the ids of the objects whose last link the operation removed."""
         return [obj for obj, _, row in self._nodes if not ATTRIBUTES.unpack_from(row)[_NLINK]]
 
     def wcc(self, obj: int) -> wcc_data:
-        """Weak cache consistency data of an object."""
+        """Return an object's weak cache consistency data: its attributes before and after the operation."""
         for number, before, row in self._nodes:
             if number == obj:
                 return new_tuple(wcc_data, (before and new_tuple(wcc_attr, before), fattr3_of(obj, row)))
@@ -82,13 +88,13 @@ class Reply:
 
 
 def parse_answer(value: bytes) -> Reply:
-    """The reply in an answer that a quorum vouches for."""
+    """Parse an answer on which a quorum has agreed."""
     status, result, nodes = unpackb(value, use_list=False)
     return Reply(_STATUSES[status], result, nodes)
 
 
 def fattr3_of(obj: int, row: bytes) -> fattr3:
-    """fattr3 from an object's attribute row, which is taken apart here: this runs once or twice for every answer."""
+    """Convert an attribute row to fattr3.  It is unpacked inline, because this runs once or twice for each answer."""
     numbers = ATTRIBUTES.unpack_from(row)
     type_, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, generation = numbers
     store, rdev = row[ATTRIBUTES.size : HOLES_AT], (major, minor)
@@ -101,7 +107,7 @@ def fattr3_of(obj: int, row: bytes) -> fattr3:
 
 
 def changes_of(attributes: sattr3) -> tuple[object, ...]:
-    """sattr3 as methods take it."""
+    """Convert sattr3 to the tuple that replica methods take."""
     mode, uid, gid, size, atime, mtime, wrote, store, generation, _ = attributes
     if atime is SET_TO_CLIENT_TIME:
         atime = True
@@ -111,7 +117,10 @@ def changes_of(attributes: sattr3) -> tuple[object, ...]:
 
 
 class Unsendable(Exception):
-    """No operation can carry an argument; replicas would take one that does for garbage and hang up."""
+    """Raised for an argument that no operation can carry.
+
+    Replicas would treat such an operation as garbage and close the connection.
+    """
 
     def __init__(self, status: nfsstat3) -> None:
         super().__init__(status.name)
@@ -119,18 +128,18 @@ class Unsendable(Exception):
 
 
 def _pack(argument: object) -> bytes:
-    """An argument as it travels.  Raises Unsendable."""
+    """Serialize a method's argument.  Raise Unsendable if it cannot be sent."""
     try:
         packed = pack(argument)
-    except OverflowError:  # more than 64 bits, which nothing that RFC 1813 knows has
+    except OverflowError:  # An integer exceeds 64 bits, which no type of RFC 1813 does.
         raise Unsendable(nfsstat3.NFS3ERR_INVAL) from None
-    if len(packed) > _ARGUMENT_BYTES_MAX:  # names, or a symlink's target
+    if len(packed) > _ARGUMENT_BYTES_MAX:  # Only names or a symlink's target can be this long.
         raise Unsendable(nfsstat3.NFS3ERR_NAMETOOLONG)
     return packed
 
 
 def _check_credentials(cred: Credentials) -> None:
-    """Raise ValueError for credentials that AUTH_SYS (RFC 5531, appendix A) has no room for, or too many groups."""
+    """Raise ValueError if an id does not fit AUTH_SYS (RFC 5531, appendix A), or if there are too many groups."""
     uid, gid, groups = cred
     if not (
         0 <= uid < _ID_END
@@ -141,38 +150,46 @@ def _check_credentials(cred: Credentials) -> None:
 
 
 class Procedures:
-    """What the groups of procedures have in common."""
+    """Base class of the groups of NFS procedures.  It sends their queries and updates, and allocates object ids."""
 
     def __init__(self, core: QueryUpdate, n: int, randbits: Callable[[int], int], *, spreads: bool = True) -> None:
-        """``spreads``: whether wide directories below the root give their subdirectories other preferred quorums."""
+        """Send operations through ``core`` to a cluster of ``n`` servers.
+
+        With ``spreads``, a directory that has many subdirectories gives further ones random preferred quorums.  The
+        root always does.
+        """
         self._spreads = spreads
         self._core, self._randbits = core, randbits
         self._servers: Callable[[], int] = getattr(core, "server_count", lambda: n)
-        """A core that follows a resize knows how many servers there are by now."""
+        """Function that returns the current number of servers, which a resize can change."""
         self._client: int | None = getattr(core, "index", None)
-        """The number by which replicas know the core.  A core without one has no private ids."""
+        """The client's number at the replicas.  If it is None, new objects get ordinary ids instead of private ones."""
         self._removed: Callable[[int], None] = getattr(core, "removed", lambda _: None)
-        """Tells a core that caches something of objects."""
+        """Callback that notifies the core of a removed object, so that it can drop what it has cached."""
         self.can_update: Callable[[int], bool] = getattr(core, "can_update", lambda _: True)
-        """Whether the core could send an update of an object without asking for its histories first."""
+        """Function that returns whether an object can be updated without first fetching its histories."""
         self.round_trip_s: Callable[[], float] = getattr(core, "fastest_query_s", lambda: 0.0)
-        """How far away the replicas are."""
+        """Function that returns the round-trip time to the replicas, in seconds."""
         self._is_queued: Callable[[int], bool] = getattr(core, "is_queued", lambda _: False)
-        """Whether an update of an object waits for write-back.  Others see it late, so no belief is outlasted."""
+        """Function that returns whether an update of an object is in the write-back queue.
+
+        Other clients see such an update late anyway, so procedures do not wait for their name caches to expire.
+        """
         self._row_here: Callable[[int, Credentials], bytes | None] = getattr(core, "attributes_here", lambda *_: None)
-        """This returns the attribute row of an object that is delegated to the core."""
+        """Function that returns the cached attribute row of an object that is delegated to this client, or None."""
         self.on_root: Callable[[fattr3, Credentials, bytes], None] | None = None
-        """Called with each root of replicated contents that arrives, its file's attributes and the user who asked."""
+        """Callback for each root hash received from the replicas, with the file's attributes and the user."""
         self._beliefs = Beliefs()
         self._full: dict[int, None] = {}
-        """Directories last seen with NEAR_MAX subdirectories or more."""
+        """Directories that had at least NEAR_MAX subdirectories when last seen, oldest first."""
         self._receipt: tuple[bytes, int] | None = None
         self._before_update: Callable[[], None] | None = None
 
     def with_receipt(self, tag: bytes, now_ns: int, before_update: Callable[[], None] | None = None) -> Self:
-        """The service for one procedure that changes names.  With the same 16 bytes it runs once, whoever calls it.
+        """Return a copy of the service that runs one name-changing procedure at most once for a 16-byte ``tag``.
 
-        ``before_update`` is called before each attempt, and may raise an error to end the procedure.
+        That holds whichever client sends the tag.  ``before_update`` is called before each attempt, and may raise an
+        exception to abort the procedure.
         """
         service = copy.copy(self)
         service._receipt, service._before_update = (tag, now_ns), before_update
@@ -187,25 +204,28 @@ class Procedures:
         return self._core
 
     def through(self, core: QueryUpdate) -> Self:
-        """The same service on something that stands before its core."""
+        """Return a copy of the service that sends its operations through ``core``, which wraps the current client."""
         service = copy.copy(self)
         service._core = core
         return service
 
     async def _unless_done(self, cred: Credentials, directory: int, refusal: Reply) -> Reply:
-        """A refusal that came before the method could run, unless the procedure has taken effect already."""
+        """Return the stored reply if this call has already taken effect, and otherwise ``refusal``.
+
+        This is for refusals that arise before the update's method, which checks for a stored reply itself, could run.
+        """
         if self._receipt is None or not is_valid(directory):
             return refusal
         (first,) = await self._query_all([query_call(cred, receipts.FIND, directory, self._receipt)])
         return parse_answer(first.value) if first.value else refusal
 
     async def _named(self, directory: int, name: bytes, obj: int, reply: Reply) -> None:
-        """Finish an update that has given a name to an object."""
+        """After giving an object a name, wait until no mount has that name cached with another file type."""
         if not self._is_queued(obj):
             await self._beliefs.outlast_type(directory, name, reply.attributes(obj))
 
     def _attributes_with_root(self, cred: Credentials, obj: int, reply: Reply) -> fattr3 | None:
-        """Return the attributes in a reply to GETATTR or CONTENTS, and pass its root to ``on_root``."""
+        """Return the attributes in a reply to GETATTR or CONTENTS, and pass the reply's root hash to ``on_root``."""
         attributes = reply.attributes(obj)
         # The replicas may still refuse a queued commit, so its root must not be cached.
         if self.on_root and attributes and isinstance(reply.result, bytes) and not self._is_queued(obj):
@@ -213,21 +233,28 @@ class Procedures:
         return attributes
 
     def _new_id(self, parent: int, is_directory: bool) -> tuple[int, bytes]:
-        """An id and its nonce.  Files and the first few directories share their parent's preferred quorum."""
+        """Return an id for a new object, and the nonce of that id.
+
+        Files and the first few subdirectories get their parent's preferred quorum.
+        """
         near = parent if not is_directory or self._shares_quorum(parent) else self._randbits(_RESIDUE_BITS)
         if self._client is None:
             return new_id(near % self._n, self._n, is_directory, self._randbits), b""
         return new_private_id(self._client, near % self._n, self._n, is_directory, self._randbits(_NONCE_BITS))
 
     def _shares_quorum(self, parent: int) -> bool:
-        """Sharing saves replicas fetches, but the root and wide directories must spread the work over all servers."""
+        """Return whether a new subdirectory should get its parent's preferred quorum.
+
+        Sharing a quorum saves replicas from fetching objects from each other.  But the root and directories with many
+        subdirectories must spread the load over all servers.
+        """
         return parent != ROOT and not (self._spreads and parent in self._full)
 
     def _saw_directory(self, obj: int, seen: fattr3 | None) -> None:
-        """Remember whether a directory has few or many others in it."""
+        """Record whether a directory has NEAR_MAX subdirectories or more, judging by its link count."""
         if seen is None:
             return
-        if seen.nlink < NEAR_MAX + 2:  # its own name, "." and a ".." in each
+        if seen.nlink < NEAR_MAX + 2:  # The links are its own name, "." and each subdirectory's "..".
             self._full.pop(obj, None)
             return
         self._full[obj] = None
@@ -237,7 +264,7 @@ class Procedures:
     async def _query(
         self, cred: Credentials, method: str, obj: int, argument: object = None, *, large: bool = False
     ) -> Reply:
-        """Ask one object."""
+        """Run a query on one object."""
         if not is_valid(obj):
             return Reply(nfsstat3.NFS3ERR_BADHANDLE)
         try:
@@ -262,7 +289,11 @@ class Procedures:
         time: int = 0,
         nonce: bytes = b"",
     ) -> Reply:
-        """Update objects of the namespace (``more``: others besides, whose ids nobody outside gave)."""
+        """Run an update on ``objects``, after validating their ids.
+
+        ``more`` has further objects, whose ids come from qunfs itself and are not validated.  ``home`` is the object
+        that holds the duplicate-request cache.
+        """
         _check_credentials(cred)
         for obj in objects:
             if not is_valid(obj):
@@ -287,11 +318,11 @@ class Procedures:
 
 
 def query_call(cred: Credentials, method: str, obj: int, argument: object = None, *, large: bool = False) -> Call:
-    """A query of one object.  Raises Unsendable."""
+    """Build the call for a query on one object.  Raise Unsendable if the argument cannot be sent."""
     _check_credentials(cred)
     return Call(method, ((obj, type_of(obj)),), _pack(argument), cred, large=large)
 
 
 def not_a_directory(*objects: int) -> bool:
-    """Whether one of the handles that should name directories names something else."""
+    """Return whether any of the handles is a valid id of something other than a directory."""
     return False in [is_directory(obj) or not is_valid(obj) for obj in objects]

@@ -1,4 +1,4 @@
-"""Procedures for replicated contents, which RFC 1813 does not have: reading a file's root, and changing it."""
+"""Procedures beyond RFC 1813 that read and set the root hash of a file's replicated contents."""
 
 from typing import NamedTuple
 
@@ -10,7 +10,7 @@ from qunfs.protocol.model.operation import Credentials
 
 
 class CONTENTSres(NamedTuple):
-    """A root, and the attributes of the same moment; those also come with a refusal."""
+    """A file's root hash and its attributes, read atomically.  A refusal also carries the attributes."""
 
     status: nfsstat3
     obj_attributes: fattr3 | None
@@ -18,15 +18,19 @@ class CONTENTSres(NamedTuple):
 
 
 def new_root(more_holes: int, root: bytes, stored: int) -> tuple[object, ...]:
-    """The end of the argument of a commit or a push."""
+    """Return the trailing fields of a commit's or a push's argument.  ``more_holes`` is left out if it is 0."""
     return (more_holes, root, stored) if more_holes else (root, stored)
 
 
 class ContentsProcedures(Procedures):
-    """``stored`` is when the caller began to store the new blocks; the status is RETRY if that is too long ago."""
+    """The procedures for replicated file contents.
+
+    ``stored`` is the time at which the caller began to store the new blocks.  The status is RETRY if that is too long
+    ago.
+    """
 
     async def contents(self, cred: Credentials, file: nfs_fh3) -> CONTENTSres:
-        """The root, for those who may read the file."""
+        """Return a file's root hash, if the caller may read the file."""
         reply = await self._query(cred, "attr.contents", file)
         return CONTENTSres(
             reply.status, self._attributes_with_root(cred, file, reply), reply.result if reply.ok else b""
@@ -43,7 +47,10 @@ class ContentsProcedures(Procedures):
         guard: int | None = None,
         more_holes: int = 0,
     ) -> SETATTR3res:
-        """SETATTR with a size and a root; RETRY unless the file still has the ``old`` root and size, if given."""
+        """Set a file's root hash together with its size and other attributes.
+
+        If ``old`` is given, the status is RETRY unless the file still has that root and size.
+        """
         argument = (changes_of(new), guard, *(old or (None, 0)), *new_root(more_holes, root, stored))
         reply = await self._update(cred, COMMIT, (file,), argument, home=file, time=new.when)
         return SETATTR3res(reply.status, reply.wcc(file))
@@ -51,13 +58,16 @@ class ContentsProcedures(Procedures):
     async def note(
         self, cred: Credentials, file: nfs_fh3, *, loss: int | None = None, author: int = 0, pause_ms: int = 0
     ) -> GETATTR3res:
-        """Change a file's notes, as qunfs/objects/notes.py says.  For those who may write it."""
+        """Set or clear a file's data-loss and pause notes (qunfs/objects/notes.py).  This needs write permission."""
         reply = await self._update(cred, NOTE, (file,), (loss, author, pause_ms), home=file)
         return GETATTR3res(reply.status, reply.attributes(file))
 
     async def push(
         self, cred: Credentials, file: nfs_fh3, ctime: int, root: bytes, stored: int, holes: int = 0
     ) -> SETATTR3res:
-        """Make local contents replicated; NOT_SYNC unless the file still has this ctime, which alone changes."""
+        """Switch a file from local to replicated contents.  Of its times, only ctime changes.
+
+        The status is NOT_SYNC unless the file still has the given ctime.
+        """
         reply = await self._update(cred, PUSH, (file,), (ctime, *new_root(holes, root, stored)), home=file)
         return SETATTR3res(reply.status, reply.wcc(file))

@@ -1,4 +1,4 @@
-"""READDIR and READDIRPLUS: a page is one query; READDIRPLUS fetches the attributes of a page with one more batch."""
+"""READDIR and READDIRPLUS.  Each page takes one query, and READDIRPLUS adds one batch of queries for attributes."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -22,40 +22,40 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Credentials
 
 _RESULT_BYTES: Final = 108
-"""XDR bytes of a reply besides its entries: status, attributes, verifier, end of list, eof."""
+"""XDR size of a reply without its entries: status, attributes, verifier, end of list and eof."""
 
 _ENTRY_BYTES: Final = 24
-"""XDR bytes of an entry3 besides the name: it follows, fileid, name length, cookie."""
+"""XDR size of an entry3 without the name's bytes: the "value follows" flag, fileid, name length and cookie."""
 
 _ENTRYPLUS_BYTES: Final = _ENTRY_BYTES + 88 + 16
-"""XDR bytes of an entryplus3 besides the name: attributes and an 8-byte handle more."""
+"""XDR size of an entryplus3 without the name's bytes: an entry3, attributes and an 8-byte handle."""
 
 _BATCH: Final = DEFAULT_LIMITS.queries_per_message_max
 _ENTRIES_MAX: Final = 1 << 16
 _COUNT_MAX: Final = (1 << 32) - 1
-"""count3 is a 32-bit word (RFC 1813, section 2.5)."""
+"""Maximum value of count3, which has 32 bits (RFC 1813, section 2.5)."""
 
 _DOTS: Final = (b".", b"..")
 
 
 class ListingProcedures(Procedures):
-    """Procedures that list directories; cookies stay valid for as long as their directory exists."""
+    """The NFS procedures that list directories.  Cookies stay valid for as long as their directory exists."""
 
     async def readdir(self, cred: Credentials, dir: nfs_fh3, cookie: int, cookieverf: bytes, count: int) -> READDIR3res:
-        """READDIR (RFC 1813, section 3.3.16); ``count``: bytes that the reply may take."""
+        """Run READDIR (RFC 1813, section 3.3.16).  ``count`` is the maximum size of the reply in bytes."""
         return _names(dir, await self._page(cred, dir, cookie, cookieverf, count, _ENTRIES_MAX, _ENTRY_BYTES))
 
     async def page(self, cred: Credentials, dir: nfs_fh3, cookie: int, maxcount: int) -> READDIR3res:
-        """The names that READDIRPLUS would give."""
+        """Return the page of entries that READDIRPLUS would return, without fetching their attributes."""
         return _names(dir, await self._page(cred, dir, cookie, COOKIE_VERIFIER, maxcount, _BATCH, _ENTRYPLUS_BYTES))
 
     async def readdirplus(
         self, cred: Credentials, dir: nfs_fh3, cookie: int, cookieverf: bytes, dircount: int, maxcount: int
     ) -> READDIRPLUS3res:
-        """READDIRPLUS (RFC 1813, section 3.3.17).
+        """Run READDIRPLUS (RFC 1813, section 3.3.17).
 
-        ``maxcount``: bytes that the reply may take; ``dircount``: bytes that names, ids and cookies may take of them.
-        ``..`` has no attributes: it would cost a round trip, and nobody wants them.
+        ``maxcount`` is the maximum size of the reply in bytes, and ``dircount`` that of its names, ids and cookies.
+        ``..`` gets no attributes: they would cost a round trip, and no caller needs them.
         """
         reply = await self._page(cred, dir, cookie, cookieverf, maxcount, _BATCH, _ENTRYPLUS_BYTES)
         if not reply.ok:
@@ -81,7 +81,7 @@ class ListingProcedures(Procedures):
     async def attributes_of(
         self, cred: Credentials, objects: Iterable[int], *, for_update: bool = False
     ) -> dict[int, fattr3 | None]:
-        """Attributes of many objects; None of those that are gone.  ``for_update``: see ``Call``."""
+        """Return the attributes of many objects, with None for removed ones.  For ``for_update``, see ``Call``."""
         rows = {obj: None if for_update else self._row_here(obj, cred) for obj in objects}
         here = {obj: fattr3_of(obj, row) for obj, row in rows.items() if row}
         order = sorted(rows.keys() - here.keys())
@@ -93,14 +93,14 @@ class ListingProcedures(Procedures):
         return here | {obj: self._attributes_with_root(cred, obj, reply) for obj, reply in replies}
 
     def batches(self, objects: Iterable[int]) -> list[list[int]]:
-        """Objects in parts that :meth:`attributes_of` needs one round trip for."""
+        """Split objects into batches that :meth:`attributes_of` can fetch in one round trip each."""
         groups: dict[int, list[int]] = {}
         for obj in objects:
             groups.setdefault(obj % self._n, []).append(obj)
         return [group[first : first + _BATCH] for group in groups.values() for first in range(0, len(group), _BATCH)]
 
     async def take(self, cred: Credentials, obj: nfs_fh3) -> None:
-        """Ask for an object to be delegated to the lease of the core."""
+        """Request a delegation of an object to this client's lease."""
         await self._update(cred, TAKE, (obj,), None, home=obj)
 
 
@@ -113,7 +113,10 @@ def _names(dir: nfs_fh3, reply: Reply) -> READDIR3res:
 
 
 def _within(dircount: int, page: list[Any], eof: bool) -> tuple[list[Any], bool]:
-    """The part of a page that dircount allows; one entry at least, since RFC 1813 takes it for a hint."""
+    """Truncate a page to ``dircount`` bytes, and return it with its eof flag.
+
+    The first entry is always kept, since RFC 1813 treats dircount as a hint.
+    """
     for index, entry in enumerate(page):
         dircount -= _ENTRY_BYTES + (len(entry[0]) + 3 & ~3)
         if dircount < 0 and index:

@@ -1,7 +1,8 @@
 """LOOKUP, CREATE, MKDIR, SYMLINK, MKNOD, LINK, REMOVE and RMDIR.
 
-Each is one query or one update.  CREATE goes on with what is there when the name exists.  REMOVE and RMDIR must know
-the id that goes: from the caller, or from a lookup before; the method compares, and tells the right one if it differs.
+Each is one query or one update.  If the name exists, CREATE may continue with the existing file.  REMOVE and RMDIR must
+send the id of the object to remove, which comes from the caller or from a lookup.  If that id is wrong, the replicas
+return the right one and the procedure retries.
 """
 
 from collections.abc import Sequence
@@ -37,33 +38,33 @@ from qunfs.objects.ids import is_valid
 from qunfs.protocol.model.operation import Credentials
 
 _SIGHTINGS: Final = 3
-"""How often a name has to lead to one and the same object that is not there before the entry counts as a fault.
+"""Number of times that a name must resolve to the same missing object before the entry counts as dangling.
 
-The first time the object may just be made, the second time it may just go.  Then both were over before the name was
-looked at for the third time, and ids are never used again.
+The first time, the object may be in the middle of its creation, and the second time, of its removal.  Both are complete
+before the third lookup, and ids are never reused.
 """
 
 _NOT_THERE: Final = (nfsstat3.NFS3ERR_STALE, nfsstat3.NFS3ERR_BADHANDLE)
-"""What an operation on an object says that is not there, or cannot be."""
+"""Statuses which mean that an object does not exist, or that its id is invalid."""
 
 
 def _names_nothing(obj: int, missing: list[int]) -> bool:
-    """Whether an entry leads to nothing; ``missing``: where else the name has led in vain, to which this is added."""
+    """Record in ``missing`` that a name resolved to a missing object.  Return whether the entry counts as dangling."""
     missing.append(obj)
     return missing.count(obj) >= _SIGHTINGS
 
 
 class NamingProcedures(Procedures):
-    """Procedures that find, give and take names."""
+    """The NFS procedures that look up, create and remove directory entries."""
 
     async def lookup(self, cred: Credentials, dir: nfs_fh3, name: bytes) -> LOOKUP3res:
-        """LOOKUP (RFC 1813, section 3.3.3), of ``.`` and ``..`` too."""
+        """Run LOOKUP (RFC 1813, section 3.3.3).  The name may be ``.`` or ``..``."""
         missing: list[int] = []
         for _ in range(ATTEMPTS):
             reply, child = await self._lookup(cred, dir, name)
             if not reply.ok:
                 attributes = reply.attributes(dir)
-                self._saw_directory(dir, attributes)  # a mount looks a name up before it makes a directory of it
+                self._saw_directory(dir, attributes)  # A mount sends a failing LOOKUP before each MKDIR.
                 return LOOKUP3res(reply.status, dir_attributes=attributes)
             obj = reply.result[0]
             if child.ok:
@@ -75,16 +76,16 @@ class NamingProcedures(Procedures):
         return LOOKUP3res(nfsstat3.NFS3ERR_JUKEBOX)
 
     async def find(self, cred: Credentials, dir: nfs_fh3, name: bytes) -> LOOKUP3res:
-        """LOOKUP without the attributes of what it finds."""
+        """Run LOOKUP without fetching the attributes of the object found."""
         reply = await self._query(cred, "dir.find", dir, name)
         return LOOKUP3res(reply.status, reply.result[0] if reply.ok else 0, None, reply.attributes(dir))
 
     async def find_all(
         self, cred: Credentials, names: Sequence[tuple[int, bytes]], last: tuple[int, bytes]
     ) -> list[LOOKUP3res]:
-        """Look up names in directories that share a preferred quorum, in one message.
+        """Look up several (directory, name) pairs in one message.  The directories share a preferred quorum.
 
-        Only the result for ``last``, if that is among the names, can have the attributes of its object.
+        Only the result for ``last``, if that is among the pairs, can include the attributes of the object found.
         """
         calls = [query_call(cred, "dir.lookup" if name == last else "dir.find", *name) for name in names]
         results = []
@@ -96,7 +97,7 @@ class NamingProcedures(Procedures):
         return results
 
     async def _lookup(self, cred: Credentials, dir: nfs_fh3, name: bytes) -> tuple[Reply, Reply]:
-        """The directory's reply and the child's own; the child may be gone by the time that it is asked."""
+        """Return the directory's LOOKUP reply and the child's GETATTR reply.  The child may be removed in between."""
         if not_a_directory(dir):
             return Reply(nfsstat3.NFS3ERR_NOTDIR), Reply(nfsstat3.NFS3ERR_NOTDIR)
         if not is_valid(dir):
@@ -107,7 +108,7 @@ class NamingProcedures(Procedures):
             return Reply(error.status), Reply(error.status)
         (answer,) = await self._query_all([call])
         reply = parse_answer(answer.value)
-        if not reply.ok or reply.saw(reply.result[0]):  # refused, or the directory itself
+        if not reply.ok or reply.saw(reply.result[0]):  # The lookup failed, or it found the directory itself.
             return reply, reply
         if answer.followed is not None:
             return reply, parse_answer(answer.followed)
@@ -122,10 +123,10 @@ class NamingProcedures(Procedures):
         obj_attributes: sattr3 = NO_CHANGE,
         verf: bytes = b"",
     ) -> CREATE3res:
-        """CREATE (RFC 1813, section 3.3.8).
+        """Run CREATE (RFC 1813, section 3.3.8).
 
-        UNCHECKED opens an existing regular file, and sets its size if one is given.  EXCLUSIVE takes an existing file
-        for its own if it was made with the same 8-byte verifier; it may give attributes too, as NFSv4.1's does.
+        UNCHECKED opens an existing regular file, and sets its size if one is given.  EXCLUSIVE succeeds on an existing
+        file if that was created with the same 8-byte verifier.  As in NFSv4.1, EXCLUSIVE may also set attributes.
         """
         exclusive = how is createmode3.EXCLUSIVE
         tail = (changes_of(obj_attributes), verf if exclusive else None)
@@ -147,7 +148,7 @@ class NamingProcedures(Procedures):
         return CREATE3res(nfsstat3.NFS3ERR_JUKEBOX)
 
     async def _take(self, cred: Credentials, obj: int, attributes: sattr3, verifier: bytes | None) -> Reply:
-        """Go on with an existing file."""
+        """Finish a CREATE whose file already exists: check the verifier, or else set the size if one is given."""
         if verifier is not None:
             return await self._query(cred, "attr.verify", obj, verifier)
         if attributes.size is None:
@@ -156,7 +157,7 @@ class NamingProcedures(Procedures):
         return await self._update(cred, "attr.setattr", (obj,), (changes_of(size), None), home=obj)
 
     async def mkdir(self, cred: Credentials, dir: nfs_fh3, name: bytes, attributes: sattr3 = NO_CHANGE) -> MKDIR3res:
-        """MKDIR (RFC 1813, section 3.3.9)."""
+        """Run MKDIR (RFC 1813, section 3.3.9)."""
         made = _created(await self._make(cred, "dir.mkdir", dir, name, (changes_of(attributes),)), dir)
         self._saw_directory(dir, made.dir_wcc.after)
         return made
@@ -164,7 +165,7 @@ class NamingProcedures(Procedures):
     async def symlink(
         self, cred: Credentials, dir: nfs_fh3, name: bytes, symlink_attributes: sattr3, symlink_data: bytes
     ) -> SYMLINK3res:
-        """SYMLINK (RFC 1813, section 3.3.10)."""
+        """Run SYMLINK (RFC 1813, section 3.3.10)."""
         tail = (changes_of(symlink_attributes), symlink_data)
         return _created(await self._make(cred, "dir.symlink", dir, name, tail), dir)
 
@@ -177,12 +178,12 @@ class NamingProcedures(Procedures):
         attributes: sattr3,
         spec: tuple[int, int] = (0, 0),
     ) -> MKNOD3res:
-        """MKNOD (RFC 1813, section 3.3.11) of a device, socket or fifo; ``spec``: a device's two numbers."""
+        """Run MKNOD (RFC 1813, section 3.3.11) for a device, socket or FIFO.  ``spec`` is a device's (major, minor)."""
         tail = (changes_of(attributes), type, spec)
         return _created(await self._make(cred, "dir.mknod", dir, name, tail), dir)
 
     async def _make(self, cred: Credentials, method: str, dir: nfs_fh3, name: bytes, tail: tuple[object, ...]) -> Reply:
-        """Make a new object under a new name."""
+        """Allocate an id, and send the update that creates the object and its directory entry."""
         if not_a_directory(dir):
             return Reply(nfsstat3.NFS3ERR_NOTDIR)
         new, nonce = self._new_id(dir, method == "dir.mkdir")
@@ -194,7 +195,7 @@ class NamingProcedures(Procedures):
         return reply
 
     async def link(self, cred: Credentials, file: nfs_fh3, dir: nfs_fh3, name: bytes) -> LINK3res:
-        """LINK (RFC 1813, section 3.3.15)."""
+        """Run LINK (RFC 1813, section 3.3.15)."""
         if not_a_directory(dir):
             return LINK3res(nfsstat3.NFS3ERR_NOTDIR)
         reply = await self._update(cred, "dir.link", (file, dir), (file, dir, name), home=dir)
@@ -203,13 +204,13 @@ class NamingProcedures(Procedures):
         return LINK3res(reply.status, reply.attributes(file), reply.wcc(dir))
 
     async def remove(self, cred: Credentials, dir: nfs_fh3, name: bytes, hint: nfs_fh3 | None = None) -> REMOVE3res:
-        """REMOVE (RFC 1813, section 3.3.12); ``hint``: the id that the caller believes the name is bound to."""
+        """Run REMOVE (RFC 1813, section 3.3.12).  ``hint`` is the id that the name probably has, and saves a lookup."""
         reply = await self._take_away(cred, "dir.remove", dir, name, hint)
         obj = reply.result if reply.ok else 0
         return REMOVE3res(reply.status, reply.wcc(dir), obj, reply.attributes(obj))
 
     async def rmdir(self, cred: Credentials, dir: nfs_fh3, name: bytes, hint: nfs_fh3 | None = None) -> RMDIR3res:
-        """RMDIR (RFC 1813, section 3.3.13); ``hint``: the id that the caller believes the name is bound to."""
+        """Run RMDIR (RFC 1813, section 3.3.13).  ``hint`` is the id that the name probably has, and saves a lookup."""
         reply = await self._take_away(cred, "dir.rmdir", dir, name, hint)
         obj = reply.result if reply.ok else 0
         return RMDIR3res(reply.status, reply.wcc(dir), obj, reply.attributes(obj))
@@ -238,7 +239,7 @@ class NamingProcedures(Procedures):
 
 
 def _created(reply: Reply, dir: nfs_fh3) -> CREATE3res:
-    if reply.status is nfsstat3.RETRY:  # an id that is in use after all: a broken source of random bits
+    if reply.status is nfsstat3.RETRY:  # The new id is already in use, so the random source is broken.
         return CREATE3res(nfsstat3.NFS3ERR_JUKEBOX)
     obj = reply.result if reply.ok else 0
     return CREATE3res(reply.status, obj, reply.attributes(obj), reply.wcc(dir))

@@ -1,7 +1,7 @@
-"""RENAME: one update, with what it was decided on in its argument.
+"""RENAME: one update, whose argument includes the results of the lookups that it depends on.
 
-When a directory gets another parent, the topology's generation is read first and then the new parent's ancestors: the
-method compares the generation, so that no two moves by correct clients can make a cycle together.
+If a directory changes its parent, the client first reads the topology generation and then the new parent's ancestors.
+The replicas compare the generation, so two moves by correct clients can never form a cycle together.
 """
 
 from collections.abc import Awaitable, Callable
@@ -14,18 +14,22 @@ from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, is_valid
 from qunfs.protocol.model.operation import Credentials
 
 _DEPTH_MAX: Final = 1 << 16
-"""How far up to look for the root: reads stay bounded whatever a malevolent client has built."""
+"""Maximum number of ancestors to visit on the way to the root, however deep a Byzantine client has made the tree."""
 
 _REMEMBERED_MAX: Final = 128
-"""Ancestors that are asked for their parents together when a move starts over."""
+"""Maximum number of known ancestors whose parents are queried in one batch when a move is retried."""
 
 _UNFIT: Final = (nfsstat3.NFS3ERR_NOTDIR, nfsstat3.NFS3ERR_ISDIR, nfsstat3.NFS3ERR_NOTEMPTY)
-"""What replicas say when one object cannot take the place of the other."""
+"""Statuses which mean that the moved object cannot replace the target."""
 
 
 @dataclass(slots=True)
 class _Move:
-    """What the names are believed to be bound to; ``replaced`` 0 is nothing, None unknown."""
+    """The state of one RENAME across its attempts.
+
+    ``moved`` and ``replaced`` are the ids that the two names are expected to have.  None means unknown, and a
+    ``replaced`` of 0 means that the target does not exist.
+    """
 
     from_dir: int
     from_name: bytes
@@ -35,11 +39,11 @@ class _Move:
     moved: int | None
     replaced: int | None
     parents: dict[int, int] = field(default_factory=dict)
-    """Directories and their parents, as last seen on a way up."""
+    """Map from directory to parent, as seen during earlier walks to the root."""
     before_naming: Callable[[int, bool], Awaitable[None]] | None = None
 
     def way_up(self, at: int) -> list[int]:
-        """The directories between one and the root, as last seen."""
+        """Return the last known path from directory ``at`` up to the root, without the root."""
         way: list[int] = []
         while at != ROOT and at in self.parents and len(way) < _REMEMBERED_MAX:
             way.append(at)
@@ -47,7 +51,7 @@ class _Move:
         return way
 
     def climbs(self) -> list[tuple[int, int]]:
-        """(directory that moves, its new parent) for every directory that gets another parent."""
+        """Return (directory, new parent) for each directory whose parent this rename changes."""
         if self.from_dir == self.to_dir:
             return []
         moves = [(self.moved, self.to_dir)]
@@ -57,7 +61,7 @@ class _Move:
 
 
 class RenameProcedures(Procedures):
-    """RENAME."""
+    """The NFS RENAME procedure."""
 
     async def rename(
         self,
@@ -72,11 +76,14 @@ class RenameProcedures(Procedures):
         *,
         before_naming: Callable[[nfs_fh3, bool], Awaitable[None]] | None = None,
     ) -> RENAME3res:
-        """RENAME (RFC 1813, section 3.3.14); flags: 0, RENAME_NOREPLACE or RENAME_EXCHANGE.
+        """Run RENAME (RFC 1813, section 3.3.14).  ``flags`` is 0, RENAME_NOREPLACE or RENAME_EXCHANGE.
 
-        ``hint`` and ``to_hint``: the ids that the caller believes the names are bound to (``to_hint`` 0: to none).
-        ``before_naming`` is called with each object that is about to get a new name, and whether that is another's.
-        It takes 55 ms longer if a directory moves or a name gets another type: see :mod:`qunfs.nfs.beliefs`.
+        ``hint`` and ``to_hint`` are the ids that the names probably have.  A ``to_hint`` of 0 means that the target
+        does not exist.  ``before_naming`` is called with each object that is about to get a new name, and with whether
+        it takes that name from another object.
+
+        The call takes 55 ms longer if a directory is renamed or a name changes its file type: see
+        :mod:`qunfs.nfs.beliefs`.
         """
         move = _Move(from_dir, from_name, to_dir, to_name, flags, hint, to_hint, before_naming=before_naming)
         refused = _refuse(move)
@@ -93,7 +100,7 @@ class RenameProcedures(Procedures):
         return RENAME3res(nfsstat3.NFS3ERR_JUKEBOX)
 
     async def _outlast_beliefs(self, move: _Move, reply: Reply) -> None:
-        """Return when no mount goes by what the two names were before."""
+        """Wait until no mount can act on a stale cache entry for either of the two names."""
         moved, replaced = reply.result
         self._beliefs.name_taken(move.from_dir, move.from_name, reply.attributes(moved))
         self._beliefs.name_taken(move.to_dir, move.to_name, reply.attributes(replaced))
@@ -108,7 +115,7 @@ class RenameProcedures(Procedures):
             refusal = await self._look_up_both(cred, move)
             if refusal is not None:
                 return await self._unless_done(cred, move.from_dir, refusal)
-        assert move.moved is not None and move.replaced is not None  # noqa: PT018 - looked up
+        assert move.moved is not None and move.replaced is not None  # noqa: PT018 - both were looked up above
         for obj in (move.moved, move.replaced) if move.replaced and move.flags == RENAME_EXCHANGE else (move.moved,):
             if move.before_naming is not None:
                 await move.before_naming(obj, bool(move.replaced) and move.flags != RENAME_NOREPLACE)
@@ -139,7 +146,7 @@ class RenameProcedures(Procedures):
         return await self._update(cred, "dir.rename", objects, argument, home=move.from_dir, more=more)
 
     async def _look_up_both(self, cred: Credentials, move: _Move) -> Reply | None:
-        """Find out what both names are bound to; the refusal if that settles it."""
+        """Look up both names and store their ids in ``move``.  Return the reply if a lookup makes the rename fail."""
         try:
             calls = [
                 query_call(cred, "dir.find", move.from_dir, move.from_name),
@@ -156,10 +163,10 @@ class RenameProcedures(Procedures):
         return None
 
     async def _climb(self, cred: Credentials, move: _Move, obj: int, parent: int) -> Reply:
-        """Whether a directory is the parent-to-be itself or an ancestor of it, as far as can be seen from outside.
+        """Walk from ``parent`` up to the root.  The reply's result is whether ``obj`` is on that path, making a cycle.
 
-        A move that starts over asks all that lay above the last time at once: or one with a long way to go would lose
-        to those with a short one for ever.
+        The walk is not atomic.  A retry queries all ancestors known from the last attempt in one batch.  Otherwise a
+        move deep in the tree could forever lose the race against moves with shorter walks.
         """
         way = move.way_up(parent)
         calls = [query_call(cred, "dir.parent", directory) for directory in way]
@@ -170,7 +177,7 @@ class RenameProcedures(Procedures):
             if at in (obj, ROOT):
                 return Reply(nfsstat3.NFS3_OK, at == obj)
             reply = seen.get(at) or await self._query(cred, "dir.parent", at)
-            if not reply.ok:  # an ancestor can only be gone when the tree has changed since it was one
+            if not reply.ok:  # A missing ancestor means that the tree changed during the walk.
                 return reply if at == parent else Reply(nfsstat3.RETRY)
             move.parents[at] = reply.result
             at = reply.result
@@ -178,7 +185,7 @@ class RenameProcedures(Procedures):
 
 
 def _refuse(move: _Move) -> nfsstat3 | None:
-    """What needs no server to be refused."""
+    """Return the error status of a rename that is invalid without asking any server, or None."""
     if not_a_directory(move.from_dir, move.to_dir):
         return nfsstat3.NFS3ERR_NOTDIR
     if not (is_valid(move.from_dir) and is_valid(move.to_dir)):

@@ -1,12 +1,12 @@
-"""MetadataService: one method per NFSv3 procedure (RFC 1813), each one query or one atomic update.
+"""MetadataService: one method for each NFSv3 procedure (RFC 1813), each one query or one atomic update.
 
-Every method takes the credentials on whose behalf it runs first, and returns the RFC's result with its status; nothing
-that a server refuses is an exception.  A number that not even 64 bits hold is refused with INVAL, but a count may be
-any.  ValueError is for credentials that AUTH_SYS has no room for, OperationRefused for those that this client may not
-use, and for arguments of other types than are asked for.
+Every method takes the caller's credentials first, and returns the RFC's result structure.  A refused procedure returns
+its status and raises no exception.  A number that exceeds 64 bits gives INVAL, except that a count may have any size.
+ValueError is raised for credentials that do not fit AUTH_SYS.  OperationRefused is raised for credentials that this
+client may not use, and for arguments of the wrong type.
 
-Where what a procedure had read is no longer so when its update arrives, the
-method says what is instead and the procedure starts over, a bounded number of times; JUKEBOX after that.
+If what a procedure has read is stale by the time its update arrives, the replicas return the current values and the
+procedure retries.  After a bounded number of attempts it returns JUKEBOX.
 """
 
 from typing import Final
@@ -21,7 +21,7 @@ from qunfs.objects.codes import FILE_BYTES_MAX, LINK_MAX, NAME_MAX
 from qunfs.protocol.model.operation import Credentials
 
 _FILES: Final = 1 << 48
-"""File slots that FSSTAT shows: ids never run out, and nobody counts those in use."""
+"""Number of inodes that FSSTAT reports as total and as free.  Ids never run out, and those in use are not counted."""
 
 _PAGE_BYTES: Final = 32 * 1024
 
@@ -32,15 +32,15 @@ _FSF_CANSETTIME: Final = 0x10
 
 
 class MetadataService(AttributeProcedures, NamingProcedures, RenameProcedures, ListingProcedures, ContentsProcedures):
-    """The namespace as RFC 1813 describes it, on an update core of n servers."""
+    """The NFSv3 namespace procedures (RFC 1813), run through a Query/Update client on a cluster of ``n`` servers."""
 
     async def fsstat(self, cred: Credentials, fsroot: nfs_fh3) -> FSSTAT3res:
-        """FSSTAT (RFC 1813, section 3.3.18); bytes are zero: contents live with the clients."""
+        """Run FSSTAT (RFC 1813, section 3.3.18).  The byte counts are zero, because replicas store no file contents."""
         got = await self.getattr(cred, fsroot)
         return FSSTAT3res(got.status, got.obj_attributes, tfiles=_FILES, ffiles=_FILES, afiles=_FILES)
 
     async def fsinfo(self, cred: Credentials, fsroot: nfs_fh3) -> FSINFO3res:
-        """FSINFO (RFC 1813, section 3.3.19); there is no READ and no WRITE to have a preferred size."""
+        """Run FSINFO (RFC 1813, section 3.3.19).  Read and write sizes are zero: this service has no READ or WRITE."""
         got = await self.getattr(cred, fsroot)
         return FSINFO3res(
             got.status,
@@ -52,6 +52,6 @@ class MetadataService(AttributeProcedures, NamingProcedures, RenameProcedures, L
         )
 
     async def pathconf(self, cred: Credentials, object: nfs_fh3) -> PATHCONF3res:
-        """PATHCONF (RFC 1813, section 3.3.20)."""
+        """Run PATHCONF (RFC 1813, section 3.3.20)."""
         got = await self.getattr(cred, object)
         return PATHCONF3res(got.status, got.obj_attributes, linkmax=LINK_MAX, name_max=NAME_MAX)

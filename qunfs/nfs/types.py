@@ -1,7 +1,7 @@
-"""The types of NFSv3 (RFC 1813), by its names, as far as the namespace needs them.
+"""The NFSv3 types (RFC 1813) that the namespace procedures need, under the RFC's names.
 
 A file handle (nfs_fh3) is the object id.  Times are integers: nanoseconds since the epoch.  Names are bytes.
-Structures are named tuples: several are made for each operation, and nothing immutable is made faster.
+Structures are named tuples, because each operation creates several, and no immutable type is faster to create.
 """
 
 from enum import Enum, IntEnum
@@ -15,19 +15,19 @@ from qunfs.objects.state import blocks_in
 nfs_fh3: TypeAlias = int
 
 COOKIE_VERIFIER: Final = b"qunfs\0\0\1"
-"""cookieverf3: constant, because cookies stay valid for as long as their directory exists."""
+"""The READDIR cookie verifier.  It is constant, because cookies stay valid for as long as their directory exists."""
 
 RENAME_NOREPLACE: Final = 1
-"""RENAME refuses an existing target (the flag of Linux' renameat2)."""
+"""RENAME flag: fail if the target exists (as in Linux's renameat2)."""
 
 RENAME_EXCHANGE: Final = 2
-"""RENAME swaps two existing names (the flag of Linux' renameat2)."""
+"""RENAME flag: swap two existing names (as in Linux's renameat2)."""
 
 XATTR_CREATE: Final = 1
-"""SETXATTR refuses an existing attribute (the flag of Linux' setxattr)."""
+"""SETXATTR flag: fail if the attribute exists (as in Linux's setxattr)."""
 
 XATTR_REPLACE: Final = 2
-"""SETXATTR refuses a missing attribute (the flag of Linux' setxattr)."""
+"""SETXATTR flag: fail if the attribute does not exist (as in Linux's setxattr)."""
 
 ACCESS3_READ: Final = 0x01
 ACCESS3_LOOKUP: Final = 0x02
@@ -38,7 +38,7 @@ ACCESS3_EXECUTE: Final = 0x20
 
 
 class createmode3(IntEnum):
-    """How CREATE treats an existing name (RFC 1813, section 3.3.8)."""
+    """The mode of CREATE, which decides how it treats an existing name (RFC 1813, section 3.3.8)."""
 
     UNCHECKED = 0
     GUARDED = 1
@@ -46,17 +46,17 @@ class createmode3(IntEnum):
 
 
 class time_how(Enum):
-    """How SETATTR sets a time when no time is given (RFC 1813, section 2.6)."""
+    """Placeholder for a time that SETATTR is to choose itself (RFC 1813, section 2.6)."""
 
     SET_TO_CLIENT_TIME = "now"
 
 
 SET_TO_CLIENT_TIME: Final = time_how.SET_TO_CLIENT_TIME
-"""The time at which the client issues the operation; replicas have no clock that methods may read."""
+"""Placeholder for the time at which the client issues the operation.  Methods may not read a replica's clock."""
 
 
 class fattr3(NamedTuple):
-    """File attributes (RFC 1813, section 2.6), and where the contents live."""
+    """File attributes (RFC 1813, section 2.6), extended by the location of the file's contents."""
 
     type: ftype3
     mode: int
@@ -72,29 +72,29 @@ class fattr3(NamedTuple):
     mtime: int
     ctime: int
     store: bytes = b""
-    """The 16-byte UUID of the contents store that owns the contents; empty while nobody has written."""
+    """The 16-byte UUID of the contents store that owns the file's contents.  It is empty until the first write."""
     generation: int = 0
-    """Grows when another store takes the contents over; contents of an older generation are void."""
+    """Counter that increases when the contents move to another store.  Contents of an older generation are invalid."""
 
     @property
     def holes(self) -> int:
-        """How many blocks of replicated contents take no space, by what the replicas say."""
+        """Number of blocks of a sparse replicated file that take no space, according to the replicas."""
         is_sparse = self.store == REPLICATED and self.used < self.size
         return blocks_in(self.size) - self.used // HOLE_BYTES if is_sparse else 0
 
     @property
     def loss(self) -> int:
-        """The status for which a file has lost bytes, or 0 (qunfs/objects/notes.py)."""
+        """The error status with which written data of this file was lost, or 0 (qunfs/objects/notes.py)."""
         return self.rdev[0] & 0xFF if self.type is ftype3.NF3REG else 0
 
     @property
     def pause_ms(self) -> int:
-        """For how long a writer of a file asks the others to wait."""
+        """The pause in milliseconds that one writer of this file has requested from the other writers."""
         return self.rdev[1] if self.type is ftype3.NF3REG else 0
 
 
 class sattr3(NamedTuple):
-    """Attributes to set (RFC 1813, section 2.6); None leaves one alone."""
+    """Attributes to set (RFC 1813, section 2.6).  None leaves an attribute unchanged."""
 
     mode: int | None = None
     uid: int | None = None
@@ -103,17 +103,17 @@ class sattr3(NamedTuple):
     atime: int | time_how | None = None
     mtime: int | time_how | None = None
     wrote: bool = False
-    """Contents were written locally: size and times follow from that, set-id bits go."""
+    """True if this change reports a write to the contents, which sets size and times and clears the set-id bits."""
     store: bytes | None = None
-    """The contents store of whoever sets the size: the first one owns the contents, size 0 takes them over."""
+    """The caller's contents store.  The first store to write owns the contents, until another sets size 0."""
     generation: int | None = None
-    """The generation of the contents that were written; another one by now gives NFS3ERR_REMOTE."""
+    """The generation of the contents that were written.  If the file now has another, the status is NFS3ERR_REMOTE."""
     when: int = 0
-    """When the contents were written, if that was a moment ago: ctime follows from it."""
+    """Time at which the contents were written, if that was a moment ago, or 0.  The new ctime is derived from it."""
 
 
 NO_CHANGE: Final = sattr3()
-"""Sets nothing."""
+"""An sattr3 that changes no attribute."""
 
 
 class wcc_attr(NamedTuple):
@@ -143,8 +143,8 @@ class entry3(NamedTuple):
 class entryplus3(NamedTuple):
     """An entry of READDIRPLUS (RFC 1813, section 3.3.17).
 
-    There are no attributes of ``..``, of what went away meanwhile, and for who may not search the directory; an id and
-    handle that such a one gets name nothing.
+    The attributes are None for ``..``, for an object that was removed meanwhile, and for a caller without search
+    permission on the directory.  Such a caller gets fake ids and handles, which refer to no object.
     """
 
     fileid: int
@@ -209,7 +209,7 @@ MKNOD3res: TypeAlias = CREATE3res
 
 
 class REMOVE3res(NamedTuple):
-    """Result of REMOVE (RFC 1813, section 3.3.12), with the object that lost a link (nlink 0: it went away)."""
+    """Result of REMOVE (RFC 1813, section 3.3.12), plus the unlinked object.  Its nlink is 0 if it was removed."""
 
     status: nfsstat3
     dir_wcc: wcc_data = wcc_data()
@@ -218,7 +218,7 @@ class REMOVE3res(NamedTuple):
 
 
 class RMDIR3res(NamedTuple):
-    """Result of RMDIR (RFC 1813, section 3.3.13), with the directory that went away."""
+    """Result of RMDIR (RFC 1813, section 3.3.13), plus the removed directory."""
 
     status: nfsstat3
     dir_wcc: wcc_data = wcc_data()
@@ -227,7 +227,7 @@ class RMDIR3res(NamedTuple):
 
 
 class RENAME3res(NamedTuple):
-    """Result of RENAME (RFC 1813, section 3.3.14), with the moved object and the one that lost a link (0: none)."""
+    """Result of RENAME (RFC 1813, section 3.3.14), plus the moved object and the replaced one (0 if there is none)."""
 
     status: nfsstat3
     fromdir_wcc: wcc_data = wcc_data()
@@ -237,7 +237,7 @@ class RENAME3res(NamedTuple):
     moved: nfs_fh3 = 0
     moved_attributes: fattr3 | None = None
     unfit: nfsstat3 | None = None
-    """Why what is there cannot be replaced, as rename(2) tells it: the RFC has NFS3ERR_EXIST for all of that."""
+    """The error that rename(2) gives if the target cannot be replaced.  The RFC has NFS3ERR_EXIST for all of them."""
 
 
 class LINK3res(NamedTuple):
@@ -269,7 +269,7 @@ class READDIRPLUS3res(NamedTuple):
 
 
 class FSSTAT3res(NamedTuple):
-    """Result of FSSTAT (RFC 1813, section 3.3.18); bytes and file slots."""
+    """Result of FSSTAT (RFC 1813, section 3.3.18): total, free and available bytes and inodes."""
 
     status: nfsstat3
     obj_attributes: fattr3 | None = None
