@@ -1,7 +1,7 @@
-"""The types that a replica serves: the files ``DIR/servers/I/types/NAME.py``, which it runs when it starts.
+"""Install and load the source files of user-defined types, ``DIR/servers/I/types/NAME.py``.
 
-They lie among the server's private files, so only who could read its keys can give it code.  Neither cluster.toml nor a
-message names any.
+A replica executes these files when it starts.  They are among the server's private files, so only a user who could read
+its keys can give it code.  Neither cluster.toml nor a message can make it load a file.
 """
 
 import os
@@ -22,7 +22,10 @@ from qunfs.protocol.model.operation import Registry
 
 
 def register_all(registry: Registry, cluster: Cluster, server: int) -> list[str]:
-    """Load a server's types into a registry; their names.  Raises LocalError for a file that cannot be used."""
+    """Register the methods of the types installed for a server, and return the types' names.
+
+    Raise LocalError if a file cannot be used.
+    """
     files = sorted(path for path in cluster.types_directory(server).iterdir() if path.suffix == ".py")
     for file in files:
         _require_private(cluster, file)
@@ -36,7 +39,10 @@ def register_all(registry: Registry, cluster: Cluster, server: int) -> list[str]
 
 
 def _require_private(cluster: Cluster, file: Path) -> None:
-    """Else root, starting another user's cluster, would run that user's code."""
+    """Raise LocalError if another user could have modified a type's file.
+
+    Without this check, root would run another user's code when it starts that user's cluster.
+    """
     private = [file.parent.parent, file.parent, file]
     for path in (cluster.directory, cluster.directory / "servers", *private):
         status = path.stat()
@@ -47,12 +53,12 @@ def _require_private(cluster: Cluster, file: Path) -> None:
 
 
 def _load(file: Path) -> ObjectType:
-    """The type that a file is named after.  Raises LocalError."""
+    """Execute a source file, and return the ObjectType that has the file's name.  Raise LocalError on failure."""
     module = ModuleType(f"qunfs_type_{file.stem}")
     module.__file__ = str(file)
-    sys.modules[module.__name__] = module  # dataclasses look for it
+    sys.modules[module.__name__] = module  # Dataclasses look their module up here.
     try:
-        exec(compile(read_small(file), file, "exec"), vars(module))  # noqa: S102 - the operator has put it there for this
+        exec(compile(read_small(file), file, "exec"), vars(module))  # noqa: S102 - installed by the operator to be run
     except (Exception, SystemExit) as error:
         raise LocalError(" ".join(f"{type(error).__name__}: {error}".split())) from error
     for value in vars(module).values():
@@ -62,9 +68,10 @@ def _load(file: Path) -> ObjectType:
 
 
 def install(cluster: Cluster, servers: Sequence[int], running: Sequence[int], types: Sequence[ObjectType]) -> None:
-    """Give some servers the files of some types.
+    """Copy the source files of ``types`` into the directories of ``servers``.
 
-    Raises LocalError, before anything is changed, if a file cannot be loaded or one of those ``running`` needs it.
+    Raise LocalError, before anything is changed, if a file cannot be loaded or if a server in ``running`` lacks this
+    version of it.
     """
     if len({kind.name for kind in types}) < len(set(types)):
         raise LocalError("two types have the same name: rename one")
@@ -90,12 +97,12 @@ def _has(cluster: Cluster, server: int, kind: ObjectType) -> bool:
 
 
 def _try_alone(kind: ObjectType) -> None:
-    """Load it as a replica will, which does not see the modules beside the original."""
+    """Check in a subprocess that a type's file loads as in a replica, without the modules next to the original."""
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, f"{kind.name}.py")
         file.write_bytes(kind._source)
         command = [sys.executable, "-m", __name__, str(file)]
-        done = subprocess.run(  # noqa: S603 - this very module
+        done = subprocess.run(  # noqa: S603 - runs only this module
             command, stdin=subprocess.DEVNULL, capture_output=True, errors="replace", cwd="/", check=False
         )
     if done.returncode != 0:

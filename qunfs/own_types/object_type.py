@@ -1,4 +1,4 @@
-"""How a user declares a type and its methods."""
+"""The classes with which a user declares an object type and its methods."""
 
 import inspect
 import re
@@ -14,14 +14,14 @@ from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.protocols import PROTOCOL_END
 
 State: TypeAlias = MutableMapping[str, Any]
-"""The state of one object: like a dict, with its keys in ascending order, and empty until an update fills it."""
+"""The state of one object: a dict-like mapping with keys in ascending order.  It is empty until the first update."""
 
 P = ParamSpec("P")
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,29}")
-"""Two of them fit the 64 characters that an operation has for its method."""
+"""Pattern for type and method names.  One of each must fit into the 64 characters of an operation's method name."""
 
 
 class MethodError(QunfsError):
@@ -30,7 +30,7 @@ class MethodError(QunfsError):
 
 @dataclass(frozen=True)
 class OwnMethod(Generic[P, R_co]):
-    """A query or an update of a type."""
+    """A query or update method of a user-defined object type."""
 
     of: "ObjectType"
     name: str
@@ -38,7 +38,7 @@ class OwnMethod(Generic[P, R_co]):
     function: Callable[Concatenate[State, P], R_co]
 
     def __call__(self, state: State, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
-        """Run it here: from another method, or on a dict in a test."""
+        """Run the method locally, for example from another method or on a dict in a test."""
         return self.function(state, *args, **kwargs)
 
     def __str__(self) -> str:
@@ -46,20 +46,23 @@ class OwnMethod(Generic[P, R_co]):
 
     @property
     def trial(self) -> str:
-        """What replicas call its query.  No method of the file system has a slash."""
+        """The name under which replicas register this method's dry run, a query.  No file system method has a slash."""
         return f"{self.of.name}/{self.name}"
 
     @property
     def commit(self) -> str:
-        """What they call its update."""
+        """The name under which replicas register the update that applies this method's changes."""
         return f"{self.trial}!"
 
 
 class ObjectType:
-    """A type of objects.  It is made at the top level of a file, of which each replica gets a copy."""
+    """A user-defined type of replicated objects.
+
+    Create it at the top level of a source file.  Each replica gets a copy of that file.
+    """
 
     def __init__(self, name: str) -> None:
-        """Raises LocalError for a name that is no short identifier, and in a main program."""
+        """Declare a type.  Raise LocalError if the name is not a short identifier, or if called from ``__main__``."""
         self.name: Final = _checked(name)
         self._methods: dict[str, OwnMethod[..., Any]] = {}
         frame = inspect.currentframe()
@@ -71,14 +74,17 @@ class ObjectType:
         self._file: Final[str] = module["__file__"]
         self._source: Final = read_small(Path(self._file))
         self._version: Final = int.from_bytes(blake2b(self._source, digest_size=4).digest()) | PROTOCOL_END
-        """Of all its methods: a replica with another file does not know them, and so cannot run other code."""
+        """The version of all methods: a hash of the source file.
+
+        A replica with a different file does not know this version, so it cannot run different code for a call.
+        """
 
     def query(self, function: Callable[Concatenate[State, P], R]) -> OwnMethod[P, R]:
-        """Decorator for a method that only reads the state, its first argument."""
+        """Declare a method that only reads the state, which is its first argument.  Use this as a decorator."""
         return self._add(function, False)
 
     def update(self, function: Callable[Concatenate[State, P], R]) -> OwnMethod[P, R]:
-        """Decorator for a method that may change the state, its first argument."""
+        """Declare a method that may change the state, which is its first argument.  Use this as a decorator."""
         return self._add(function, True)
 
     def _add(self, function: Callable[Concatenate[State, P], R], is_update: bool) -> OwnMethod[P, R]:

@@ -1,4 +1,8 @@
-"""Running a user's method in a replica: whatever it does ends in an answer."""
+"""Run user-defined methods in a replica, and turn whatever they return or raise into an answer.
+
+Each call first runs as a *trial*, a query that stores nothing.  If the trial would change the state, the client then
+sends a *commit*, an update that runs the method again and applies the changes if they are the same.
+"""
 
 import time
 import traceback
@@ -18,7 +22,11 @@ from qunfs.protocol.model.recent_cache import Recent
 
 TOKEN_BYTES: Final = 12
 TOKENS_KEPT: Final = 4096
-"""Of an object's last updates.  The protocol remembers a limited number of sessions, and each connect is one."""
+"""Number of recent updates whose tokens an object keeps, in order to detect retries.
+
+The protocol's duplicate-request cache is not enough: it holds a limited number of sessions, and each ``connect`` starts
+one.
+"""
 _TOKEN_ROWS: Final = b"C"
 _HEADER_ROW: Final = b"H"
 _SLOW_S: Final = 0.1
@@ -26,45 +34,48 @@ _ERROR_CHARACTERS_MAX: Final = 1000
 
 
 class Argument(NamedTuple):
-    """Of a trial and of a commit."""
+    """The argument of a user-defined method's trial (dry run) or commit."""
 
     name: str
     arguments: bytes
     token: bytes
-    """Random, and the same in all requests of one call."""
+    """Random id of the call, which is the same in all of its requests."""
     expected: bytes = b""
-    """Of a commit: the trial's ``pending``."""
+    """In a commit: the digest that the trial returned as ``pending``."""
     since: int = 0
-    """Of a commit: the trial's ``updates``."""
+    """In a commit: the update count that the trial returned as ``updates``."""
 
 
 class Outcome(NamedTuple):
-    """What comes of a call; every answer is one.  That of a commit which has taken effect has nothing to add."""
+    """The answer of a trial (dry run) or a commit.  A commit that has taken effect sets only ``updates``."""
 
     updates: int
-    """How many the object had had before."""
+    """Number of updates that the object had before this call."""
     error: str = ""
     result: bytes = b""
     pending: bytes = b""
-    """The digest of the result and the changes, if there are changes and they have not been made."""
+    """Digest of the result and the changes, if the method has changes that are not applied yet."""
     is_open: bool = False
-    """Whether this error says nothing about what another copy of the request does, or has done."""
+    """True if, despite this error, another copy of the request may take effect or may have done so."""
 
 
 class _Header(NamedTuple):
     full_name: bytes
     updates: int = 0
     digest: bytes = b""
-    """Of all changes so far, and so of the state."""
+    """Running hash of all changes so far, which therefore identifies the state."""
 
 
 _Changes: TypeAlias = list[tuple[bytes, bytes | None]]
 _slow_runs: Final[Recent[object, tuple[Outcome, _Changes]]] = Recent(8)
-"""A client repeats a request that gets no quick answer.  To run each copy would keep the replica busy for ever."""
+"""Cache of the outcomes of recent slow runs.
+
+A client resends a request that gets no quick reply, and running every copy would keep the replica busy forever.
+"""
 
 
 def register(registry: Registry, method: OwnMethod[..., Any]) -> None:
-    """Enter its trial and, of an update, its commit."""
+    """Register a method's trial query and, if the method is an update, its commit."""
     version = method.of._version
     registry.register(Method(method.trial, version, MethodClass.QUERY, partial(_trial, method)))
     if method.is_update:
@@ -77,7 +88,7 @@ def _trial(method: OwnMethod[..., Any], views: Mapping[int, ObjectView], context
 
 
 def _commit(method: OwnMethod[..., Any], views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Make the changes if they are those that the client expects; else this is another trial."""
+    """Run the method, and apply its changes if their digest is the expected one.  Otherwise answer like a trial."""
     call, view, header = _opened(method, views, context)
     if header.updates - call.since > TOKENS_KEPT:
         error = f"the object has had more than {TOKENS_KEPT:,} other updates during this call"
@@ -109,7 +120,10 @@ def _digest(data: bytes) -> bytes:
 def _opened(
     method: OwnMethod[..., Any], views: Mapping[int, ObjectView], context: Context
 ) -> tuple[Argument, ObjectView, _Header]:
-    """Raises what the store raises, and anything for a call that no correct client sends."""
+    """Validate a call, and return its argument, the object's view and the object's header.
+
+    Storage errors propagate.  A call that no correct client would send may raise any exception.
+    """
     call = Argument(*context.argument)
     encoded(call.name, "the name of an object")
     if context.objects != (id_of(method.of.name, call.name),):
@@ -122,7 +136,7 @@ def _opened(
 
 
 def _run(method: OwnMethod[..., Any], call: Argument, view: ObjectView, header: _Header) -> tuple[Outcome, _Changes]:
-    """Changes nothing."""
+    """Return a method's outcome and its changes without applying them.  Slow runs are cached."""
     if header.full_name != full_name(method.of.name, call.name):
         return Outcome(header.updates, "another object has the same id: choose another name"), []
     key, began = (method, call.token, call.arguments, header), time.monotonic()
@@ -138,7 +152,7 @@ def _run_anew(method: OwnMethod[..., Any], arguments: bytes, state: RowState, up
     args, kwargs = unpacked(arguments)
     try:
         result, changes = limited(lambda: (packed(method(state, *args, **kwargs), "the result"), state.changes()))
-    except BaseException as error:  # SystemExit too
+    except BaseException as error:  # This includes SystemExit.
         return Outcome(updates, _in_words(error, method.of._file), is_open=isinstance(error, TooSlow)), []
     finally:
         if state.failure is not None:
@@ -151,7 +165,7 @@ def _run_anew(method: OwnMethod[..., Any], arguments: bytes, state: RowState, up
 
 
 def _in_words(error: BaseException, file: str) -> str:
-    """The same at each replica: so no path."""
+    """Describe an exception in a text that is the same at every replica, and so has a line number but no path."""
     text = f"{type(error).__name__}: {error}".removesuffix(": ")[:_ERROR_CHARACTERS_MAX]
     lines = [line for frame, line in traceback.walk_tb(error.__traceback__) if frame.f_code.co_filename == file]
     if lines:

@@ -1,4 +1,4 @@
-"""An object's rows as the mapping that a method gets."""
+"""The dict-like view of an object's rows that a user-defined method gets as its state."""
 
 from collections.abc import Iterator, MutableMapping
 from typing import Any, Final
@@ -8,21 +8,27 @@ from qunfs.protocol.model.errors import StorageError, VersionMissing
 from qunfs.protocol.model.operation import ObjectView
 
 _ROWS: Final = b"S"
-"""Before each key.  So a method reaches no row of the protocol, and writes none that looks like the file system's."""
+"""Prefix of every key, so that a method can neither reach the protocol's rows nor imitate the file system's."""
 _AFTER_ROWS: Final = b"T"
 _CHANGED_BYTES_MAX: Final = 256 * 1024
-"""A version keeps old and new values, and travels to other replicas in chunks of this size."""
+"""Maximum size of one update's changes.
+
+A version stores both old and new values, and is sent to other replicas in chunks of this size.
+"""
 _ABSENT: Final = object()
 
 
 class RowState(MutableMapping[str, Any]):
-    """Keeps what it hands out, so that a change inside a list or a dict counts.  It never writes to its view."""
+    """A mapping over an object's rows that buffers all changes and never writes to the view.
+
+    It keeps the values that it returns, so that it also detects in-place changes to a list or a dict.
+    """
 
     def __init__(self, view: ObjectView) -> None:
         self._view = view
         self._values: dict[bytes, Any] = {}
         self.failure: Exception | None = None
-        """What the store has raised.  That is for the replica to handle, even if the method has caught it."""
+        """The storage error that occurred, if any.  The replica must handle it even if the user's method caught it."""
 
     def __getitem__(self, key: str) -> Any:
         row = _row(key)
@@ -54,11 +60,14 @@ class RowState(MutableMapping[str, Any]):
         return sum(1 for _ in self)
 
     def clear(self) -> None:
-        """The inherited one lists all keys again for each key."""
+        """Delete all keys in one pass.  The inherited method would list all keys again for each key."""
         self._values.update(dict.fromkeys(map(_row, self), _ABSENT))
 
     def changes(self) -> list[tuple[bytes, bytes | None]]:
-        """The rows that differ now, in order; None for one that goes.  Raises TypeError or ValueError."""
+        """Return the changed rows in key order, with None for a deleted row.
+
+        Raise TypeError or ValueError if a value cannot be stored or the changes are too large.
+        """
         changes, size = [], 0
         for row in sorted(self._values):
             value, old = self._values[row], self._stored(row)

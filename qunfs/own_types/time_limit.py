@@ -1,4 +1,4 @@
-"""Stopping a user's method that takes too long.  Replicas may differ on whether it does."""
+"""A time limit for user-defined methods.  The same call may time out at one replica and finish at another."""
 
 import signal
 import time
@@ -9,17 +9,17 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 SECONDS_MAX: Final = 1.0
-"""A replica serves nobody else while a method runs."""
+"""Maximum run time of a method.  A replica serves no other request while a method runs."""
 _AGAIN_S: Final = 0.001
 _STORE: Final = ("qunfs.protocol.", "qunfs.server.")
 
 
 class TooSlow(BaseException):
-    """Not an Exception, which the method might catch."""
+    """Raised when a method exceeds its time limit.  It is a BaseException so that ``except Exception`` misses it."""
 
 
 def limited(work: Callable[[], T]) -> T:
-    """Raises TooSlow if the time runs out, whatever ``work`` makes of being interrupted."""
+    """Run ``work`` and return its result.  Raise TooSlow on timeout, even if ``work`` catches the interruption."""
     if signal.getsignal(signal.SIGALRM) is not _interrupt:
         signal.signal(signal.SIGALRM, _interrupt)
     end = time.monotonic() + SECONDS_MAX
@@ -37,7 +37,11 @@ def _interruptible(work: Callable[[], T]) -> T:
 
 
 def _interrupt(_number: int, frame: FrameType | None) -> None:
-    """Not in the store, nor in what that has called: its caches must stay whole."""
+    """Handle SIGALRM by raising TooSlow inside the user's method.
+
+    Do nothing while storage code is on the stack above the method, because its caches must stay consistent.  The timer
+    fires again shortly.
+    """
     while frame is not None and not frame.f_globals.get("__name__", "").startswith(_STORE):
         if frame.f_code is _interruptible.__code__:
             raise TooSlow

@@ -1,18 +1,24 @@
-"""What methods take, return and store: values that come back from their bytes exactly as they were."""
+"""Serialization of the values that user-defined methods take, return and store.
+
+Only types that survive a round trip unchanged are accepted.
+"""
 
 from typing import Any, Final
 
 import msgpack
 
 BYTES_MAX: Final = 60 * 1024
-"""With its framing, such a value fits an operation's argument (Limits.argument_bytes_max)."""
+"""Maximum size of a serialized value.  With its framing it must fit into Limits.argument_bytes_max."""
 NAME_BYTES_MAX: Final = 255
 
 _ALLOWED: Final = "None, bool, int of 64 bits, float, str, bytes, and lists and dicts of these"
 
 
 def packed(value: object, what: str) -> bytes:
-    """Raises TypeError or ValueError, which call the value ``what``."""
+    """Serialize a value.  Raise TypeError for an unsupported type, and ValueError if the value is too large.
+
+    ``what`` describes the value in the error message.
+    """
     try:
         data: bytes = msgpack.Packer(strict_types=True, buf_size=256).pack(value)
     except (TypeError, ValueError, OverflowError) as error:
@@ -23,12 +29,12 @@ def packed(value: object, what: str) -> bytes:
 
 
 def unpacked(data: bytes) -> Any:
-    """The value that was packed."""
+    """Deserialize a value that :func:`packed` has serialized."""
     return msgpack.unpackb(data, strict_map_key=False)
 
 
 def encoded(name: object, what: str) -> bytes:
-    """The name of an object, or a key of its state.  Raises TypeError or ValueError."""
+    """Encode an object's name or a state key as UTF-8.  Raise TypeError if it is no str, and ValueError if too long."""
     if not isinstance(name, str):
         raise TypeError(f"{what} is a str, not {type(name).__name__}")
     data = name.encode()
