@@ -1,4 +1,7 @@
-"""A locker listens to its client's bell, to learn that others ask for its claims."""
+"""Poll the client's recall mailbox (*bell*), where other lockers announce that they have recalled one of its claims.
+
+One notification in the mailbox is called a *ring*.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -9,39 +12,40 @@ from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
 
 RELY_S: Final = 15.0
-"""A claim is relied on for so long after sending an operation that has shown no unanswered question."""
+"""How long a claim is trusted, counted from sending an operation that showed no unanswered recall."""
 LISTEN_S: Final = 0.2
 EAGER_S: Final = 0.02
 EAGER_FOR_S: Final = 1.0
-"""For so long after a ring the bell is queried more often, because more rings are likely to follow."""
+"""How long the mailbox is polled at the shorter interval after a notification, since more are likely to follow."""
 _NOTHING_HEARD: Final = -1
 
 
 class Bell:
-    """One locker listens through this.
+    """One locker's poller of its client's recall mailbox.
 
-    It calls ``rung`` with the files that were asked for, and with whether those are all, before :attr:`heard` moves on.
+    It calls ``rung`` with the files whose claims were recalled, and with whether that list is complete.  Only then does
+    it advance :attr:`heard`.
     """
 
     def __init__(self, claims: Claims, runtime: Runtime, rung: Callable[[Sequence[int], bool], None]) -> None:
         self._claims, self._runtime, self._rung = claims, runtime, rung
         self.heard = LONG_AGO
-        """All rings from before this moment have been passed to ``rung``."""
+        """Time before which all notifications have been passed to ``rung``."""
         self.revoked = 0
-        """At least so many claims of this client have been revoked."""
+        """Lower bound on the number of this client's claims that have been revoked."""
         self._total = _NOTHING_HEARD
         self._eager_until = 0.0
         self._is_listening = False
         self._who = Credentials(0, 0)
 
     def listen(self, who: Credentials, is_needed: Callable[[], bool]) -> None:
-        """Start listening, before a claim is made.  ``is_needed`` is true as long as there may be a claim."""
+        """Start polling, before a claim is made.  Polling continues while ``is_needed`` says that a claim may exist."""
         if not self._is_listening:
             self._is_listening, self._who = True, who
             self._runtime.spawn(lambda: self._listen(is_needed))
 
     def vouch(self, who: Credentials) -> None:
-        """Query the bell in the name of this user, for whom the replicas have let this client act."""
+        """Use these credentials for further polls.  The replicas have just accepted them from this client."""
         self._who = who
 
     async def _listen(self, is_needed: Callable[[], bool]) -> None:
@@ -56,15 +60,15 @@ class Bell:
         self._is_listening = False
 
     async def catch_up(self) -> None:
-        """Query the bell unless that was done lately.
+        """Poll the mailbox unless it was polled recently.
 
-        With an old count of revocations, replicas could refuse queued updates needlessly.
+        With an outdated revocation count, replicas could refuse queued updates unnecessarily.
         """
         if not self.heard.is_within(RELY_S, self._runtime.now()):
             await self.hear()
 
     async def hear(self) -> None:
-        """Query the bell once."""
+        """Poll the mailbox once, and pass its notifications to ``rung``."""
         sent = self._runtime.now()
         rings = await self._claims.hear(self._total, self._who)
         self._rung(rings.files, rings.is_all)
@@ -74,5 +78,5 @@ class Bell:
         self._renew(sent)
 
     def _renew(self, sent: Moment) -> None:
-        """Count from when the query was sent, because a ring may have come while the answer was on its way."""
+        """Advance :attr:`heard` to the time at which the poll was sent.  A recall may have arrived since then."""
         self.heard = max(self.heard, sent)

@@ -1,4 +1,4 @@
-"""This module calls the methods of claims and bells.  Errors of the update core pass through."""
+"""Client stubs for the replicas' lock methods.  Errors of the Query/Update client propagate to the caller."""
 
 import contextlib
 from collections.abc import Sequence
@@ -20,24 +20,24 @@ from qunfs.protocol.model.packing import pack
 
 
 class Claim(NamedTuple):
-    """A claim is what one locker has on one file."""
+    """The byte ranges that one mount or NFS server holds, or wants to hold, on one file."""
 
     name: bytes
     asked: int = 0
     answered: int = 0
-    """The claim has been asked ``asked`` times, and has answered so many of those questions."""
+    """``asked`` counts the recalls of this claim, and ``answered`` counts those that its holder has answered."""
     is_exact: bool = True
-    """This is true if the locker's programs really held all spans when the claim was published."""
+    """True if the locker's programs really held all the spans when the claim was published."""
     label: str = ""
     held: tuple[Span, ...] = ()
     wanted: tuple[Span, ...] = ()
-    """The replicas add these to the held ones as soon as they can."""
+    """Requested spans, which the replicas move to ``held`` as soon as they are free."""
     queued: tuple[Span, ...] = ()
-    """These wait behind programs of the same locker, and are published only to be shown."""
+    """Spans that wait for other programs of the same locker.  They are published only for display."""
     access: bytes = b""
-    """The file had this owner, group and mode when the replicas made the claim."""
+    """The file's owner, group and mode at the time when the replicas created the claim."""
     lingers: bool = False
-    """A claim that is published with this stays on a nameless file although it is empty."""
+    """True to keep the claim on an unlinked file even if it has no spans."""
 
     @property
     def client(self) -> int:
@@ -45,12 +45,15 @@ class Claim(NamedTuple):
 
 
 class View(NamedTuple):
-    """A view shows a file's claims after a method.  The status is STALE if the file is removed and has none left."""
+    """The claims on a file after a lock method has run.
+
+    The status is STALE if the file is removed and has no claims left.
+    """
 
     status: nfsstat3
     access: bytes
     changed_ns: int
-    """The claims of a nameless file had last changed at this time.  It is 0 for other files."""
+    """Time at which the claims on an unlinked file last changed.  It is 0 for other files."""
     claims: tuple[Claim, ...]
 
     def named(self, name: bytes) -> Claim | None:
@@ -58,18 +61,18 @@ class View(NamedTuple):
 
 
 class Rings(NamedTuple):
-    """A bell answers with this."""
+    """The result of polling a recall mailbox: the total number of notifications, and the newly notified files."""
 
     total: int
     revoked: int
-    """So many claims of the bell's client have ever been revoked."""
+    """Total number of claims of the mailbox's client that have ever been revoked."""
     files: Sequence[int]
     is_all: bool
-    """This is true if the bell was rung for no other files."""
+    """True if ``files`` is complete.  A mailbox remembers only a limited number of files."""
 
 
 class Claims:
-    """One client calls the methods through this.  Its badge tells them who calls."""
+    """One client's stub for the replicas' lock methods.  Calls carry a pseudo-lease that identifies the client."""
 
     def __init__(self, core: QueryUpdate, client: int) -> None:
         self._core, self._client = core, client
@@ -91,21 +94,27 @@ class Claims:
         *,
         keeps_all: bool = False,
     ) -> View:
-        """Set a claim.  If it ``keeps_all`` its spans, it need not wait for the write-back queue, which may be slow."""
+        """Create or replace a claim at the replicas.
+
+        ``keeps_all`` means that the claim gives up no span.  The update then bypasses the write-back queue, which may
+        be slow.
+        """
         label = claim.label.encode(errors="replace")[:LABEL_BYTES_MAX].decode(errors="ignore").encode()
         head = (claim.name, is_new, is_greedy, claim.lingers, claim.answered, claim.is_exact, label)
         argument = (*head, claim.held, claim.wanted, claim.queued)
         return await self._update(PUBLISH, obj, argument, who, is_urgent=keeps_all)
 
     async def ask(self, obj: int, claim: Claim, who: Credentials) -> View:
+        """Recall another locker's claim: ask its holder to publish which ranges it really has locked."""
         return await self._update(ASK, obj, claim.name, who, (bell_of(claim.client),))
 
     async def revoke(self, obj: int, claim: Claim, who: Credentials, unless_answered: int = 0) -> View:
+        """Revoke a claim, unless ``unless_answered`` is the number of a recall that its holder has answered by now."""
         beside = (bell_of(claim.client), ledger_of(claim.client))
         return await self._update(REVOKE, obj, (claim.name, unless_answered), who, beside)
 
     async def hear(self, total: int, who: Credentials) -> Rings:
-        """Return the rings of this client's bell since it had so many."""
+        """Return the notifications in this client's recall mailbox after the first ``total``."""
         call = Call(HEAR, ((bell_of(self._client), LEASE_TYPE),), pack(total), who, lease=badge_of(self._client))
         (answer,) = await self._core.query(call)
         return Rings(*msgpack.unpackb(answer.value))
@@ -120,7 +129,10 @@ class Claims:
         *,
         is_urgent: bool = False,
     ) -> View:
-        """Act for the owner or for root if need be, since descriptors and claims outlast a chmod and a chown."""
+        """Send a lock update.  If access is denied, retry as the file's owner and then as root.
+
+        The retries are needed because open descriptors and claims survive a chmod or a chown.
+        """
         objects = ((obj, type_of(obj)), *[(other, LEASE_TYPE) for other in beside])
         update = getattr(self._core, "update_ahead", self._core.update) if is_urgent else self._core.update
 
@@ -129,7 +141,7 @@ class Claims:
             return _view(split_report(await update(call))[0])
 
         view = await send(who)
-        with contextlib.suppress(OperationRefused):  # This client may not act for the owner or for root.
+        with contextlib.suppress(OperationRefused):  # This client may lack the right to act as the owner or as root.
             if view.status is nfsstat3.NFS3ERR_ACCES:
                 view = await send(Credentials(*ACCESS.unpack(view.access)[:2]))
             if view.status is nfsstat3.NFS3ERR_ACCES:

@@ -1,24 +1,24 @@
-"""These errors refuse a lock.  Each is an OSError with the number that a program gets."""
+"""The errors of lock operations.  Each is an OSError with the errno that the program gets."""
 
 import errno
 
 
 class NoLocks(OSError):
-    """This client cannot claim, or a bound is reached."""
+    """Raised (ENOLCK) when this client cannot obtain a claim on the file, or a limit on locks is reached."""
 
     def __init__(self, why: str) -> None:
         super().__init__(errno.ENOLCK, why)
 
 
 class Deadlock(OSError):
-    """Owners of one locker would wait for each other."""
+    """Raised (EDEADLK) when lock owners on the same mount or NFS server would wait for each other."""
 
     def __init__(self) -> None:
         super().__init__(errno.EDEADLK, "programs would wait for each other's locks")
 
 
 class LockLost(OSError):
-    """The claim behind a lock has been revoked."""
+    """Raised (EIO) when a lock is lost because the claim that covered it has been revoked."""
 
     def __init__(self) -> None:
         super().__init__(errno.EIO, "a lock of this user is lost: end its program, or have it unlock")

@@ -1,4 +1,4 @@
-"""The fence stands before the update core, so that no change is made or acknowledged under a lost lock."""
+"""Fencing of updates, so that no change is made or acknowledged under a lost lock."""
 
 import dataclasses
 from collections.abc import Coroutine
@@ -18,15 +18,18 @@ from qunfs.protocol.model.packing import pack
 
 @dataclasses.dataclass(eq=False, slots=True)
 class _Flight:
-    """A flight is an update that is under way."""
+    """An update that is in progress."""
 
     call: Call
     is_lost: bool = False
-    """This is true if the update's user has lost a lock meanwhile, even one that is unlocked by now."""
+    """True if the update's user has lost a lock since the update began, even if it has been unlocked since."""
 
 
 class Fence:
-    """The fence implements QueryUpdate.  While nothing is locked, it returns the core's own coroutines."""
+    """A wrapper around the Query/Update client that delays or fails the updates of users whose locks are in doubt.
+
+    It implements QueryUpdate.  While nothing is locked, it returns the wrapped client's coroutines directly.
+    """
 
     def __init__(self, core: QueryUpdate, locker: Locker) -> None:
         self._core, self._locker = core, locker
@@ -37,9 +40,9 @@ class Fence:
         return self._core.query(*calls)
 
     def update(self, call: Call) -> Coroutine[Any, Any, bytes]:
-        """Send an update, or raise LockLost.
+        """Send an update, or raise LockLost if its user has lost a lock.
 
-        An update of a file other than the locked one may have taken effect all the same.
+        Despite LockLost, an update of a file other than the locked one may have taken effect.
         """
         return self._guarded(call) if self._locker.keepers else self._core.update(call)
 
@@ -68,14 +71,15 @@ class Fence:
             if answer != NO_CLAIM:
                 await self._admit(flight)
                 return answer
-            if self._name_for(call) == name:  # Otherwise the claim was given back meanwhile.
+            if self._name_for(call) == name:  # Otherwise the claim was released or replaced meanwhile, so retry.
                 self._locker.keepers[call.home].lose()
                 raise LockLost
 
     def _held_back(self, flight: _Flight) -> Call:
-        """Add conditions to a call that names no claim.
+        """Return the call with lock conditions added.  This is for updates that do not name a claim.
 
-        The core then neither repeats it while a lock is in doubt, nor queues it without a guard.
+        The client then does not retry the update while a lock is in doubt, and queues it only with a guard against
+        revoked claims.
         """
         locker, call, uid = self._locker, flight.call, flight.call.credentials.uid
 
@@ -88,19 +92,21 @@ class Fence:
         return dataclasses.replace(call, only_if=is_admitted, guard=partial(locker.guard, uid))
 
     async def _admit(self, flight: _Flight) -> None:
+        """Wait until the locks of the update's user can be trusted.  Raise LockLost if one was lost."""
         await self._locker.admit(flight.call.credentials.uid, flight.call.home)
         if flight.is_lost:
             raise LockLost
 
     def _name_for(self, call: Call) -> bytes | None:
+        """Return the name of the claim that a call must carry, or None if it changes no claimed file's contents."""
         keeper = self._locker.keepers.get(call.home)
         return keeper.fence() if keeper is not None and _changes_contents(call) else None
 
 
 def _changes_contents(call: Call) -> bool:
-    """Return whether a call changes contents.
+    """Return whether a call changes a file's contents.
 
-    The commit of local contents does not, because its bytes are in the folder already.
+    Committing local contents does not count, because the bytes are already in the contents folder.
     """
     if call.method != SETATTR:
         return call.method in FENCED
@@ -109,4 +115,5 @@ def _changes_contents(call: Call) -> bool:
 
 
 def _under(name: bytes, call: Call) -> Call:
+    """Return the variant of a call that replicas refuse once the claim ``name`` no longer exists."""
     return dataclasses.replace(call, method=UNDER + call.method, argument=pack((name, *msgpack.unpackb(call.argument))))

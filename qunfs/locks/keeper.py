@@ -1,8 +1,9 @@
-"""A keeper holds one locker's claim on one file, and keeps it in step with the locks (docs/internals/locks.md).
+"""The task that keeps a locker's claim on one file in step with its local locks (docs/internals/locks.md).
 
-Only the keeper's task speaks to the replicas about the file, one operation at a time.  A locker is *alone* while its
-claim is everything and nobody has asked.  It then grants whatever its table allows.  Otherwise it grants without the
-replicas only what its owners hold already.  So each published claim covers the table until the next is published.
+Only this task sends the file's lock operations to the replicas, one at a time.  A locker is *alone* while it has
+claimed the whole file and no other locker has recalled the claim.  It then grants whatever its lock table allows.
+Otherwise it needs the replicas for any range that its owners do not hold already.  So each published claim covers the
+lock table until the next one is published.
 """
 
 import contextlib
@@ -24,13 +25,13 @@ from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
 
 IDLE_S: Final = 60.0
-"""A claim that has served no lock for so long is given back."""
+"""Idle time after which a claim without locks is released."""
 LINGER_S: Final = IDLE_S / 4
-"""An empty claim keeps a nameless file lockable for so long, for programs that opened it just before its removal."""
+"""How long an empty claim keeps an unlinked file lockable, for programs that opened it just before its removal."""
 COMPANY_S: Final = 2.0
-"""For so long after meeting another locker, a keeper claims only what it needs."""
+"""How long after seeing another locker a keeper claims only the ranges that it needs, instead of the whole file."""
 BUSY_S: Final = 2.0
-"""A holder that is busy committing or refreshing answers questions at this interval."""
+"""Interval at which a holder answers recalls while it is busy committing or refreshing the file."""
 POLL_FIRST_S: Final = 0.002
 POLL_MAX_S: Final = 0.1
 RETRY_S: Final = 1.0
@@ -44,37 +45,37 @@ _REFUSALS: Final = {
 
 
 class Keeper:
-    """A keeper lives as long as its file has a claim, a lock or a request here."""
+    """The manager of one file's local locks and claim.  It exists while the file has a claim, a lock or a request."""
 
     def __init__(self, obj: int, shared: Shared, who: Credentials) -> None:
         self.obj: Final = obj
         self.table: Final = Table()
         self.claim: Claim | None = None
-        """This is the claim as the replicas have last shown it."""
+        """The locker's own claim, as the replicas last reported it."""
         self.users: set[int] = set()
-        """These users may have written under the claim since their writes were last committed for others."""
+        """Uids that may have written under the claim since their writes were last committed for the next holder."""
         self.unclosed: Final[dict[int, int]] = {}
-        """This maps the other files that were written under the claim, and are still open, to their writers."""
+        """Map from each other file that was written under the claim, and is still open, to the uid of its writer."""
         self.losers: set[int] = set()
-        """The writes of these users are being discarded."""
+        """Uids whose writes are being discarded."""
         self._shared, self._runtime, self._who = shared, shared.runtime, who
         self._vouched = who
-        """This is the last user for whom the replicas have let this client act."""
+        """The last credentials that the replicas accepted from this client."""
         self._claims = shared.claims
         self._rivals = Rivals(self.table)
         self._inherited: tuple[Span, ...] = ()
         self._spent: tuple[Span, ...] = ()
-        """Owners here have had their turn with these spans of the claim."""
+        """Spans of the claim that local owners have already had.  Once unlocked, they are not granted again."""
         self._is_alone = self._is_greedy = False
         self._must_withdraw = self._spares_file = False
         self._discards = 0
-        """So many discards are due."""
+        """Number of pending requests to discard uncommitted writes."""
         self._reliance = Reliance(shared.bell, self._runtime.now())
         self._used, self._company = self._runtime.now().monotonic, -math.inf
         self._poll_s = POLL_FIRST_S
         self._wake = self._runtime.signal()
 
-    # --- for the locker: nothing here waits ---------------------------------------------------------------------------
+    # --- called by the locker; these methods never block --------------------------------------------------------------
 
     def add(self, request: Request) -> None:
         self._who, self._poll_s = request.credentials, POLL_FIRST_S
@@ -84,9 +85,9 @@ class Keeper:
         self.changed()
 
     def take_at_once(self, lock: Lock, who: Credentials) -> bool:
-        """Grant a lock if this locker is alone and nothing is pending; otherwise return False.
+        """Grant a lock immediately if the whole file is claimed and nothing is pending.  Return whether it was granted.
 
-        The caller has set the lock's user.
+        The caller must have set ``lock.uid``.
         """
         table, now = self.table, self._runtime.now()
         if not self._is_quiet() or not self._reliance.holds(now) or (table.held and table.obstacle(lock) is not None):
@@ -97,6 +98,7 @@ class Keeper:
         return True
 
     def unlock_at_once(self, gap: Lock) -> bool:
+        """Unlock a range immediately if the whole file is claimed and nothing is pending.  Return True if so."""
         if not self._is_quiet():
             return False
         self.table.unlock(gap)
@@ -108,7 +110,7 @@ class Keeper:
         return self._is_alone and not (self._discards or table.requests or table.offers or table.lost)
 
     def changed(self) -> None:
-        """Serve the requests that a change of the table lets through, and have the claim brought up to date."""
+        """Serve the requests that a change of the lock table has unblocked, and wake the task to update the claim."""
         now = self._runtime.now()
         self._used = now.monotonic
         if self.table.requests:
@@ -120,7 +122,7 @@ class Keeper:
         self._wake.set()
 
     def ring(self) -> None:
-        """Look at the claim, because somebody may have asked for it."""
+        """Make the task reread the claim, because another locker may have recalled it."""
         self._reliance.ring()
         self._shared.troubled.add(self.obj)
         self.wake()
@@ -130,6 +132,7 @@ class Keeper:
         return self._reliance.holds(now)
 
     def is_troubled(self) -> bool:
+        """Return whether there is an unanswered recall, a lost lock, or a pending discard of writes."""
         return self._reliance.is_rung() or bool(self.table.lost) or self.is_discarding()
 
     def is_discarding(self) -> bool:
@@ -139,16 +142,16 @@ class Keeper:
         return any(lock.uid == uid for lock in self.table.held)
 
     def binds(self, uid: int) -> bool:
-        """Return whether a user's changes depend on the claim.
+        """Return whether a user's changes depend on this claim.
 
-        They may after the unlock too, because that commits only the locked file.
+        They can still do so after the unlock, because unlocking commits only the locked file.
         """
         return self.has_lock_of(uid) or uid in self.unclosed.values()
 
     def got_pages(self, uid: int, obj: int) -> None:
-        """Count the pages of a mapping as written under this claim if their user has used it.
+        """Count the dirty pages of a mapped file as written under this claim, if their user has used the claim.
 
-        Pages do not say when they were written.
+        Pages do not record when they were written.
         """
         if uid not in self.users or obj == self.obj:
             return
@@ -158,17 +161,17 @@ class Keeper:
             self.unclosed[obj] = uid
 
     def forbids(self, uid: int, obj: int) -> bool:
-        """Return whether a lost lock keeps a user from changing an object."""
+        """Return whether a user must not change an object because of a lost lock."""
         if uid in self.losers or (obj == self.obj and self.is_discarding() and not self._spares_file):
             return True
         return any(lock.uid == uid for lock in self.table.lost)
 
     def fence(self) -> bytes | None:
-        """Return the name of the claim that changes of the file's contents must show, if any."""
+        """Return the name of the claim that updates of the file's contents must carry, or None."""
         return self.claim.name if self.claim is not None and self.users else None
 
     def lose(self) -> None:
-        """End all locks, because the claim is revoked or cannot be kept."""
+        """Mark all locks as lost, because the claim was revoked or cannot be kept."""
         lost = self.table.lose_all()
         if self.users:
             self._doom({lock.uid for lock in lost}.union(self.unclosed.values()))
@@ -179,28 +182,28 @@ class Keeper:
         self.wake()
 
     def forgive(self, users: set[int]) -> None:
-        """Let users go on who have unlocked their lost locks.
+        """Allow users to write again after they have unlocked their lost locks.
 
-        Their writes are discarded once more, since one may have slipped in after the loss.
+        Their uncommitted writes are discarded once more, since a write may have slipped in after the loss.
         """
-        self._doom(users, spare_file=bool(self.users))  # Others may have locked the file since.
+        self._doom(users, spare_file=bool(self.users))  # Other users may have locked the file since.
         self.wake()
 
     def _doom(self, users: set[int], *, spare_file: bool = False) -> None:
-        """Have the writes of these users discarded, and anybody's writes to this file unless it is spared."""
+        """Schedule a discard of these users' uncommitted writes, and of all writes to this file unless it is spared."""
         self._spares_file = spare_file and (self._spares_file or not self._discards)
         self.losers |= users
         self._discards += 1
         self._shared.troubled.add(self.obj)
 
     def _serve(self, claimed: Sequence[Span], now: Moment) -> None:
-        """Answer the requests that the table can decide.
+        """Grant or refuse the requests that can be decided from the local lock table.
 
-        The ``claimed`` spans may be granted, since the file was read anew for them.
+        Ranges within ``claimed`` may be granted, because the file was refreshed after they were claimed.
         """
         table, may_grant = self.table, self.is_reliable(now) and not self._discards
         again = True
-        while again:  # a grant that makes a lock shared may let an earlier request in
+        while again:  # A grant that downgrades a lock to shared may unblock an earlier request.
             again = False
             for request in list(table.requests):
                 obstacle = table.obstacle(request.lock)
@@ -225,6 +228,7 @@ class Keeper:
     # --- the task -----------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
+        """Maintain the claim until the keeper is no longer needed."""
         while not self._is_over():
             self._wake = self._runtime.signal()
             try:
@@ -247,6 +251,7 @@ class Keeper:
         return self._shared.is_closing or not is_needed
 
     def _has_company(self) -> bool:
+        """Return whether another locker was recently seen on this file."""
         return self._runtime.now().monotonic < self._company + COMPANY_S
 
     def _is_unused_for(self, seconds: float) -> bool:
@@ -259,7 +264,7 @@ class Keeper:
         return COMPANY_S if self.claim is None else LINGER_S
 
     def _free_requests(self) -> list[Request]:
-        """Return the requests that no owner here holds up."""
+        """Return the requests that no local lock blocks."""
         return [request for request in self.table.requests if self.table.obstacle(request.lock) is None]
 
     def _refuse(self, requests: Sequence[Request], error: OSError) -> None:
@@ -268,7 +273,7 @@ class Keeper:
                 self.table.end(request, error=error)
 
     async def _step(self) -> bool:
-        """Do what is due.  Return True if the task may pause afterwards."""
+        """Do one round of pending work.  Return True if the task may sleep afterwards."""
         if self.is_discarding():
             await self._discard()
             return False
@@ -293,7 +298,7 @@ class Keeper:
             if obj:
                 self.users = {lock.uid for lock in self.table.taken()}
 
-    # --- its own claim ------------------------------------------------------------------------------------------------
+    # --- this locker's claim ------------------------------------------------------------------------------------------
 
     def _to_hold(self) -> tuple[Span, ...]:
         if self.claim is None or self._must_withdraw:
@@ -302,9 +307,10 @@ class Keeper:
         return spans if len(spans) <= HELD_MAX else outline(spans, self.claim.held, self._rivals.wanted())
 
     def _to_want(self) -> tuple[Span, ...]:
-        """Return the spans to ask for.  If there are too many, those that can be had come first.
+        """Return the spans to request from the replicas.  If there are too many, prefer those that no claim blocks.
 
-        A test wants its span only to learn from a rough claim whether that is locked.
+        A lock test requests its span only to make the holder of an approximate (rough) span reveal whether that range
+        is locked.
         """
         if self._must_withdraw or self._shared.is_closing:
             return ()
@@ -314,6 +320,7 @@ class Keeper:
         return distinct(one.lock.span for one in requests)[:WANTED_MAX]
 
     def _is_outdated(self) -> bool:
+        """Return whether the claim at the replicas needs to be published again."""
         claim = self.claim
         if claim is None:
             return bool(self._to_want())
@@ -327,7 +334,7 @@ class Keeper:
         return not (self._must_withdraw or self._shared.is_closing or self._is_unused_for(LINGER_S))
 
     async def _publish(self) -> None:
-        """Bring the claim up to date, which answers all questions that have been seen."""
+        """Publish the up-to-date claim, which also answers all recalls seen so far."""
         self._is_alone = False
         old, held, shared = self.claim, self._to_hold(), self._shared
         if old is not None and self._must_settle(old, held) and not await self._settle(held):
@@ -351,7 +358,8 @@ class Keeper:
     async def _settle(self, held: Sequence[Span]) -> bool:
         """Commit what was written under the claim, and return whether the claim may shrink.
 
-        What cannot be committed now is discarded.  Later it would land on the next holder's bytes.
+        Writes that cannot be committed now are discarded.  Committed later, they would overwrite the next holder's
+        data.
         """
         error = await self._patiently(lambda: self._shared.cached.settle(self.obj, set(self.users)))
         if error is not None:
@@ -366,7 +374,7 @@ class Keeper:
         return True
 
     async def _take_up(self) -> None:
-        """Read the file anew, and grant what the claim has gained."""
+        """Refresh the cached file, and grant the requests that newly claimed ranges cover."""
         claim = self.claim
         if claim is None or self._must_withdraw:
             return
@@ -388,9 +396,9 @@ class Keeper:
         return error is None
 
     def _unspent(self, claim: Claim) -> list[Span]:
-        """Return the spans that may be granted.
+        """Return the claimed spans that may be granted.
 
-        A span that an owner has unlocked goes back to the replicas first, or other lockers could wait for ever.
+        A span that its owner has unlocked must first be returned to the replicas, or other lockers could starve.
         """
         return [*self._to_hold(), *(span for span in claim.held if span not in self._spent)]
 
@@ -398,16 +406,16 @@ class Keeper:
         return self._is_greedy and self.claim is not None and self.claim.held == (EVERYTHING,)
 
     async def _patiently(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Exception | None:
-        """Run work that may take long, and answer questions meanwhile.
+        """Run slow work in another task, and keep answering recalls meanwhile.
 
-        Return the exception that it has raised, if any.
+        Return the exception that the work raised, or None.
         """
         done, errors = self._runtime.signal(), []
 
         async def task() -> None:
             try:
                 await work()
-            except Exception as error:  # whatever it is, this task must go on answering
+            except Exception as error:  # Whatever the error is, the keeper must keep answering recalls.
                 errors.append(error)
             done.set()
 
@@ -418,17 +426,19 @@ class Keeper:
         return errors[0] if errors else None
 
     async def _show_life(self) -> None:
+        """Answer pending recalls without shrinking the claim, so that it is not revoked while this locker is busy."""
         await self._see(self._claims.look(self.obj, self._who))
         if self.claim is not None and self.claim.answered < self.claim.asked:
             claim = self.claim._replace(answered=self.claim.asked, is_exact=False)
             await self._see(self._claims.publish(self.obj, claim, self._who, keeps_all=True), claim)
 
-    # --- what the replicas show ---------------------------------------------------------------------------------------
+    # --- replies from the replicas ------------------------------------------------------------------------------------
 
     async def _do(self, operation: Coroutine[Any, Any, View], published: Claim | None = None) -> View:
+        """Run a lock operation, and grant or refuse requests according to its reply."""
         view = await self._see(operation, published)
         if view.status is nfsstat3.NFS3ERR_STALE and self._shared.has_removed(self.obj):
-            self._is_alone = await self._refresh(self._free_requests())  # no other locker gets a final file
+            self._is_alone = await self._refresh(self._free_requests())  # No other locker can claim a removed file.
             self._serve((), self._runtime.now())
         elif view.status in _REFUSALS:
             self._refuse(self._free_requests(), NoLocks(_REFUSALS[view.status]))
@@ -436,6 +446,10 @@ class Keeper:
         return view
 
     async def _see(self, operation: Coroutine[Any, Any, View], published: Claim | None = None) -> View:
+        """Run a lock operation, and record the claims in its reply.
+
+        If this locker's claim has disappeared without being released, its locks are lost.
+        """
         sent, rings, who = self._runtime.now(), self._reliance.rings, self._who
         view = await operation
         self._vouched = who
@@ -453,6 +467,7 @@ class Keeper:
         return view
 
     def _inherit(self, view: View) -> None:
+        """Adopt the claim that this locker left before its restart, if any, so that its locks can be reclaimed."""
         self.claim = next(filter(self._shared.is_predecessor, view.claims), None)
         self._inherited = () if self.claim is None else self.claim.held
         if self.claim is not None:
@@ -465,12 +480,12 @@ class Keeper:
         if others or (self.claim is not None and self.claim.answered < self.claim.asked):
             self._company, self._is_alone, self._is_greedy = now, False, False
 
-    # --- the claims of others -----------------------------------------------------------------------------------------
+    # --- other lockers' claims ----------------------------------------------------------------------------------------
 
     async def _meet_others(self, requests: Sequence[Request]) -> bool:
-        """Judge requests by the claims that the last operation has shown, and ask or revoke those in their way.
+        """Check requests against the claims in the last reply, and recall or revoke a claim that blocks them.
 
-        The requests came before that operation.  Return whether another one was sent.
+        The requests must have arrived before the last operation was sent.  Return whether another operation was sent.
         """
         for request in requests:
             if not request.reclaims:

@@ -1,4 +1,4 @@
-"""A *locker* is one run of a mount or an NFS server.  Front ends lock through this module."""
+"""The *locker*: the lock manager of one run of a mount or an NFS server.  Front ends take all locks through it."""
 
 from collections.abc import Callable, Hashable, Sequence
 from itertools import count
@@ -19,16 +19,17 @@ from qunfs.protocol.model.operation import Credentials, QueryUpdate
 PLACE_BYTES: Final = 8
 RUN_BYTES: Final = 6
 _COUNT_BYTES: Final = 6
-"""A claim's name consists of its client's number, the place, the run and a count."""
+"""A claim's name consists of the client's number, the front end's id (place), the run's id and a counter."""
 KEPT_MAX: Final = 1024
-"""If a locker has claims on more files than this, new claims do not outlast their locks."""
+"""Number of files with claims above which a new claim covers only its locks, and is released together with them."""
 _AGAIN_S: Final = 0.02
 
 
 class Locker:
-    """A locker grants the locks of one front end.
+    """The lock manager of one mount or NFS server.
 
-    ``place`` is the same in all runs of that front end, of which only one lives at a time.  ``run`` differs each time.
+    ``place`` identifies the front end across restarts, and only one of its runs is alive at a time.  ``run`` differs
+    after each restart.
     """
 
     def __init__(
@@ -74,9 +75,11 @@ class Locker:
         reclaim: bool = False,
         may_circle: bool = False,
     ) -> Request:
-        """Ask for a lock.
+        """Request a lock, and return the request, whose outcome can be awaited.
 
-        With ``reclaim``, the request ends in LockLost unless the last run's claim covers it and still stands.
+        With ``reclaim``, the request fails with LockLost unless the claim from before the restart still exists and
+        covers the lock.  With ``offer``, the lock is only reserved until :meth:`accept` is called.  ``may_circle``
+        turns deadlock detection off.
         """
         lock = lock._replace(uid=who.uid)
         request = Request(lock, who, self._runtime.signal(), waits=wait, offer=offer, reclaims=reclaim)
@@ -87,12 +90,13 @@ class Locker:
         return request
 
     def test(self, lock: Lock, who: Credentials) -> Request:
+        """Start a request that only finds out whether another lock conflicts with ``lock``."""
         request = Request(lock, who, self._runtime.signal(), is_test=True)
         self._keeper(lock.obj, who).add(request)
         return request
 
     def cancel(self, request: Request) -> None:
-        """Withdraw a request that waits or is offered."""
+        """Cancel a waiting request, or an offer that has not been accepted."""
         keeper = self.keepers.get(request.lock.obj)
         if keeper is None:
             return
@@ -103,7 +107,7 @@ class Locker:
         keeper.changed()
 
     def accept(self, offer: Request) -> bool:
-        """Turn an offer into a lock.  Return False if the offer has ended."""
+        """Turn an offered (reserved) lock into a held one.  Return False if the offer no longer exists."""
         keeper = self.keepers.get(offer.lock.obj)
         if keeper is None or offer not in keeper.table.offers:
             return False
@@ -122,7 +126,7 @@ class Locker:
         return bool(losers)
 
     def release(self, doomed: Callable[[Lock], bool]) -> int:
-        """End the chosen locks, lost locks and requests, and return how many there were."""
+        """Remove all locks, lost locks and requests for which ``doomed`` is true, and return how many there were."""
         ended = 0
         for keeper in list(self.keepers.values()):
             table = keeper.table
@@ -141,7 +145,7 @@ class Locker:
         return [lock for keeper in self._of(obj) for lock in keeper.table.held]
 
     def waiting(self) -> list[Request]:
-        """Return the requests that wait, including those that are offered."""
+        """Return the blocking requests, including those that have been offered their lock but have not accepted it."""
         tables = [keeper.table for keeper in self.keepers.values()]
         return [request for table in tables for request in (*table.requests, *table.offers) if request.waits]
 
@@ -151,7 +155,7 @@ class Locker:
         return [self.keepers[obj]] if obj in self.keepers else []
 
     def _closes_circle(self, wanted: Lock) -> bool:
-        """Return whether the owners in a lock's way wait for its owner, directly or through others."""
+        """Return whether waiting for a lock would deadlock: its blockers wait for its owner, directly or indirectly."""
         seen: set[Hashable] = set()
         waits = [request.lock for request in self.waiting() if not request.is_done]
         following = [wanted]
@@ -167,7 +171,10 @@ class Locker:
     # --- fencing ------------------------------------------------------------------------------------------------------
 
     def admits(self, uid: int, obj: int) -> bool:
-        """Return whether a user may change an object now.  Raise LockLost if waiting is of no use."""
+        """Return whether a user may change an object now, which is false while one of the user's claims is in doubt.
+
+        Raise LockLost if a lock is lost, so that waiting would not help.
+        """
         now, troubled = self._runtime.now(), self._shared.troubled
         if troubled:
             troubled -= {one for one in troubled if not self.keepers[one].is_troubled()}
@@ -180,31 +187,32 @@ class Locker:
         return True
 
     async def admit(self, uid: int, obj: int) -> None:
-        """Wait until :meth:`admits` is true.  The caller waits in a query, so it can be given up like any other."""
+        """Wait until :meth:`admits` is true.  The wait polls with queries, so it can be aborted like any query."""
         while not self.admits(uid, obj):
             await self.bell.hear()
             await self._runtime.signal().wait(_AGAIN_S)
 
     def guard(self, uid: int) -> bytes:
-        """Return the guard for a user's queued update, which names the claims that bind that user."""
+        """Return the guard for a user's queued update: the claims whose revocation must make the update fail."""
         claims = [keeper.claim for keeper in self.keepers.values() if keeper.binds(uid)]
         return guard_of(self.bell.revoked, [claim.name + claim.access for claim in claims if claim is not None])
 
     def guards(self, uid: int, obj: int) -> bool:
-        """Return whether a lock may guard a user's commit of a file, so that the commit must pass the fence.
+        """Return whether a user's commit of a file may depend on a lock, and so must go through the fence.
 
-        That is so if the file has a claim, if anybody has written it under a lock, or if a claim binds this user.
+        That is the case if the file has a claim, if any user has written it under a lock, or if this user's changes
+        depend on a claim.
         """
         return obj in self.keepers or any(obj in one.unclosed or one.binds(uid) for one in self.keepers.values())
 
     def wrote(self, uid: int, obj: int) -> None:
-        """Count a file as written under its user's present locks, until it is :meth:`closed`."""
+        """Count a file as written under its user's current locks, until :meth:`closed` is called for it."""
         for keeper in self.keepers.values():
             if keeper.table.held and keeper.obj != obj and keeper.has_lock_of(uid):
                 keeper.unclosed[obj] = uid
 
     def got_pages(self, uid: int, obj: int) -> None:
-        """Tell the keepers that pages of a mapping have come, before those are admitted."""
+        """Notify the keepers that dirty pages of a mapped file have arrived, before those pages are admitted."""
         for keeper in self.keepers.values():
             keeper.got_pages(uid, obj)
 
@@ -213,7 +221,7 @@ class Locker:
             keeper.unclosed.pop(obj, None)
 
     async def recover(self, obj: int) -> None:
-        """Wait until the writes under a lost lock are discarded, so that its user may go on."""
+        """Wait until the writes made under a lost lock on ``obj`` are discarded, so that its user may continue."""
         while obj in self.keepers and self.keepers[obj].is_discarding():
             await self._runtime.signal().wait(_AGAIN_S)
 
@@ -228,10 +236,10 @@ class Locker:
         for callback in self.on_lost:
             callback(locks)
 
-    # --- beginning and end --------------------------------------------------------------------------------------------
+    # --- startup and shutdown -----------------------------------------------------------------------------------------
 
     def begin_grace(self, who: Credentials) -> None:
-        """Answer for the claims of the last run, so that its locks can be reclaimed."""
+        """Start the grace period: answer recalls of claims from before the restart, so their locks can be reclaimed."""
         self._shared.in_grace, self._heir = True, who
         self.bell.listen(who, self._must_listen)
 
@@ -241,7 +249,7 @@ class Locker:
             keeper.wake()
 
     async def close(self, *, keep: bool = False) -> None:
-        """Give all claims back.  With ``keep``, what is held or may still be reclaimed stays claimed."""
+        """Release all claims.  With ``keep``, ranges that are locked or may still be reclaimed stay claimed."""
         self._shared.is_closing, self._shared.keeps_held = True, keep
         if not keep:
             self._shared.in_grace = False
@@ -268,6 +276,7 @@ class Locker:
         return bool(self.keepers) or (self._shared.in_grace and not self._shared.is_closing)
 
     def _rung(self, files: Sequence[int], is_all: bool) -> None:
+        """Pass mailbox notifications to the keepers of these files, or to all keepers if the list is incomplete."""
         if self._shared.in_grace and not self._shared.is_closing:
             for obj in files:
                 self._keeper(obj, self._heir)
@@ -276,9 +285,9 @@ class Locker:
                 self.keepers[obj].ring()
 
     def _is_predecessor(self, claim: Claim) -> bool:
-        """Return whether a claim is from this place.
+        """Return whether a claim was made by this same mount or NFS server.
 
-        An earlier run has made it, or this run has and never got the answer.
+        Either an earlier run made it, or this run did and never received the reply.
         """
         return claim.name.startswith(self._place)
 

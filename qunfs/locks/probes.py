@@ -1,4 +1,4 @@
-"""A locker questions the claims of others.  This module decides whom to ask, whom to believe, and who is silent."""
+"""Track recalls of other lockers' claims: when to send one, when to trust the answer, and when to revoke the claim."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -9,14 +9,15 @@ from qunfs.locks.ranges import lock_in_the_way
 from qunfs.locks.table import Request
 
 SILENCE_S: Final = 20.0
-"""A claim that is silent for so long is revoked.  Its holder has stopped relying on it 5 s before."""
+"""Time without an answer to a recall after which a claim is revoked.  Its holder stops trusting it 5 s earlier."""
 ASK_AGAIN_S: Final = 5.0
-"""A waiter asks again if the holder has given no sign of life for so long."""
+"""Time since the holder's last answer after which a waiting request recalls the claim again."""
 EVASIONS_MAX: Final = 30
-"""A holder that is busy for so many questions is taken to hold all that it claims."""
+"""Number of recalls answered only with "busy" after which a holder is assumed to have locked all that it claims."""
 _STEP_MAX_S: Final = 1.0
-"""A gap between the replicas' answers counts as at most so much silence, since the holder may have had no answer
-either.
+"""Maximum time that one gap between replies from the replicas adds to a holder's silence.
+
+During a longer gap, the holder may have been unable to reach the replicas too.
 """
 
 
@@ -24,19 +25,20 @@ either.
 class _Probe:
     seen: float
     alive: float
-    """The claim was first seen, or has last answered, at this time."""
+    """Time at which the claim was first seen or last answered a recall."""
     number: int = 0
-    """The claim has yet to answer the question with this number, unless it is 0."""
+    """Number of the recall that the claim has yet to answer, or 0 if there is none."""
     silent_s: float = 0.0
 
 
 class Probes:
-    """This keeps track of the questions to each claim of another locker on one file."""
+    """The state of this locker's recalls of other lockers' claims on one file."""
 
     def __init__(self) -> None:
         self._probes: dict[bytes, _Probe] = {}
 
     def saw(self, claims: Sequence[Claim], now: float) -> None:
+        """Update each claim's record from the latest reply, and forget the claims that no longer exist."""
         self._probes = {claim.name: self._probes.get(claim.name) or _Probe(now, now) for claim in claims}
         for claim in claims:
             probe = self._probes[claim.name]
@@ -46,12 +48,12 @@ class Probes:
             probe.seen = now
 
     def asked(self, claim: Claim) -> None:
-        """Note a question of this locker, which the replicas have just counted in the claim."""
+        """Record that the replicas have just counted this locker's recall of a claim."""
         if probe := self._probes.get(claim.name):
             probe.number, probe.silent_s = claim.asked, 0.0
 
     def is_due(self, claim: Claim, request: Request, now: float) -> bool:
-        """Return whether to ask a claim that is in a request's way."""
+        """Return whether a claim that blocks a request should be recalled now."""
         probe = self._probes[claim.name]
         if probe.number:
             return False
@@ -60,12 +62,12 @@ class Probes:
         return not claim.is_exact or now >= probe.alive + ASK_AGAIN_S
 
     def unanswered(self, claim: Claim) -> int:
-        """Return the number of a question that a claim has left unanswered for too long, or 0."""
+        """Return the number of a recall that a claim has left unanswered for too long, or 0."""
         probe = self._probes[claim.name]
         return probe.number if probe.silent_s >= SILENCE_S else 0
 
 
 def is_confirmed(claim: Claim, request: Request) -> bool:
-    """Return whether a claim has said what it holds in answer to a question that came after the request."""
+    """Return whether a claim's holder has confirmed its ranges by answering a recall sent after the request arrived."""
     number = request.questions.get(claim.name)
     return number is not None and claim.answered >= number + (0 if claim.is_exact else EVASIONS_MAX)

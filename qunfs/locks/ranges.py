@@ -1,4 +1,8 @@
-"""A file's ranges are *locks* as their owners have them, and *spans* as other lockers see them."""
+"""Byte-range arithmetic for locks.
+
+A *lock* is a range that one local owner holds.  A *span* is a range in a claim, which other lockers see.  A *rough*
+span is an approximation that covers several locks and the gaps between them.
+"""
 
 from bisect import bisect_left
 from collections.abc import Hashable, Iterable, Iterator, Sequence
@@ -11,13 +15,13 @@ from qunfs.objects import locks
 from qunfs.objects.locks import HELD_MAX, HOST_BYTES_MAX, excludes
 
 END: Final = locks.END
-"""A range with this end reaches as far as its file may ever grow."""
+"""End offset of a range that extends to the end of the file, however far the file grows."""
 _ROUGH: Final = b"*"
-"""A rough span has this in place of a host."""
+"""Value of the ``host`` field that marks a span as approximate (rough)."""
 
 
 class Kind(IntEnum):
-    """Locks of different kinds ignore each other."""
+    """The kind of a lock: POSIX record lock, flock, or both.  Record locks never conflict with flocks."""
 
     RECORD = 1
     FLOCK = 2
@@ -25,7 +29,7 @@ class Kind(IntEnum):
 
 
 class Span(NamedTuple):
-    """A span is a range in a claim.  The replicas keep its pid and host only so that others can show them."""
+    """A byte range in a claim.  The replicas store its pid and host only so that other clients can display them."""
 
     kind: int
     start: int
@@ -36,7 +40,7 @@ class Span(NamedTuple):
 
     @property
     def is_rough(self) -> bool:
-        """A rough span stands for several locks, and may include free bytes between them."""
+        """True if this span approximates several locks, and so may include unlocked bytes between them."""
         return self.host == _ROUGH
 
     def roughened(self) -> "Span":
@@ -47,7 +51,7 @@ EVERYTHING: Final = Span(Kind.BOTH, 0, END, True)
 
 
 class Lock(NamedTuple):
-    """A lock covers the bytes of a file from ``start`` to just before ``end``."""
+    """One owner's lock on the bytes of a file from ``start`` up to, but not including, ``end``."""
 
     obj: int
     owner: Hashable
@@ -57,13 +61,13 @@ class Lock(NamedTuple):
     kind: Kind = Kind.RECORD
     pid: int = 0
     note: Hashable = None
-    """The front end may keep anything here."""
+    """Opaque data for the front end's own use."""
     host: bytes = b""
-    """This names the owner's machine, unless that is this one."""
+    """Name of the owner's machine, or empty for this machine."""
     stays_here: bool = False
-    """If this is true, only owners of this locker may share the lock."""
+    """True if the lock may be shared only with owners of the same locker.  Other lockers see it as exclusive."""
     uid: int = 0
-    """The locker sets this."""
+    """The user who requested the lock.  The locker fills this in."""
 
     @property
     def span(self) -> Span:
@@ -91,7 +95,10 @@ def without(held: Iterable[Lock], gap: Lock) -> Iterator[Lock]:
 
 
 def including(held: Iterable[Lock], new: Lock) -> list[Lock]:
-    """Return the locks with a new one.  It replaces what its owner had there, and joins neighbours that are like it."""
+    """Return ``held`` with a new lock added.
+
+    The new lock replaces its owner's locks in that range, and is merged with adjacent locks that are otherwise equal.
+    """
     others, joined = [], new
     for lock in without(held, new):
         touches = lock.end == new.start or new.end == lock.start
@@ -103,7 +110,7 @@ def including(held: Iterable[Lock], new: Lock) -> list[Lock]:
 
 
 def distinct(spans: Iterable[Span]) -> tuple[Span, ...]:
-    """Return the spans without those that repeat an earlier one in all but pid and host."""
+    """Return the spans without duplicates, ignoring pid and host in the comparison."""
     first: dict[tuple[int, ...], Span] = {}
     for span in spans:
         first.setdefault(span[:4], span)
@@ -111,7 +118,7 @@ def distinct(spans: Iterable[Span]) -> tuple[Span, ...]:
 
 
 def covers(spans: Sequence[Span], wanted: Span) -> bool:
-    """Return whether the spans keep out everybody whom the wanted one would keep out."""
+    """Return whether ``spans`` cover the whole range of ``wanted``, with its lock kinds and at least as exclusively."""
     for kind in (Kind.RECORD, Kind.FLOCK):
         if wanted.kind & kind:
             reach = wanted.start
@@ -124,20 +131,20 @@ def covers(spans: Sequence[Span], wanted: Span) -> bool:
 
 
 def in_the_way(spans: Iterable[Span], wanted: Span) -> Span | None:
-    """Return the first of another locker's spans that excludes the wanted one."""
+    """Return the first span that conflicts with ``wanted``, or None."""
     return next((span for span in spans if excludes(span, wanted)), None)
 
 
 def lock_in_the_way(spans: Iterable[Span], wanted: Span) -> Span | None:
-    """Return the first span that excludes the wanted one and is not rough."""
+    """Return the first exact (not rough) span that conflicts with ``wanted``, or None."""
     return in_the_way((span for span in spans if not span.is_rough), wanted)
 
 
 def outline(locked: Sequence[Span], claimed: Sequence[Span], wanted: Sequence[Span]) -> tuple[Span, ...]:
-    """Cover any number of locked spans with as many as fit into a claim, and with nothing beyond the claimed ones.
+    """Merge the ``locked`` spans into few enough to fit a claim, without going beyond the ``claimed`` ranges.
 
-    Each span that other lockers have wanted gets a true answer: it is left free, or a lock in its way is shown.
-    If even that does not fit, the claim stays as it is, but rough.
+    Each span in ``wanted``, which other lockers have requested, gets an exact answer: either it is left free, or a lock
+    that conflicts with it is listed.  If the result still does not fit, return the claimed spans, all marked as rough.
     """
     obstacles = [in_the_way(locked, span) for span in wanted]
     free = [span for span, obstacle in zip(wanted, obstacles, strict=True) if obstacle is None]
@@ -153,7 +160,7 @@ def _sort_of(span: Span) -> tuple[int, bool]:
 
 
 def _joined(alike: Sequence[Span], claimed: Sequence[Span], free: Sequence[Span]) -> Iterator[Span]:
-    """Join spans, which are sorted by their starts, as far as the result is claimed and blocks no free span."""
+    """Merge spans that are sorted by start, as far as the result is within ``claimed`` and blocks no ``free`` span."""
 
     def is_too_wide(first: Span, end: int) -> bool:
         span = first._replace(end=end)

@@ -1,4 +1,4 @@
-"""This module tells for how long one claim can be relied on (docs/internals/locks.md)."""
+"""Track how long a holder can be sure that its claim has not been revoked (docs/internals/locks.md)."""
 
 from typing import NamedTuple
 
@@ -8,7 +8,11 @@ from qunfs.locks.surroundings import LONG_AGO, Moment
 
 
 class Sight(NamedTuple):
-    """An operation was sent at this moment and after so many rings, and has shown so many questions."""
+    """A record of one lock operation.
+
+    It has the send time, the number of mailbox notifications received before, and the claim's recall count in the
+    reply.
+    """
 
     sent: Moment
     rings: int
@@ -16,7 +20,11 @@ class Sight(NamedTuple):
 
 
 class Reliance:
-    """Reliance begins anew with each operation whose questions are all answered, and whenever the bell is silent."""
+    """The period during which a claim is certain not to have been revoked.
+
+    The period restarts with each operation whose recalls have all been answered, and with each poll of the mailbox that
+    finds no recall.
+    """
 
     def __init__(self, bell: Bell, now: Moment) -> None:
         self._bell, self._confirmed = bell, now
@@ -28,17 +36,18 @@ class Reliance:
         return self._since().is_within(RELY_S, now)
 
     def ring(self) -> None:
-        """Stop going by the bell, because somebody may have asked for the claim."""
+        """Stop renewing the period from mailbox polls, because another locker may have recalled the claim."""
         self._confirmed = self._since()
         self.rings += 1
 
     def is_rung(self) -> bool:
+        """Return whether a mailbox notification about this claim has not been dealt with yet."""
         return self._rings_answered < self.rings
 
     def confirm(self, sight: Sight, claim: Claim | None) -> None:
-        """Renew the reliance if the questions that an operation has shown are answered.
+        """Renew the period if the recalls that an operation showed have been answered.
 
-        Only later questions can then lead to a revocation.
+        Only later recalls can then lead to a revocation.
         """
         for each in (self._sight, sight):
             if each is not None and (claim is None or claim.answered >= each.asked):
@@ -46,9 +55,9 @@ class Reliance:
         self._sight = sight
 
     def end(self) -> None:
-        """Stop relying on a claim whose past is unknown.  The caller has called :meth:`ring`."""
+        """Stop trusting a claim whose history is unknown.  The caller must have called :meth:`ring`."""
         self._confirmed, self._sight = LONG_AGO, None
 
     def _since(self) -> Moment:
-        """Return the moment from which the reliance counts.  The bell counts only while all rings are answered."""
+        """Return the start of the current period.  Mailbox polls count only while no notification is pending."""
         return self._confirmed if self.is_rung() else max(self._confirmed, self._bell.heard)

@@ -1,4 +1,4 @@
-"""This module decides what the claims of other lockers on a file mean for the requests here."""
+"""Decide how other lockers' claims on a file affect the local lock requests."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -16,7 +16,7 @@ _TOO_ROUGH: Final = f"another mount or server has over {HELD_MAX} ranges of the 
 
 
 class Rivals:
-    """The rivals are the other claims, as the replicas have last shown them."""
+    """The other lockers' claims on one file, as the replicas last reported them."""
 
     def __init__(self, table: Table) -> None:
         self._table = table
@@ -29,7 +29,7 @@ class Rivals:
         self.probes.saw(claims, now)
 
     def blocking(self, request: Request) -> list[Claim]:
-        if self.leave_no_room and not request.is_test:  # Any claim may be dead, and then makes room.
+        if self.leave_no_room and not request.is_test:  # Any claim may be dead, and revoking it would free a slot.
             return list(self.claims)
         return [claim for claim in self.claims if in_the_way(claim.held, request.lock.span)]
 
@@ -37,21 +37,22 @@ class Rivals:
         return [span for claim in self.claims for span in claim.wanted]
 
     def is_unclear(self, request: Request) -> bool:
-        """Return whether rough spans, and no others, are in a request's way, and its span can be shown to them."""
+        """Return whether only approximate (rough) spans block a request, so publishing its span can clarify them."""
         blockers = [] if self.leave_no_room else self.blocking(request)
         return bool(blockers) and not any(lock_in_the_way(claim.held, request.lock.span) for claim in blockers)
 
     def ask_anew(self, spans: Sequence[Span]) -> None:
-        """Forget the answers about spans that are about to be wanted.
+        """Forget earlier recalls for the requests whose spans are about to be published as wanted.
 
-        A claim has given those without knowing the spans, and may have become rough since it was last seen.
+        The holders answered those recalls without knowing the spans, and their claims may have become approximate
+        (rough) since they were last seen.
         """
         for request in self._table.requests:
             if request.lock.span in spans and not self.leave_no_room:
                 request.questions.clear()
 
     def judge(self, request: Request, own: Claim | None) -> None:
-        """End a request that cannot be granted, or a test whose answer is known."""
+        """Finish a request that the other claims rule out, or a lock test whose result is known."""
         blockers, span = self.blocking(request), request.lock.span
         confirmed = [claim for claim in blockers if is_confirmed(claim, request)]
         obstacle = lock_in_the_way((held for claim in confirmed for held in claim.held), span)
@@ -70,7 +71,10 @@ class Rivals:
             self._table.end(request, error=NoLocks(_TOO_MANY))
 
     def _may_become_clear(self, request: Request, own: Claim | None) -> bool:
-        """Return whether rough claims have yet to be shown a request's span, or are too busy to tell its waiter."""
+        """Return whether a request that only approximate (rough) spans block may still get an exact answer.
+
+        It may if its span has yet to be published as wanted, or if it can wait and a holder is too busy to answer.
+        """
         wanted = () if own is None else own.wanted
         if request.lock.span not in wanted and len(wanted) < WANTED_MAX and not self.leave_no_room:
             return True

@@ -1,4 +1,4 @@
-"""The keepers of one locker have this state in common."""
+"""The state that a locker shares with all its per-file keepers."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -11,7 +11,7 @@ from qunfs.locks.surroundings import Cached, Runtime
 
 @dataclass(slots=True)
 class Shared:
-    """The locker fills this in."""
+    """The services, callbacks and flags that a locker provides to its per-file keepers."""
 
     claims: Claims
     runtime: Runtime
@@ -21,15 +21,14 @@ class Shared:
     new_name: Callable[[], bytes]
     is_predecessor: Callable[[Claim], bool]
     has_room: Callable[[], bool]
-    """This tells whether another claim may outlast its locks."""
+    """Function that returns whether the locker may keep one more claim after its locks are released."""
     on_loss: Callable[[list[Lock]], None]
     has_removed: Callable[[int], bool]
-    """This tells whether the replicas have removed a file for this front end, which is true of one front end at most.
-    """
+    """Function that returns whether this front end is the one that removed a file.  That is true of at most one."""
     is_closing: bool = False
     keeps_held: bool = False
-    """If this is true, a locker that closes leaves what its owners hold to the next run."""
+    """True if a closing locker leaves the ranges that are still locked claimed, for its next run."""
     in_grace: bool = False
-    """While this is true, the claims of the last run are kept for reclaiming."""
+    """True during the grace period, in which claims from before the restart are kept so that locks can be reclaimed."""
     troubled: set[int] = field(default_factory=set)
-    """This includes every file whose keeper has an unanswered ring or a lost lock."""
+    """A superset of the files whose keeper has an unanswered recall or a lost lock."""

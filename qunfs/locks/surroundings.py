@@ -1,6 +1,6 @@
-"""A locker needs these things besides the update core.
+"""The interfaces through which a locker reaches clocks, tasks and cached files.
 
-A mount gives it trio and its files, and the simulator gives it its own.
+A mount implements them with trio and its open files, and the simulator has its own implementations.
 """
 
 import math
@@ -9,12 +9,16 @@ from typing import Any, Final, NamedTuple, Protocol
 
 
 class Moment(NamedTuple):
-    """A moment has both clocks, because the monotonic one stops during a suspend and the wall clock can be set."""
+    """A reading of the monotonic clock and the wall clock.
+
+    Both are needed, because the monotonic clock stops during a suspend and the wall clock can be set.
+    """
 
     monotonic: float
     wall_ns: int
 
     def is_within(self, seconds: float, now: "Moment") -> bool:
+        """Return whether ``now`` is less than ``seconds`` after this moment by both clocks."""
         return now.monotonic < self.monotonic + seconds and now.wall_ns < self.wall_ns + int(seconds * 1e9)
 
 
@@ -22,16 +26,16 @@ LONG_AGO: Final = Moment(-math.inf, 0)
 
 
 class Signal(Protocol):
-    """A signal stays set once it is set."""
+    """A one-shot event, which stays set once it is set."""
 
     def set(self) -> None: ...
 
     async def wait(self, seconds: float) -> bool:
-        """Wait for at most so many seconds, which may be infinite.  Return whether the signal is set."""
+        """Wait for at most ``seconds``, which may be infinite.  Return whether the signal is set."""
 
 
 class Runtime(Protocol):
-    """A runtime provides time and tasks.  A task runs until it waits, and is cancelled only when all are."""
+    """A provider of time, events and tasks.  A task runs until it waits, and tasks are only cancelled all together."""
 
     def now(self) -> Moment: ...
 
@@ -44,16 +48,16 @@ class Runtime(Protocol):
 
 
 class Cached(Protocol):
-    """A front end implements this for the files that it caches.  ``refresh`` and ``settle`` may raise anything."""
+    """A front end's file cache, as locking needs it.  ``refresh`` and ``settle`` may raise any exception."""
 
     async def refresh(self, obj: int) -> None:
-        """Forget what others may have changed, because a claim has grown."""
+        """Invalidate cached data that other clients may have changed.  This is called when a claim has grown."""
 
     async def settle(self, obj: int, users: Collection[int]) -> None:
-        """Commit the file and all that these users have written, because a claim is about to shrink."""
+        """Commit the file and everything that these users have written.  This is called before a claim shrinks."""
 
     async def discard(self, obj: int, users: Collection[int]) -> None:
-        """Drop what ``settle`` would commit, because that has failed or the claim is lost.
+        """Discard the writes that ``settle`` would commit, because the commit has failed or the claim is lost.
 
-        If ``obj`` is 0, only the users' writes are dropped.
+        If ``obj`` is 0, discard only the users' writes.
         """

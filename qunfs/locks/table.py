@@ -1,4 +1,4 @@
-"""A table has the locks and requests of one locker's owners on one file.  It knows neither I/O nor time."""
+"""The in-memory table of one locker's locks and pending requests on one file.  It uses neither I/O nor clocks."""
 
 import math
 from collections.abc import Callable, Iterator
@@ -11,7 +11,7 @@ from qunfs.protocol.model.operation import Credentials
 
 @dataclass(eq=False, slots=True)
 class Request:
-    """A request asks for a lock.  If it is a test, it only asks what is in the lock's way."""
+    """A request for a lock.  With ``is_test``, it only finds out whether another lock conflicts."""
 
     lock: Lock
     credentials: Credentials
@@ -24,24 +24,24 @@ class Request:
 
     is_done: bool = False
     is_blocked: bool = False
-    """This is true once something has been seen in the request's way."""
+    """True once a conflicting lock or claim has been seen."""
     obstacle: Lock | None = None
     error: OSError | None = None
     questions: dict[bytes, int] = field(default_factory=dict)
-    """For each claim, this has the number of the first question that was put after the request had come."""
+    """Map from claim name to the number of the first recall that was sent after this request arrived."""
 
     def end(self, obstacle: Lock | None = None, error: OSError | None = None) -> None:
         self.is_done, self.obstacle, self.error = True, obstacle, error
         self.signal.set()
 
     async def wait(self, seconds: float) -> bool:
-        """Wait for at most so many seconds, and return whether the request is done."""
+        """Wait for at most ``seconds``, and return whether the request is done."""
         return self.is_done or await self.signal.wait(seconds)
 
     async def outcome(self) -> Lock | None:
-        """Wait, and return the lock that is in the way, or None if there is none.
+        """Wait until the request is done.  Return the conflicting lock, or None if there is none.
 
-        Another locker's lock has the owner None.
+        A lock of another locker has the owner None.  If the request failed, raise its error.
         """
         await self.wait(math.inf)
         if self.error is not None:
@@ -50,14 +50,17 @@ class Request:
 
 
 class Table:
-    """An *offer* keeps others out like a lock, but changes its owner's locks only when it is accepted."""
+    """The local locks, lost locks, offers and pending requests on one file.
+
+    An *offer* is a reserved lock: it blocks other owners, but changes its own owner's locks only when it is accepted.
+    """
 
     def __init__(self) -> None:
         self.held: list[Lock] = []
         self.offers: list[Request] = []
         self.requests: list[Request] = []
         self.lost: list[Lock] = []
-        """Lost locks stay here until their owners unlock them.  They keep nobody out."""
+        """Locks whose claim was lost.  They block no other owner, and stay here until their owners unlock them."""
 
     def is_empty(self) -> bool:
         return not (self.held or self.offers or self.requests or self.lost)
@@ -95,7 +98,7 @@ class Table:
             self.lost = list(without(self.lost, gap))
 
     def remove(self, doomed: Callable[[Lock], bool]) -> None:
-        """Remove the chosen locks, offers and lost locks."""
+        """Remove the locks, offers and lost locks for which ``doomed`` is true."""
         self.held = [lock for lock in self.held if not doomed(lock)]
         self.lost = [lock for lock in self.lost if not doomed(lock)]
         self.offers = [offer for offer in self.offers if not doomed(offer.lock)]
