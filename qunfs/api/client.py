@@ -1,4 +1,4 @@
-"""A program's client: the NFSv3 procedures, and the methods of its own types."""
+"""The client for Python programs, which runs NFSv3 procedures and the methods of user-defined types."""
 
 import secrets
 from collections import defaultdict
@@ -29,7 +29,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 _LOOK_S: Final = 0.25
-"""How often calls are looked for that have waited at least as long."""
+"""Interval between checks for slow calls, and the time after which a call is first checked for disagreeing replicas."""
 _ANSWER_S: Final = 2.0
 _NOT_DETERMINISTIC: Final = (
     "it is not deterministic: on the same state it gives different results or changes; "
@@ -38,12 +38,15 @@ _NOT_DETERMINISTIC: Final = (
 
 
 class _Undecided(OutcomeUnknown, OperationRefused):
-    """An update of an own type may take effect.  Programs for earlier releases catch that as a refusal."""
+    """Raised when an update of a user-defined type may or may not take effect.
+
+    It is also an OperationRefused, because programs written for earlier releases catch that.
+    """
 
 
 @dataclass(eq=False, slots=True)
 class _Waiting:
-    """A call under way.  Its scope is cancelled when replicas turn out to disagree, for it might never end."""
+    """A call in progress.  Its scope is cancelled if the replicas disagree, because it might then never finish."""
 
     trial: Call
     look_at: float
@@ -52,7 +55,7 @@ class _Waiting:
 
 
 class Client:
-    """Made by :func:`connect`.  Any number of tasks may use it at once."""
+    """A connection to a cluster, created by :func:`connect`.  Any number of tasks may use it at once."""
 
     def __init__(self, core: QuClient, name: str | None, registry: Registry) -> None:
         self._core = core
@@ -61,12 +64,13 @@ class Client:
         self._waiting: set[_Waiting] = set()
         self._locks: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
         self.nfs: Final = MetadataService(core, core.cluster.n, secrets.randbits)
-        """One method for each NFSv3 procedure."""
+        """The file system's namespace, with one method for each NFSv3 procedure."""
 
     async def call(self, method: OwnMethod[P, R], name: str, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Run a query or an update on the object of this name, and return its result.  Waits for a quorum.
+        """Run a query or an update on the object of this name, and return its result.  Wait until a quorum replies.
 
-        Raises MethodError, OutcomeUnknown, OperationRefused, and TypeError or ValueError for what cannot be sent.
+        Raise MethodError, OutcomeUnknown or OperationRefused if the call fails, and TypeError or ValueError for
+        arguments that cannot be sent.
         """
         if not isinstance(method, OwnMethod):
             raise TypeError(f"{method!r} is neither a query nor an update of an ObjectType")
@@ -74,7 +78,8 @@ class Client:
         arguments = packed([list(args), kwargs], "the list of arguments")
         if self._registry.find(method.trial, method.of._version) is None:
             register(self._registry, method)
-        if method.is_update:  # else each of this client's updates would outdate the trials of all its others
+        # Serialize this client's updates of an object, or each would invalidate the others' trials.
+        if method.is_update:
             async with self._locks.setdefault(id_of(method.of.name, name), trio.Lock()):
                 outcome = await self._outcome(method, name, arguments)
         else:
@@ -85,7 +90,10 @@ class Client:
         return result
 
     async def _outcome(self, method: OwnMethod[..., Any], name: str, arguments: bytes) -> Outcome:
-        """The trial, and commits until one has met the state that it expects.  An error in it has changed nothing."""
+        """Run a method's trial (dry run), then send commits until one finds the state that it expects.
+
+        If the returned outcome has an error, the call has changed nothing.
+        """
         obj, token = id_of(method.of.name, name), secrets.token_bytes(TOKEN_BYTES)
 
         def call(called: str, expected: bytes = b"", since: int = 0) -> Call:
@@ -127,16 +135,18 @@ class Client:
     async def _commit(self, method: OwnMethod[..., Any], commit: Call) -> Outcome:
         try:
             return Outcome(*unpacked(await self._core.update(commit)))
-        except OutcomeUnknown as unknown:  # the object itself knows the token
+        except OutcomeUnknown as unknown:  # Resending is safe: the object detects duplicates by their token.
             with suppress(OperationRefused):
                 return await self._commit(method, commit)
             raise unknown from None
         except OperationRefused as error:
-            if str(error).endswith(method.commit):  # fewer must know a method for its trial
+            # The trial passed, but a commit needs more replicas to know the method.
+            if str(error).endswith(method.commit):
                 raise _unknown(method) from error
             raise
 
     async def _watch(self) -> None:
+        """Cancel slow calls on which the replicas disagree.  Each call is checked at doubling intervals."""
         while True:
             await trio.sleep(_LOOK_S)
             for waiting in list(self._waiting):
@@ -147,7 +157,7 @@ class Client:
                     waiting.look_at = trio.current_time() + waiting.pause_s
 
     async def _disagree(self, trial: Call) -> bool:
-        """Whether the answers to a trial on one version differ in a way that liars cannot account for."""
+        """Return whether more replicas disagree about a trial on the same version than could be Byzantine."""
         cluster, objects = self._core.cluster, (trial.home,)
         wire = Operation(objects, (OWN_TYPE,), trial.method, trial.version, trial.argument, trial.credentials).wire
         versions: defaultdict[object, defaultdict[bytes, int]] = defaultdict(lambda: defaultdict(int))
@@ -175,9 +185,9 @@ def _unknown(method: OwnMethod[..., Any]) -> OperationRefused:
 
 @asynccontextmanager
 async def connect(cluster: Cluster, client: str | None = None) -> AsyncIterator[Client]:
-    """A client under one of the cluster's client names (None: the first), for programs that run trio.
+    """Open a client under one of the cluster's client names (by default the first).  The program must run trio.
 
-    Raises LocalError for a name that the cluster does not have, or keys that are missing.
+    Raise LocalError if the cluster has no client of that name, or if its keys are missing.
     """
     try:
         trio.lowlevel.current_task()
@@ -185,13 +195,13 @@ async def connect(cluster: Cluster, client: str | None = None) -> AsyncIterator[
         raise LocalError("a client needs trio: use trio.run, in a thread of its own if asyncio runs here") from None
     cluster = as_cluster(cluster)
     raised: BaseException | None = None
-    registry = REGISTRY.copy()  # its own: the methods that it is given are not for the rest of the process
+    registry = REGISTRY.copy()  # A copy keeps this client's user-defined methods out of the global registry.
     async with open_client(taken.checked(cluster), client, registry) as core, trio.open_nursery() as nursery:
         made = Client(core, client, registry)
         nursery.start_soon(made._watch)
         try:
             yield made
-        except BaseException as error:  # to come out as itself, not in the groups of these nurseries
+        except BaseException as error:  # Re-raised below, so that the nurseries do not wrap it in a group.
             raised = error
         nursery.cancel_scope.cancel()
     if raised is not None:

@@ -1,4 +1,4 @@
-"""Starting and stopping a cluster from a program, as ``qunfs up`` and ``qunfs down`` do."""
+"""Start and stop a cluster from a program, as ``qunfs up`` and ``qunfs down`` do."""
 
 import logging
 from collections.abc import Iterable
@@ -17,7 +17,7 @@ log = logging.getLogger(__name__)
 
 
 def as_cluster(given: object) -> Cluster:
-    """Raises TypeError for anything else, such as the directory that commands take."""
+    """Return ``given`` if it is a Cluster.  Raise TypeError for anything else, such as a cluster's directory."""
     if not isinstance(given, Cluster):
         raise TypeError(f"{given!r} is no Cluster: qunfs.load_cluster(directory) gives one")
     return given
@@ -26,9 +26,9 @@ def as_cluster(given: object) -> Cluster:
 def start_cluster(
     cluster: Cluster, *, types: Iterable[ObjectType] = (), durability: Literal["sync", "async"] = "sync"
 ) -> None:
-    """Start this machine's replicas that do not run, and return when they listen.  They outlive the program.
+    """Start this machine's replicas that are not running, and return when they listen.  They outlive the program.
 
-    They serve ``types`` from now on, beside those that they were given before.  Raises LocalError.
+    From now on they serve ``types``, in addition to the types installed earlier.  Raise LocalError on failure.
     """
     kinds = list(types)
     if durability not in ("sync", "async"):
@@ -48,9 +48,9 @@ def start_cluster(
 
 
 def stop_cluster(cluster: Cluster) -> None:
-    """Stop this machine's replicas, and return when they are gone.  Raises LocalError."""
+    """Stop this machine's replicas, and return when they have exited.  Raise LocalError on failure."""
     stop_upkeep(as_cluster(cluster))
-    with suppress(LocalError):  # A resize may have brought other servers.
+    with suppress(LocalError):  # Reload, because a resize may have changed the servers.
         cluster = load(cluster.directory)
     units.stop(cluster, range(cluster.n))
     for new in cluster.sets()[1:]:
