@@ -2,19 +2,20 @@
 
     entry points           api, cli
     measuring              bench, adversary
-    running a cluster      daemons, deploy, admin, metrics
-    tools                  upkeep, dump, fsck, scan
+    running a cluster      daemons, deploy, admin, health, metrics
+    tools                  resize, snapshots, upkeep, dump, fsck, mirror, scan
     front ends, servers    fuse_client, nfsd; server, block_server
-    file layer             vfs
+    file layer             vfs, locks
     support                host, blocks, driver, own_types, cluster, net, base
     procedures             nfs, delegation
     objects                objects, registers
     Query/Update           protocol
 
-Imports point down this table, which docs/internals/architecture.md explains.  Beside the layers, ``native`` loads
-compiled code in place of the sources, and ``compat`` keeps the names of earlier releases importable.
+A package imports only from packages that come later in this table, which docs/internals/architecture.md explains.
+Outside the layers, ``native`` loads compiled code in place of the sources, and ``compat`` keeps the names of earlier
+releases importable.
 
-docs/reference/api.md shows what this package offers to programs.  Each name is loaded when it is first used.
+docs/reference/api.md describes the public API.  Each of its names is imported on first use.
 """
 
 from importlib import import_module as _import_module
@@ -61,7 +62,7 @@ if TYPE_CHECKING:
     from qunfs.own_types.object_type import MethodError, ObjectType, State
     from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, QunfsError
     from qunfs.protocol.model.operation import Credentials
-else:  # type checkers would take any misspelt name for one that __getattr__ has
+else:  # Hidden from type checkers, which would accept any misspelled name if they saw __getattr__.
     _HOMES = {
         "ROOT": "objects.ids.ROOT",
         "Client": "api.client.Client",

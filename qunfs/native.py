@@ -1,8 +1,8 @@
-"""Compiled code where there is some: mypyc's build of exactly these sources, made by scripts/build-native.
+"""Load mypyc's build of these sources in their place, if scripts/build-native has made one.
 
-The Python sources are the reference and run everywhere.  A build lies under the digest of the sources it was made from,
-so that code which has changed is never taken for what its file says; the environment variable QUNFS_PURE=1 leaves
-builds alone.  :func:`install` runs when the package is imported, before anything that a build could replace.
+The Python sources are the reference and run everywhere.  A build is stored under the digest of its sources, so an
+outdated build is never loaded for code that has changed.  The environment variable QUNFS_PURE=1 disables builds.
+:func:`install` runs when the package is imported, before any module that a build could replace.
 """
 
 import os
@@ -17,9 +17,9 @@ from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 IN_WHEEL: Final = "qunfs/_native"
-"""Where a wheel has its build."""
+"""Path of the compiled build inside a wheel."""
 BUILDS: Final = ROOT / (IN_WHEEL if (ROOT / IN_WHEEL).is_dir() else "build/native")
-"""One folder for each digest."""
+"""The directory of builds, with one subdirectory for each source digest."""
 PURE: Final = "QUNFS_PURE"
 """The environment variable that turns compiled code off."""
 
@@ -44,20 +44,23 @@ _PACKAGES: Final = (
     "qunfs/registers",
     "qunfs/bench/baselines/pbft/core",
 )
-"""The last one is what ours is compared with: compiled as well, or the comparison would not be fair."""
+"""Packages that are compiled whole.  The last is the PBFT baseline, which is compiled to keep benchmarks fair."""
 _KNOWN_TO_THEM: Final = (*_PACKAGES, "qunfs/net", "qunfs/server")
-"""Constants of these may have gone into any compiled module; the import contracts keep others out."""
+"""Packages whose sources go into the digest, because compiled modules may have inlined their constants.
+
+The import contracts keep the constants of other packages out.
+"""
 _SUFFIX: Final = EXTENSION_SUFFIXES[0]
 
 
 def modules() -> list[str]:
-    """The files, relative to ROOT, that are compiled."""
+    """Return the source files to compile, relative to ROOT."""
     found = [path.relative_to(ROOT) for package in _PACKAGES for path in (ROOT / package).rglob("*.py")]
     return sorted([*(str(path) for path in found if path.name != "__init__.py"), *_MODULES])
 
 
 def digest() -> str:
-    """What a build of the present sources is called."""
+    """Return the hash of the current sources and Python version, which names their build's directory."""
     state = blake2b(f"{sys.implementation.cache_tag} {_SUFFIX} {modules()}".encode(), digest_size=16)
     for path in sorted(path for package in _KNOWN_TO_THEM for path in (ROOT / package).rglob("*.py")):
         source = path.read_bytes()
@@ -67,7 +70,10 @@ def digest() -> str:
 
 
 class _Finder:
-    """Finds the modules of one build: a MetaPathFinder in all but name, which takes long to load."""
+    """Import finder for the compiled modules of one build.
+
+    It does not subclass MetaPathFinder, which is slow to import.
+    """
 
     def __init__(self, build: Path) -> None:
         self._files = dict(_built(build))
@@ -75,8 +81,8 @@ class _Finder:
     def find_spec(
         self,
         fullname: str,
-        path: Sequence[str] | None,  # noqa: ARG002 - importlib's
-        target: ModuleType | None = None,  # noqa: ARG002 - importlib's
+        path: Sequence[str] | None,  # noqa: ARG002 - required by importlib
+        target: ModuleType | None = None,  # noqa: ARG002 - required by importlib
     ) -> ModuleSpec | None:
         file = self._files.get(fullname)
         if file is None:
@@ -91,7 +97,7 @@ def _built(build: Path) -> Iterator[tuple[str, Path]]:
 
 
 def install() -> None:
-    """Let imports find the build of the present sources, if there is one and nobody has asked for the pure code."""
+    """Make imports use the compiled build of the current sources, if there is one and QUNFS_PURE is not set."""
     if os.environ.get(PURE) or not BUILDS.is_dir():
         return
     build = BUILDS / digest()
@@ -100,5 +106,5 @@ def install() -> None:
 
 
 def active() -> bool:
-    """Whether this process runs compiled code."""
+    """Return whether this process runs compiled code."""
     return any(isinstance(finder, _Finder) for finder in sys.meta_path)
