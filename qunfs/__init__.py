@@ -63,7 +63,7 @@ if TYPE_CHECKING:
     from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, QunfsError
     from qunfs.protocol.model.operation import Credentials
 else:  # Hidden from type checkers, which would accept any misspelled name if they saw __getattr__.
-    _HOMES = {
+    _DEFINED_IN = {
         "ROOT": "objects.ids.ROOT",
         "Client": "api.client.Client",
         "Cluster": "cluster.Cluster",
@@ -85,10 +85,10 @@ else:  # Hidden from type checkers, which would accept any misspelled name if th
     }
 
     def __getattr__(name: str) -> object:
-        if name not in _HOMES:
+        if name not in _DEFINED_IN:
             raise AttributeError(f"module 'qunfs' has no attribute {name!r}")
-        module, _, there = _HOMES[name].rpartition(".")
-        globals()[name] = getattr(_import_module(f"qunfs.{module}"), there)
+        module, _, attribute = _DEFINED_IN[name].rpartition(".")
+        globals()[name] = getattr(_import_module(f"qunfs.{module}"), attribute)
         return globals()[name]
 
     def __dir__() -> list[str]:

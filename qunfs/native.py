@@ -45,7 +45,7 @@ _PACKAGES: Final = (
     "qunfs/bench/baselines/pbft/core",
 )
 """Packages that are compiled whole.  The last is the PBFT baseline, which is compiled to keep benchmarks fair."""
-_KNOWN_TO_THEM: Final = (*_PACKAGES, "qunfs/net", "qunfs/server")
+_DIGESTED_PACKAGES: Final = (*_PACKAGES, "qunfs/net", "qunfs/server")
 """Packages whose sources go into the digest, because compiled modules may have inlined their constants.
 
 The import contracts keep the constants of other packages out.
@@ -62,7 +62,7 @@ def modules() -> list[str]:
 def digest() -> str:
     """Return the hash of the current sources and Python version, which names their build's directory."""
     state = blake2b(f"{sys.implementation.cache_tag} {_SUFFIX} {modules()}".encode(), digest_size=16)
-    for path in sorted(path for package in _KNOWN_TO_THEM for path in (ROOT / package).rglob("*.py")):
+    for path in sorted(path for package in _DIGESTED_PACKAGES for path in (ROOT / package).rglob("*.py")):
         source = path.read_bytes()
         state.update(b"%s\0%d\0" % (os.fsencode(path.relative_to(ROOT)), len(source)))
         state.update(source)

@@ -28,7 +28,7 @@ from qunfs.protocol.model.packing import pack
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_LOOK_S: Final = 0.25
+_CHECK_S: Final = 0.25
 """Interval between checks for slow calls, and the time after which a call is first checked for disagreeing replicas."""
 _ANSWER_S: Final = 2.0
 _NOT_DETERMINISTIC: Final = (
@@ -37,7 +37,7 @@ _NOT_DETERMINISTIC: Final = (
 )
 
 
-class _Undecided(OutcomeUnknown, OperationRefused):
+class _UpdateInDoubt(OutcomeUnknown, OperationRefused):
     """Raised when an update of a user-defined type may or may not take effect.
 
     It is also an OperationRefused, because programs written for earlier releases catch that.
@@ -45,12 +45,12 @@ class _Undecided(OutcomeUnknown, OperationRefused):
 
 
 @dataclass(eq=False, slots=True)
-class _Waiting:
+class _PendingCall:
     """A call in progress.  Its scope is cancelled if the replicas disagree, because it might then never finish."""
 
     trial: Call
-    look_at: float
-    pause_s: float = _LOOK_S
+    check_at: float
+    pause_s: float = _CHECK_S
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
 
@@ -61,7 +61,7 @@ class Client:
         self._core = core
         self._registry = registry
         self._credentials = credentials_of(core.cluster.client(name))
-        self._waiting: set[_Waiting] = set()
+        self._waiting: set[_PendingCall] = set()
         self._locks: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
         self.nfs: Final = MetadataService(core, core.cluster.n, secrets.randbits)
         """The file system's namespace, with one method for each NFSv3 procedure."""
@@ -100,7 +100,7 @@ class Client:
             argument = pack(Argument(name, arguments, token, expected, since))
             return Call(called, ((obj, OWN_TYPE),), argument, self._credentials, obj, version=method.of._version)
 
-        waiting = _Waiting(call(method.trial), trio.current_time() + _LOOK_S)
+        waiting = _PendingCall(call(method.trial), trio.current_time() + _CHECK_S)
         self._waiting.add(waiting)
         tried: Outcome | None = None
         why = _NOT_DETERMINISTIC
@@ -121,7 +121,7 @@ class Client:
             self._waiting.remove(waiting)
         if tried is None:
             return Outcome(0, why)
-        raise _Undecided(f"{method} of {name!r} may or may not take effect, so query before you repeat it: {why}")
+        raise _UpdateInDoubt(f"{method} of {name!r} may or may not take effect, so query before you repeat it: {why}")
 
     async def _try(self, method: OwnMethod[..., Any], trial: Call) -> Outcome:
         try:
@@ -148,13 +148,13 @@ class Client:
     async def _watch(self) -> None:
         """Cancel slow calls on which the replicas disagree.  Each call is checked at doubling intervals."""
         while True:
-            await trio.sleep(_LOOK_S)
+            await trio.sleep(_CHECK_S)
             for waiting in list(self._waiting):
-                if waiting in self._waiting and trio.current_time() >= waiting.look_at:
+                if waiting in self._waiting and trio.current_time() >= waiting.check_at:
                     if await self._disagree(waiting.trial):
                         waiting.scope.cancel()
                     waiting.pause_s *= 2
-                    waiting.look_at = trio.current_time() + waiting.pause_s
+                    waiting.check_at = trio.current_time() + waiting.pause_s
 
     async def _disagree(self, trial: Call) -> bool:
         """Return whether more replicas disagree about a trial on the same version than could be Byzantine."""

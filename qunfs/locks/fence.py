@@ -17,7 +17,7 @@ from qunfs.protocol.model.packing import pack
 
 
 @dataclasses.dataclass(eq=False, slots=True)
-class _Flight:
+class _PendingUpdate:
     """An update that is in progress."""
 
     call: Call
@@ -33,7 +33,7 @@ class Fence:
 
     def __init__(self, core: QueryUpdate, locker: Locker) -> None:
         self._core, self._locker = core, locker
-        self._flights: set[_Flight] = set()
+        self._pending_updates: set[_PendingUpdate] = set()
         locker.on_lost.append(self._lost)
 
     def query(self, *calls: Call) -> Coroutine[Any, Any, list[Answer]]:
@@ -48,17 +48,17 @@ class Fence:
 
     def _lost(self, locks: list[Lock]) -> None:
         users = {lock.uid for lock in locks}
-        for flight in self._flights:
+        for flight in self._pending_updates:
             flight.is_lost |= flight.call.credentials.uid in users
 
     async def _guarded(self, call: Call) -> bytes:
-        self._flights.add(flight := _Flight(call))
+        self._pending_updates.add(flight := _PendingUpdate(call))
         try:
             return await self._send(flight)
         finally:
-            self._flights.remove(flight)
+            self._pending_updates.remove(flight)
 
-    async def _send(self, flight: _Flight) -> bytes:
+    async def _send(self, flight: _PendingUpdate) -> bytes:
         call = flight.call
         while True:
             await self._admit(flight)
@@ -75,7 +75,7 @@ class Fence:
                 self._locker.keepers[call.home].lose()
                 raise LockLost
 
-    def _held_back(self, flight: _Flight) -> Call:
+    def _held_back(self, flight: _PendingUpdate) -> Call:
         """Return the call with lock conditions added.  This is for updates that do not name a claim.
 
         The client then does not retry the update while a lock is in doubt, and queues it only with a guard against
@@ -91,7 +91,7 @@ class Fence:
 
         return dataclasses.replace(call, only_if=is_admitted, guard=partial(locker.guard, uid))
 
-    async def _admit(self, flight: _Flight) -> None:
+    async def _admit(self, flight: _PendingUpdate) -> None:
         """Wait until the locks of the update's user can be trusted.  Raise LockLost if one was lost."""
         await self._locker.admit(flight.call.credentials.uid, flight.call.home)
         if flight.is_lost:

@@ -59,7 +59,7 @@ class Keeper:
         self.losers: set[int] = set()
         """Uids whose writes are being discarded."""
         self._shared, self._runtime, self._who = shared, shared.runtime, who
-        self._vouched = who
+        self._accepted_credentials = who
         """The last credentials that the replicas accepted from this client."""
         self._claims = shared.claims
         self._rivals = Rivals(self.table)
@@ -71,7 +71,7 @@ class Keeper:
         self._discards = 0
         """Number of pending requests to discard uncommitted writes."""
         self._reliance = Reliance(shared.bell, self._runtime.now())
-        self._used, self._company = self._runtime.now().monotonic, -math.inf
+        self._used, self._contended_at = self._runtime.now().monotonic, -math.inf
         self._poll_s = POLL_FIRST_S
         self._wake = self._runtime.signal()
 
@@ -235,7 +235,7 @@ class Keeper:
                 may_pause = await self._step()
             except QunfsError as error:
                 self._refuse(self._free_requests(), NoLocks(f"no lock can be had ({error}); {_REMEDY}"))
-                self._who = self._vouched
+                self._who = self._accepted_credentials
                 if self.claim is not None or self._reliance.is_rung():
                     await self._runtime.signal().wait(RETRY_S)
                 continue
@@ -247,12 +247,12 @@ class Keeper:
             return False
         if self.claim is not None:
             return self._shared.keeps_held and not self._is_outdated()
-        is_needed = not self.table.is_empty() or self._has_company() or self._reliance.is_rung()
+        is_needed = not self.table.is_empty() or self._is_contended() or self._reliance.is_rung()
         return self._shared.is_closing or not is_needed
 
-    def _has_company(self) -> bool:
+    def _is_contended(self) -> bool:
         """Return whether another locker was recently seen on this file."""
-        return self._runtime.now().monotonic < self._company + COMPANY_S
+        return self._runtime.now().monotonic < self._contended_at + COMPANY_S
 
     def _is_unused_for(self, seconds: float) -> bool:
         return self.table.is_empty() and self._runtime.now().monotonic >= self._used + seconds
@@ -278,20 +278,20 @@ class Keeper:
             await self._discard()
             return False
         requests = self._free_requests()
-        if self._must_look(requests):
-            await self._do(self._claims.look(self.obj, self._who))
+        if self._must_reread(requests):
+            await self._send_and_grant(self._claims.look(self.obj, self._who))
         if self._is_outdated():
             await self._publish()
-        has_acted = await self._meet_others([request for request in requests if not request.is_done])
+        has_acted = await self._resolve_conflicts([request for request in requests if not request.is_done])
         return not has_acted and (self._rivals.leave_no_room or not self._is_outdated())
 
-    def _must_look(self, requests: Sequence[Request]) -> bool:
+    def _must_reread(self, requests: Sequence[Request]) -> bool:
         may_inherit = self._shared.in_grace and self.claim is None
         return self._reliance.is_rung() or (bool(requests) and (may_inherit or not self._is_outdated()))
 
     async def _discard(self) -> None:
         due, losers, obj = self._discards, set(self.losers), 0 if self._spares_file else self.obj
-        await self._patiently(lambda: self._shared.cached.discard(obj, losers))
+        await self._run_with_keepalive(lambda: self._shared.cached.discard(obj, losers))
         self._discards -= due
         if not self._discards:
             self.losers = set()
@@ -344,10 +344,10 @@ class Keeper:
         self._rivals.ask_anew([span for span in wanted if old is None or span not in old.wanted])
         name, answered = (shared.new_name(), 0) if old is None else (old.name, old.asked)
         claim = Claim(name, 0, answered, True, shared.label, held, wanted, queued, lingers=self._lingers())
-        self._is_greedy, self._spent = bool(wanted) and not self._has_company() and shared.has_room(), held
+        self._is_greedy, self._spent = bool(wanted) and not self._is_contended() and shared.has_room(), held
         keeps_all = old is not None and all(covers(held, span) for span in old.held)
         publishing = self._claims.publish(self.obj, claim, self._who, old is None, self._is_greedy, keeps_all=keeps_all)
-        view = await self._do(publishing, claim)
+        view = await self._send_and_grant(publishing, claim)
         self._rivals.leave_no_room = view.status is nfsstat3.NFS3ERR_NOSPC
         if view.status is nfsstat3.NFS3ERR_INVAL:
             self.lose()
@@ -361,7 +361,7 @@ class Keeper:
         Writes that cannot be committed now are discarded.  Committed later, they would overwrite the next holder's
         data.
         """
-        error = await self._patiently(lambda: self._shared.cached.settle(self.obj, set(self.users)))
+        error = await self._run_with_keepalive(lambda: self._shared.cached.settle(self.obj, set(self.users)))
         if error is not None:
             self._runtime.tell(f"object {self.obj:x}: what was written under a lock cannot be committed: {error}")
             self._doom(self.users)
@@ -373,26 +373,26 @@ class Keeper:
             self.unclosed.clear()
         return True
 
-    async def _take_up(self) -> None:
+    async def _grant_new_spans(self) -> None:
         """Refresh the cached file, and grant the requests that newly claimed ranges cover."""
         claim = self.claim
         if claim is None or self._must_withdraw:
             return
         spans = self._unspent(claim)
-        gainers = [one for one in self._free_requests() if not one.is_test and covers(spans, one.lock.span)]
-        if not self._is_alone and (gainers or self._has_everything()):
-            if not await self._refresh(gainers) or self.claim is None or self._must_withdraw:
+        grantable = [one for one in self._free_requests() if not one.is_test and covers(spans, one.lock.span)]
+        if not self._is_alone and (grantable or self._has_everything()):
+            if not await self._refresh(grantable) or self.claim is None or self._must_withdraw:
                 return
             self._is_alone = self._has_everything()
-        if gainers or self._is_alone:
+        if grantable or self._is_alone:
             self._serve(self._unspent(claim), self._runtime.now())
             self._spent = claim.held
 
-    async def _refresh(self, gainers: Sequence[Request]) -> bool:
+    async def _refresh(self, grantable: Sequence[Request]) -> bool:
         await self._shared.bell.catch_up()
-        error = await self._patiently(lambda: self._shared.cached.refresh(self.obj))
+        error = await self._run_with_keepalive(lambda: self._shared.cached.refresh(self.obj))
         if error is not None:
-            self._refuse(gainers, NoLocks(f"the file cannot be read anew: {error}"))
+            self._refuse(grantable, NoLocks(f"the file cannot be read anew: {error}"))
         return error is None
 
     def _unspent(self, claim: Claim) -> list[Span]:
@@ -405,7 +405,7 @@ class Keeper:
     def _has_everything(self) -> bool:
         return self._is_greedy and self.claim is not None and self.claim.held == (EVERYTHING,)
 
-    async def _patiently(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Exception | None:
+    async def _run_with_keepalive(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Exception | None:
         """Run slow work in another task, and keep answering recalls meanwhile.
 
         Return the exception that the work raised, or None.
@@ -427,32 +427,32 @@ class Keeper:
 
     async def _show_life(self) -> None:
         """Answer pending recalls without shrinking the claim, so that it is not revoked while this locker is busy."""
-        await self._see(self._claims.look(self.obj, self._who))
+        await self._send_and_record(self._claims.look(self.obj, self._who))
         if self.claim is not None and self.claim.answered < self.claim.asked:
             claim = self.claim._replace(answered=self.claim.asked, is_exact=False)
-            await self._see(self._claims.publish(self.obj, claim, self._who, keeps_all=True), claim)
+            await self._send_and_record(self._claims.publish(self.obj, claim, self._who, keeps_all=True), claim)
 
     # --- replies from the replicas ------------------------------------------------------------------------------------
 
-    async def _do(self, operation: Coroutine[Any, Any, View], published: Claim | None = None) -> View:
+    async def _send_and_grant(self, operation: Coroutine[Any, Any, View], published: Claim | None = None) -> View:
         """Run a lock operation, and grant or refuse requests according to its reply."""
-        view = await self._see(operation, published)
+        view = await self._send_and_record(operation, published)
         if view.status is nfsstat3.NFS3ERR_STALE and self._shared.has_removed(self.obj):
             self._is_alone = await self._refresh(self._free_requests())  # No other locker can claim a removed file.
             self._serve((), self._runtime.now())
         elif view.status in _REFUSALS:
             self._refuse(self._free_requests(), NoLocks(_REFUSALS[view.status]))
-        await self._take_up()
+        await self._grant_new_spans()
         return view
 
-    async def _see(self, operation: Coroutine[Any, Any, View], published: Claim | None = None) -> View:
+    async def _send_and_record(self, operation: Coroutine[Any, Any, View], published: Claim | None = None) -> View:
         """Run a lock operation, and record the claims in its reply.
 
         If this locker's claim has disappeared without being released, its locks are lost.
         """
         sent, rings, who = self._runtime.now(), self._reliance.rings, self._who
         view = await operation
-        self._vouched = who
+        self._accepted_credentials = who
         self._shared.bell.vouch(who)
         known = published or self.claim
         own = None if known is None else view.named(known.name)
@@ -478,11 +478,11 @@ class Keeper:
         now = self._runtime.now().monotonic
         self._rivals.saw(others, now)
         if others or (self.claim is not None and self.claim.answered < self.claim.asked):
-            self._company, self._is_alone, self._is_greedy = now, False, False
+            self._contended_at, self._is_alone, self._is_greedy = now, False, False
 
     # --- other lockers' claims ----------------------------------------------------------------------------------------
 
-    async def _meet_others(self, requests: Sequence[Request]) -> bool:
+    async def _resolve_conflicts(self, requests: Sequence[Request]) -> bool:
         """Check requests against the claims in the last reply, and recall or revoke a claim that blocks them.
 
         The requests must have arrived before the last operation was sent.  Return whether another operation was sent.
@@ -495,13 +495,13 @@ class Keeper:
         waiting = [request for request in requests if not request.is_done]
         claims, now = self._claims, self._runtime.now().monotonic
         for claim in filter(self._shared.is_predecessor, self._rivals.claims if waiting or self.claim else ()):
-            view = await self._do(claims.revoke(self.obj, claim, self._who))
+            view = await self._send_and_grant(claims.revoke(self.obj, claim, self._who))
             return view.status is not nfsstat3.NFS3ERR_ACCES
         for request in waiting:
             for claim in self._rivals.blocking(request):
                 if number := self._rivals.probes.unanswered(claim):
                     self._runtime.tell(f"object {self.obj:x}: revoking the locks of {claim.label!r}, which is silent")
-                    await self._do(claims.revoke(self.obj, claim, self._who, unless_answered=number))
+                    await self._send_and_grant(claims.revoke(self.obj, claim, self._who, unless_answered=number))
                     return True
                 if self._rivals.probes.is_due(claim, request, now):
                     await self._ask(claim, waiting)
@@ -509,7 +509,7 @@ class Keeper:
         return False
 
     async def _ask(self, claim: Claim, requests: Sequence[Request]) -> None:
-        view = await self._do(self._claims.ask(self.obj, claim, self._who))
+        view = await self._send_and_grant(self._claims.ask(self.obj, claim, self._who))
         asked = view.named(claim.name)
         if asked is not None and view.status is nfsstat3.NFS3_OK:
             self._rivals.probes.asked(asked)

@@ -22,7 +22,7 @@ _COUNT_BYTES: Final = 6
 """A claim's name consists of the client's number, the front end's id (place), the run's id and a counter."""
 KEPT_MAX: Final = 1024
 """Number of files with claims above which a new claim covers only its locks, and is released together with them."""
-_AGAIN_S: Final = 0.02
+_POLL_S: Final = 0.02
 
 
 class Locker:
@@ -61,7 +61,7 @@ class Locker:
             self._lost,
             has_removed,
         )
-        self._heir = Credentials(0, 0)
+        self._grace_credentials = Credentials(0, 0)
 
     # --- locking ------------------------------------------------------------------------------------------------------
 
@@ -85,7 +85,7 @@ class Locker:
         request = Request(lock, who, self._runtime.signal(), waits=wait, offer=offer, reclaims=reclaim)
         keeper = self._keeper(lock.obj, who)
         keeper.add(request)
-        if not request.is_done and wait and not may_circle and lock.kind != Kind.FLOCK and self._closes_circle(lock):
+        if not request.is_done and wait and not may_circle and lock.kind != Kind.FLOCK and self._would_deadlock(lock):
             keeper.table.end(request, error=Deadlock())
         return request
 
@@ -154,7 +154,7 @@ class Locker:
             return list(self.keepers.values())
         return [self.keepers[obj]] if obj in self.keepers else []
 
-    def _closes_circle(self, wanted: Lock) -> bool:
+    def _would_deadlock(self, wanted: Lock) -> bool:
         """Return whether waiting for a lock would deadlock: its blockers wait for its owner, directly or indirectly."""
         seen: set[Hashable] = set()
         waits = [request.lock for request in self.waiting() if not request.is_done]
@@ -190,7 +190,7 @@ class Locker:
         """Wait until :meth:`admits` is true.  The wait polls with queries, so it can be aborted like any query."""
         while not self.admits(uid, obj):
             await self.bell.hear()
-            await self._runtime.signal().wait(_AGAIN_S)
+            await self._runtime.signal().wait(_POLL_S)
 
     def guard(self, uid: int) -> bytes:
         """Return the guard for a user's queued update: the claims whose revocation must make the update fail."""
@@ -223,7 +223,7 @@ class Locker:
     async def recover(self, obj: int) -> None:
         """Wait until the writes made under a lost lock on ``obj`` are discarded, so that its user may continue."""
         while obj in self.keepers and self.keepers[obj].is_discarding():
-            await self._runtime.signal().wait(_AGAIN_S)
+            await self._runtime.signal().wait(_POLL_S)
 
     def _lost(self, locks: list[Lock]) -> None:
         if not locks:
@@ -240,7 +240,7 @@ class Locker:
 
     def begin_grace(self, who: Credentials) -> None:
         """Start the grace period: answer recalls of claims from before the restart, so their locks can be reclaimed."""
-        self._shared.in_grace, self._heir = True, who
+        self._shared.in_grace, self._grace_credentials = True, who
         self.bell.listen(who, self._must_listen)
 
     def end_grace(self) -> None:
@@ -257,7 +257,7 @@ class Locker:
         for keeper in self.keepers.values():
             keeper.wake()
         while self.keepers:
-            await self._runtime.signal().wait(_AGAIN_S / 4)
+            await self._runtime.signal().wait(_POLL_S / 4)
 
     def _keeper(self, obj: int, who: Credentials) -> Keeper:
         keeper = self.keepers.get(obj)
@@ -279,7 +279,7 @@ class Locker:
         """Pass mailbox notifications to the keepers of these files, or to all keepers if the list is incomplete."""
         if self._shared.in_grace and not self._shared.is_closing:
             for obj in files:
-                self._keeper(obj, self._heir)
+                self._keeper(obj, self._grace_credentials)
         for obj in files if is_all else self.keepers:
             if obj in self.keepers:
                 self.keepers[obj].ring()

@@ -22,7 +22,7 @@ During a longer gap, the holder may have been unable to reach the replicas too.
 
 
 @dataclass(slots=True)
-class _Probe:
+class _RecallState:
     seen: float
     alive: float
     """Time at which the claim was first seen or last answered a recall."""
@@ -35,11 +35,11 @@ class Probes:
     """The state of this locker's recalls of other lockers' claims on one file."""
 
     def __init__(self) -> None:
-        self._probes: dict[bytes, _Probe] = {}
+        self._probes: dict[bytes, _RecallState] = {}
 
     def saw(self, claims: Sequence[Claim], now: float) -> None:
         """Update each claim's record from the latest reply, and forget the claims that no longer exist."""
-        self._probes = {claim.name: self._probes.get(claim.name) or _Probe(now, now) for claim in claims}
+        self._probes = {claim.name: self._probes.get(claim.name) or _RecallState(now, now) for claim in claims}
         for claim in claims:
             probe = self._probes[claim.name]
             if probe.number and claim.answered >= probe.number:

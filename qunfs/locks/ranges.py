@@ -149,13 +149,13 @@ def outline(locked: Sequence[Span], claimed: Sequence[Span], wanted: Sequence[Sp
     obstacles = [in_the_way(locked, span) for span in wanted]
     free = [span for span, obstacle in zip(wanted, obstacles, strict=True) if obstacle is None]
     spans = [obstacle for obstacle in obstacles if obstacle is not None]
-    for _, alike in groupby(sorted(locked, key=lambda one: (_sort_of(one), one.start)), _sort_of):
+    for _, alike in groupby(sorted(locked, key=lambda one: (_lock_mode(one), one.start)), _lock_mode):
         spans += _joined(list(alike), claimed, free)
     fewer = distinct(spans)
     return fewer if len(fewer) <= HELD_MAX else distinct(span.roughened() for span in claimed)
 
 
-def _sort_of(span: Span) -> tuple[int, bool]:
+def _lock_mode(span: Span) -> tuple[int, bool]:
     return span.kind, span.exclusive
 
 

@@ -37,7 +37,7 @@ from qunfs.nfs.types import (
 from qunfs.objects.ids import is_valid
 from qunfs.protocol.model.operation import Credentials
 
-_SIGHTINGS: Final = 3
+_DANGLING_AFTER_LOOKUPS: Final = 3
 """Number of times that a name must resolve to the same missing object before the entry counts as dangling.
 
 The first time, the object may be in the middle of its creation, and the second time, of its removal.  Both are complete
@@ -48,10 +48,10 @@ _NOT_THERE: Final = (nfsstat3.NFS3ERR_STALE, nfsstat3.NFS3ERR_BADHANDLE)
 """Statuses which mean that an object does not exist, or that its id is invalid."""
 
 
-def _names_nothing(obj: int, missing: list[int]) -> bool:
+def _is_dangling(obj: int, missing: list[int]) -> bool:
     """Record in ``missing`` that a name resolved to a missing object.  Return whether the entry counts as dangling."""
     missing.append(obj)
-    return missing.count(obj) >= _SIGHTINGS
+    return missing.count(obj) >= _DANGLING_AFTER_LOOKUPS
 
 
 class NamingProcedures(Procedures):
@@ -71,7 +71,7 @@ class NamingProcedures(Procedures):
                 return LOOKUP3res(
                     reply.status, obj, self._attributes_with_root(cred, obj, child), reply.attributes(dir)
                 )
-            if _names_nothing(obj, missing):
+            if _is_dangling(obj, missing):
                 return LOOKUP3res(nfsstat3.NFS3ERR_IO, dir_attributes=reply.attributes(dir))
         return LOOKUP3res(nfsstat3.NFS3ERR_JUKEBOX)
 
@@ -140,14 +140,14 @@ class NamingProcedures(Procedures):
                 is_dir = kind == ftype3.NF3DIR and not exclusive
                 status = nfsstat3.NFS3ERR_ISDIR if is_dir else nfsstat3.NFS3ERR_EXIST
                 return CREATE3res(status, dir_wcc=reply.wcc(dir))
-            taken = await self._take(cred, obj, obj_attributes, verf if exclusive else None)
+            taken = await self._create_existing(cred, obj, obj_attributes, verf if exclusive else None)
             if taken.status not in _NOT_THERE:
                 return CREATE3res(taken.status, obj, taken.attributes(obj), reply.wcc(dir))
-            if _names_nothing(obj, missing):
+            if _is_dangling(obj, missing):
                 return CREATE3res(nfsstat3.NFS3ERR_IO, dir_wcc=reply.wcc(dir))
         return CREATE3res(nfsstat3.NFS3ERR_JUKEBOX)
 
-    async def _take(self, cred: Credentials, obj: int, attributes: sattr3, verifier: bytes | None) -> Reply:
+    async def _create_existing(self, cred: Credentials, obj: int, attributes: sattr3, verifier: bytes | None) -> Reply:
         """Finish a CREATE whose file already exists: check the verifier, or else set the size if one is given."""
         if verifier is not None:
             return await self._query(cred, "attr.verify", obj, verifier)
@@ -205,17 +205,17 @@ class NamingProcedures(Procedures):
 
     async def remove(self, cred: Credentials, dir: nfs_fh3, name: bytes, hint: nfs_fh3 | None = None) -> REMOVE3res:
         """Run REMOVE (RFC 1813, section 3.3.12).  ``hint`` is the id that the name probably has, and saves a lookup."""
-        reply = await self._take_away(cred, "dir.remove", dir, name, hint)
+        reply = await self._remove_entry(cred, "dir.remove", dir, name, hint)
         obj = reply.result if reply.ok else 0
         return REMOVE3res(reply.status, reply.wcc(dir), obj, reply.attributes(obj))
 
     async def rmdir(self, cred: Credentials, dir: nfs_fh3, name: bytes, hint: nfs_fh3 | None = None) -> RMDIR3res:
         """Run RMDIR (RFC 1813, section 3.3.13).  ``hint`` is the id that the name probably has, and saves a lookup."""
-        reply = await self._take_away(cred, "dir.rmdir", dir, name, hint)
+        reply = await self._remove_entry(cred, "dir.rmdir", dir, name, hint)
         obj = reply.result if reply.ok else 0
         return RMDIR3res(reply.status, reply.wcc(dir), obj, reply.attributes(obj))
 
-    async def _take_away(
+    async def _remove_entry(
         self, cred: Credentials, method: str, dir: nfs_fh3, name: bytes, hint: nfs_fh3 | None
     ) -> Reply:
         obj = hint

@@ -19,12 +19,12 @@ _DEPTH_MAX: Final = 1 << 16
 _REMEMBERED_MAX: Final = 128
 """Maximum number of known ancestors whose parents are queried in one batch when a move is retried."""
 
-_UNFIT: Final = (nfsstat3.NFS3ERR_NOTDIR, nfsstat3.NFS3ERR_ISDIR, nfsstat3.NFS3ERR_NOTEMPTY)
+_CANNOT_REPLACE: Final = (nfsstat3.NFS3ERR_NOTDIR, nfsstat3.NFS3ERR_ISDIR, nfsstat3.NFS3ERR_NOTEMPTY)
 """Statuses which mean that the moved object cannot replace the target."""
 
 
 @dataclass(slots=True)
-class _Move:
+class _RenameState:
     """The state of one RENAME across its attempts.
 
     ``moved`` and ``replaced`` are the ids that the two names are expected to have.  None means unknown, and a
@@ -42,7 +42,7 @@ class _Move:
     """Map from directory to parent, as seen during earlier walks to the root."""
     before_naming: Callable[[int, bool], Awaitable[None]] | None = None
 
-    def way_up(self, at: int) -> list[int]:
+    def known_path_to_root(self, at: int) -> list[int]:
         """Return the last known path from directory ``at`` up to the root, without the root."""
         way: list[int] = []
         while at != ROOT and at in self.parents and len(way) < _REMEMBERED_MAX:
@@ -50,7 +50,7 @@ class _Move:
             at = self.parents[at]
         return way
 
-    def climbs(self) -> list[tuple[int, int]]:
+    def parent_changes(self) -> list[tuple[int, int]]:
         """Return (directory, new parent) for each directory whose parent this rename changes."""
         if self.from_dir == self.to_dir:
             return []
@@ -85,21 +85,21 @@ class RenameProcedures(Procedures):
         The call takes 55 ms longer if a directory is renamed or a name changes its file type: see
         :mod:`qunfs.nfs.beliefs`.
         """
-        move = _Move(from_dir, from_name, to_dir, to_name, flags, hint, to_hint, before_naming=before_naming)
+        move = _RenameState(from_dir, from_name, to_dir, to_name, flags, hint, to_hint, before_naming=before_naming)
         refused = _refuse(move)
         if refused is not None:
             return RENAME3res(refused)
         for _ in range(ATTEMPTS):
             reply = await self._attempt(cred, move)
             if reply.ok:
-                await self._outlast_beliefs(move, reply)
+                await self._wait_out_name_caches(move, reply)
             if reply.status is not nfsstat3.RETRY:
                 return _renamed(reply, move)
             if reply.result is not None:
                 move.moved, move.replaced = reply.result
         return RENAME3res(nfsstat3.NFS3ERR_JUKEBOX)
 
-    async def _outlast_beliefs(self, move: _Move, reply: Reply) -> None:
+    async def _wait_out_name_caches(self, move: _RenameState, reply: Reply) -> None:
         """Wait until no mount can act on a stale cache entry for either of the two names."""
         moved, replaced = reply.result
         self._beliefs.name_taken(move.from_dir, move.from_name, reply.attributes(moved))
@@ -110,7 +110,7 @@ class RenameProcedures(Procedures):
         if move.flags == RENAME_EXCHANGE:
             await self._named(move.from_dir, move.from_name, replaced, reply)
 
-    async def _attempt(self, cred: Credentials, move: _Move) -> Reply:
+    async def _attempt(self, cred: Credentials, move: _RenameState) -> Reply:
         if move.moved is None or move.replaced is None:
             refusal = await self._look_up_both(cred, move)
             if refusal is not None:
@@ -121,11 +121,11 @@ class RenameProcedures(Procedures):
                 await move.before_naming(obj, bool(move.replaced) and move.flags != RENAME_NOREPLACE)
         generation: int | None = None
         cycle = False
-        climbs = move.climbs()
-        if climbs:
+        parent_changes = move.parent_changes()
+        if parent_changes:
             topology = parse_answer((await self._query_all([query_call(cred, "topo.fetch", TOPOLOGY)]))[0].value)
             generation = topology.result
-            for obj, parent in climbs:
+            for obj, parent in parent_changes:
                 climb = await self._climb(cred, move, obj, parent)
                 if not climb.ok:
                     return await self._unless_done(cred, move.from_dir, climb)
@@ -142,10 +142,10 @@ class RenameProcedures(Procedures):
             cycle,
         )
         objects = (move.from_dir, move.to_dir, move.moved, *[move.replaced] * bool(move.replaced))
-        more = (TOPOLOGY,) if climbs else ()
+        more = (TOPOLOGY,) if parent_changes else ()
         return await self._update(cred, "dir.rename", objects, argument, home=move.from_dir, more=more)
 
-    async def _look_up_both(self, cred: Credentials, move: _Move) -> Reply | None:
+    async def _look_up_both(self, cred: Credentials, move: _RenameState) -> Reply | None:
         """Look up both names and store their ids in ``move``.  Return the reply if a lookup makes the rename fail."""
         try:
             calls = [
@@ -162,13 +162,13 @@ class RenameProcedures(Procedures):
         move.moved, move.replaced = source.result[0], target.result[0] if target.ok else 0
         return None
 
-    async def _climb(self, cred: Credentials, move: _Move, obj: int, parent: int) -> Reply:
+    async def _climb(self, cred: Credentials, move: _RenameState, obj: int, parent: int) -> Reply:
         """Walk from ``parent`` up to the root.  The reply's result is whether ``obj`` is on that path, making a cycle.
 
         The walk is not atomic.  A retry queries all ancestors known from the last attempt in one batch.  Otherwise a
         move deep in the tree could forever lose the race against moves with shorter walks.
         """
-        way = move.way_up(parent)
+        way = move.known_path_to_root(parent)
         calls = [query_call(cred, "dir.parent", directory) for directory in way]
         replies = [parse_answer(answer.value) for answer in await self._query_all(calls)] if calls else []
         seen = dict(zip(way, replies, strict=True))
@@ -184,7 +184,7 @@ class RenameProcedures(Procedures):
         return Reply(nfsstat3.NFS3ERR_SERVERFAULT)
 
 
-def _refuse(move: _Move) -> nfsstat3 | None:
+def _refuse(move: _RenameState) -> nfsstat3 | None:
     """Return the error status of a rename that is invalid without asking any server, or None."""
     if not_a_directory(move.from_dir, move.to_dir):
         return nfsstat3.NFS3ERR_NOTDIR
@@ -196,9 +196,9 @@ def _refuse(move: _Move) -> nfsstat3 | None:
     return None
 
 
-def _renamed(reply: Reply, move: _Move) -> RENAME3res:
+def _renamed(reply: Reply, move: _RenameState) -> RENAME3res:
     moved, replaced = reply.result if reply.ok else (0, 0)
-    unfit = reply.status if reply.status in _UNFIT else None
+    unfit = reply.status if reply.status in _CANNOT_REPLACE else None
     return RENAME3res(
         nfsstat3.NFS3ERR_EXIST if unfit else reply.status,
         reply.wcc(move.from_dir),

@@ -68,15 +68,15 @@ def rows(call: Invocation) -> tuple[list[tuple[bytes, bytes]], bool]:
     view = call.views[call.only]
     if view.get(ATTRIBUTES_ROW) is not None or not any(True for _ in view.scan(ATTRIBUTES_ROW, TARGET_ROW)):
         call.node(call.only)
-    room = min(bytes_max, _ROWS_BYTES_MAX)
+    bytes_left = min(bytes_max, _ROWS_BYTES_MAX)
     start = after + b"\0" if after >= ATTRIBUTES_ROW else ATTRIBUTES_ROW
     page: list[tuple[bytes, bytes]] = []
     if start >= TARGET_ROW:
         return page, False
     for key, value in view.scan(start, TARGET_ROW):
-        if page and room <= 0:
+        if page and bytes_left <= 0:
             return page, True
-        room -= len(key) + len(value)
+        bytes_left -= len(key) + len(value)
         page.append((key, value))
     return page, False
 
@@ -108,7 +108,7 @@ def names(call: Invocation) -> tuple[list[tuple[int, int, int] | None], bool, in
     return found, True, None if header is None else unpack_header(header).parent
 
 
-def _bound(call: Invocation, where: int, name: bytes, obj: int) -> tuple[Directory, Entry]:
+def _require_entry(call: Invocation, where: int, name: bytes, obj: int) -> tuple[Directory, Entry]:
     """Return the directory ``where`` and its entry ``name``.  Refuse with RETRY unless the entry refers to ``obj``."""
     directory = Directory(call.node(where))
     entry = directory.find(parse_name(name))
@@ -129,9 +129,9 @@ def unbind(call: Invocation) -> None:
     _require_superuser(call)
     is_named = is_valid(obj) and (obj in call.views or keep_dir != 0)
     call.expect(where, obj if is_named else where, *[keep_dir] * bool(keep_dir))
-    directory, entry = _bound(call, where, name, obj)
+    directory, entry = _require_entry(call, where, name, obj)
     if keep_dir:
-        _bound(call, keep_dir, keep_name, obj)
+        _require_entry(call, keep_dir, keep_name, obj)
         if (where, name) == (keep_dir, keep_name) or Directory(call.node(obj)).header.parent != keep_dir:
             raise Refusal(nfsstat3.RETRY)
     elif is_named and call.views[obj].get(ATTRIBUTES_ROW) is not None:
@@ -146,7 +146,7 @@ def retype(call: Invocation) -> None:
     where, name, obj = call.argument
     _require_superuser(call)
     call.expect(where, obj)
-    directory, entry = _bound(call, where, name, obj)
+    directory, entry = _require_entry(call, where, name, obj)
     kind = call.node(obj).attributes.type
     if kind == entry.type:
         raise Refusal(nfsstat3.RETRY)
@@ -157,12 +157,12 @@ def retype(call: Invocation) -> None:
 @update("fsck.reparent", fields(int, bytes, int, int, int))
 def reparent(call: Invocation) -> None:
     """Correct a directory's parent.  The argument is (true parent, name, id, recorded parent, topology generation)."""
-    where, name, obj, said, generation = call.argument
+    where, name, obj, recorded_parent, generation = call.argument
     _require_superuser(call)
     call.expect(where, obj, TOPOLOGY)
-    _bound(call, where, name, obj)
+    _require_entry(call, where, name, obj)
     directory = Directory(call.node(obj))
-    if directory.header.parent != said or said == where or obj in (ROOT, where):
+    if directory.header.parent != recorded_parent or recorded_parent == where or obj in (ROOT, where):
         raise Refusal(nfsstat3.RETRY)
     bump(call, generation)
     directory.move_to(where)
@@ -226,7 +226,7 @@ def index(call: Invocation) -> bool:
     view, header = directory.node.view, directory.header
     names_by_cookie = {cookie_of(key): name for key, name in view.scan(COOKIE_ROWS, _AFTER_COOKIE_ROWS)}
     header.next_cookie = max([header.next_cookie, FIRST_COOKIE])
-    mends, entries, subdirectories, lost = 0, 0, 0, []
+    repairs, entries, subdirectories, lost = 0, 0, 0, []
     for key, row in view.scan(ENTRY_ROWS, _AFTER_ENTRY_ROWS):
         name, entry = key[len(ENTRY_ROWS) :], unpack_entry(row)
         entries += 1
@@ -238,16 +238,16 @@ def index(call: Invocation) -> bool:
             lost.append((name, entry))
     for cookie in list(names_by_cookie)[:MENDS_MAX]:
         view.delete(cookie_key(cookie))
-        mends += 1
-    for name, entry in lost[: MENDS_MAX - mends]:
+        repairs += 1
+    for name, entry in lost[: MENDS_MAX - repairs]:
         _give_cookie(directory, view, name, entry)
-        mends += 1
-    whole = mends == len(lost) + len(names_by_cookie)
+        repairs += 1
+    is_complete = repairs == len(lost) + len(names_by_cookie)
     directory.attributes.nlink = DIRECTORY_LINKS + subdirectories
     header.entries = entries
     directory.write_header()
     directory.node.modify(call.now)
-    return whole
+    return is_complete
 
 
 def _give_cookie(directory: Directory, view: ObjectView, name: bytes, entry: Entry) -> None:

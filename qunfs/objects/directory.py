@@ -200,13 +200,13 @@ def readdir(call: Invocation) -> tuple[list[tuple[bytes, int, int, int]], bool]:
     directory = Directory(call.node(obj))
     require(directory.attributes, call.credentials, READ)
     searchable = allows(directory.attributes, call.credentials, SEARCH)
-    entries_max, room = min(entries_max, _PAGE_ENTRIES_MAX), min(bytes_max, _PAGE_BYTES_MAX)
+    entries_max, bytes_left = min(entries_max, _PAGE_ENTRIES_MAX), min(bytes_max, _PAGE_BYTES_MAX)
     page: list[tuple[bytes, int, int, int]] = []
-    for entry in _entries_behind(obj, directory, cookie):
-        room -= overhead + (len(entry[0]) + 3 & ~3)  # XDR pads a name to a multiple of four bytes.
-        if room < 0 and not page:
+    for entry in _entries_after(obj, directory, cookie):
+        bytes_left -= overhead + (len(entry[0]) + 3 & ~3)  # XDR pads a name to a multiple of four bytes.
+        if bytes_left < 0 and not page:
             raise Refusal(nfsstat3.NFS3ERR_TOOSMALL)
-        if room < 0 or len(page) >= entries_max:
+        if bytes_left < 0 or len(page) >= entries_max:
             return page, False
         if not searchable and entry[3] >= FIRST_COOKIE:
             name, _, kind, at = entry
@@ -215,7 +215,7 @@ def readdir(call: Invocation) -> tuple[list[tuple[bytes, int, int, int]], bool]:
     return page, True
 
 
-def _entries_behind(obj: int, directory: Directory, cookie: int) -> Iterator[tuple[bytes, int, int, int]]:
+def _entries_after(obj: int, directory: Directory, cookie: int) -> Iterator[tuple[bytes, int, int, int]]:
     if cookie < _DOT_COOKIE:
         yield b".", obj, _DIRECTORY, _DOT_COOKIE
     if cookie < _DOT_DOT_COOKIE:

@@ -125,10 +125,10 @@ class Invocation:
         """Raise ValueError unless the operation is on exactly these objects.  The ids may repeat."""
         views = self.views
         if more:
-            sound = views.keys() == {first, second, *more}
+            matches = views.keys() == {first, second, *more}
         else:
-            sound = first in views and second in views and len(views) == (1 if first == second else 2)
-        if not sound:
+            matches = first in views and second in views and len(views) == (1 if first == second else 2)
+        if not matches:
             raise ValueError("operation on other objects than its argument says")
 
     def node(self, obj: int) -> Node:

@@ -128,9 +128,9 @@ def _require_superuser(call: Invocation) -> None:
 def _put(view: ObjectView, piece: Any) -> None:
     obj, last, target, xattrs, parent, next_cookie, entries = piece
     attributes = None if last is None else parse_attributes(obj, last, target)
-    there = view.get(ATTRIBUTES_ROW)
-    if there is not None:  # An earlier load has already stored the object's last piece.
-        if attributes is not None and attributes.pack() != there:
+    stored = view.get(ATTRIBUTES_ROW)
+    if stored is not None:  # An earlier load has already stored the object's last piece.
+        if attributes is not None and attributes.pack() != stored:
             raise Refusal(nfsstat3.NFS3ERR_EXIST)
         return
     if not is_valid(obj) or (obj == ROOT and view.get(DUMP_ROW) is None):
@@ -174,10 +174,10 @@ def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
     ):
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     if kind == _REGULAR:
-        sound = 0 <= size <= FILE_BYTES_MAX and len(store) in (0, STORE_BYTES) and 0 <= generation <= COOKIE_MAX
+        valid = 0 <= size <= FILE_BYTES_MAX and len(store) in (0, STORE_BYTES) and 0 <= generation <= COOKIE_MAX
     else:
-        sound = size == (DIRECTORY_BYTES if directory else len(target)) and not store and not generation
-    if not sound:
+        valid = size == (DIRECTORY_BYTES if directory else len(target)) and not store and not generation
+    if not valid:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     return Attributes(kind, mode, nlink, uid, gid, size, (major, minor), atime, mtime, ctime, store, generation, holes)
 
@@ -206,12 +206,12 @@ def _enter(view: ObjectView, parent: int, next_cookie: int, entries: Any) -> Non
         ):
             raise Refusal(nfsstat3.NFS3ERR_INVAL)
         bound = pack_entry(obj, kind, cookie)
-        there = view.get(entry_key(name)), view.get(cookie_key(cookie))
-        if there == (None, None):
+        stored = view.get(entry_key(name)), view.get(cookie_key(cookie))
+        if stored == (None, None):
             view.put(entry_key(name), bound)
             view.put(cookie_key(cookie), name)
             count += 1
-        elif there != (bound, name):
+        elif stored != (bound, name):
             raise Refusal(nfsstat3.NFS3ERR_EXIST)
     view.put(DIRECTORY_ROW, DirectoryHeader(parent, next_cookie, count).pack())
 

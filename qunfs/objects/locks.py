@@ -61,7 +61,7 @@ _PUBLISHING: Final = fields(bytes, bool, bool, bool, int, bool, bytes, tuple, tu
 _NAME: Final = one_of(bytes)
 _NAME_AND_NUMBER: Final = fields(bytes, int)
 _NUMBER: Final = one_of(int)
-_NEVER_RUNG: Final = pack((0, 0, 0, ()))
+_EMPTY_MAILBOX: Final = pack((0, 0, 0, ()))
 
 
 def excludes(one: tuple[Any, ...], other: tuple[Any, ...]) -> bool:
@@ -247,14 +247,16 @@ def hear(views: Mapping[int, ObjectView], context: Context) -> bytes:
     """
     if not context.lease or context.objects[0] != bell_of(holder_of(context.lease)):
         raise ValueError("not the caller's bell")
-    count, forgotten, revoked, rings = msgpack.unpackb(_first(views, context, _NUMBER, 1).get(BELL_ROW) or _NEVER_RUNG)
+    count, forgotten, revoked, rings = msgpack.unpackb(
+        _first(views, context, _NUMBER, 1).get(BELL_ROW) or _EMPTY_MAILBOX
+    )
     files = [obj for obj, number in rings if number > context.argument]
     return pack((count, revoked, files, forgotten <= context.argument <= count))
 
 
 def _ring(bell: ObjectView, obj: int, revocations: int) -> None:
     """Add a notification about a file to a recall mailbox.  If the mailbox is full, forget the oldest."""
-    count, forgotten, revoked, rings = msgpack.unpackb(bell.get(BELL_ROW) or _NEVER_RUNG)
+    count, forgotten, revoked, rings = msgpack.unpackb(bell.get(BELL_ROW) or _EMPTY_MAILBOX)
     rings = [ring for ring in rings if ring[0] != obj] + [[obj, count + 1]]
     if len(rings) > RINGS_MAX:
         forgotten = rings.pop(0)[1]

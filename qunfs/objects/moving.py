@@ -88,12 +88,12 @@ def _put_page(view: ObjectView, start: bytes, stop: bytes | None, chunks: Any) -
 
     Only rows that differ are written, so copying a large directory again uses no extra space.
     """
-    there = dict(view.scan(start, stop))
+    existing = dict(view.scan(start, stop))
     for key, offset, chunk in chunks:
         value = (view.get(key) or b"")[:offset] + chunk if offset else chunk
-        if there.pop(key, None) != value:
+        if existing.pop(key, None) != value:
             view.put(key, value)
-    for key in there:
+    for key in existing:
         view.delete(key)
 
 

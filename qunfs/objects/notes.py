@@ -40,8 +40,8 @@ def note(call: Invocation) -> None:
     """
     loss, author, pause_ms = call.argument
     attributes = call.node(call.only).attributes
-    is_sound = (loss or 0) in _LOSSES and 0 <= author < 1 << AUTHOR_BITS and abs(pause_ms) <= PAUSE_MS_MAX
-    if attributes.type != _REGULAR or not is_sound:
+    is_valid = (loss or 0) in _LOSSES and 0 <= author < 1 << AUTHOR_BITS and abs(pause_ms) <= PAUSE_MS_MAX
+    if attributes.type != _REGULAR or not is_valid:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     require_write(attributes, call.credentials)
     word, old_pause_ms = attributes.rdev

@@ -100,12 +100,12 @@ def note_revocation(ledger: ObjectView, name: bytes, access: bytes, context: Con
     expired, kind = _expire(ledger, expired, context.client_time), door_of(access, context.credentials)
     key, door = _PAGES + b"%d " % holder_of(context.lease) + kind, _doors(access).get(kind, 0)
     page = ledger.get(key) or _HEAD.pack(0, door, door)
-    (crowded_out, lowest, highest), entries = _HEAD.unpack_from(page), page[_HEAD.size :]
+    (last_evicted, lowest, highest), entries = _HEAD.unpack_from(page), page[_HEAD.size :]
     if len(entries) >= REVOKED_MAX * _ENTRY.size:
         if not kind:  # The caller got access only after the claim was made, so it may not evict entries.
             return False
-        crowded_out, entries = _ENTRY.unpack_from(entries)[1], entries[_ENTRY.size :]
-    head = _HEAD.pack(crowded_out, min(lowest, door), max(highest, door))
+        last_evicted, entries = _ENTRY.unpack_from(entries)[1], entries[_ENTRY.size :]
+    head = _HEAD.pack(last_evicted, min(lowest, door), max(highest, door))
     ledger.put(key, head + entries + _ENTRY.pack(name, count + 1, context.client_time))
     ledger.put(LEDGER_ROW, (count + 1).to_bytes(_COUNT_BYTES, "big") + expired.to_bytes(_COUNT_BYTES, "big"))
     return True
@@ -142,8 +142,8 @@ def _holds(guard: bytes, ledger: ObjectView) -> bool:
     for at in range(_COUNT_BYTES, len(guard), _CLAIM_BYTES):
         name, doors = guard[at : at + NAME_BYTES], _doors(guard[at + NAME_BYTES : at + _CLAIM_BYTES])
         for key, page in pages:
-            crowded_out, lowest, highest = _HEAD.unpack_from(page)
-            if name in page or (crowded_out > known and lowest <= doors.get(key[-1:], -1) <= highest):
+            last_evicted, lowest, highest = _HEAD.unpack_from(page)
+            if name in page or (last_evicted > known and lowest <= doors.get(key[-1:], -1) <= highest):
                 return False
         for kind, door in doors.items():
             row = ledger.get(LEDGER_ROW + (kind if kind == b"o" else kind + b"%d" % door))
@@ -152,7 +152,7 @@ def _holds(guard: bytes, ledger: ObjectView) -> bool:
     return _counts(ledger)[1] <= known
 
 
-def _unless(body: MethodBody) -> MethodBody:
+def _guarded(body: MethodBody) -> MethodBody:
     """Wrap a method so that it fails with IO if a claim in its guard may have been revoked."""
 
     def run(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
@@ -169,4 +169,4 @@ def _unless(body: MethodBody) -> MethodBody:
 
 
 for _name in GUARDED:
-    register_variant(UNLESS, _name, _unless)
+    register_variant(UNLESS, _name, _guarded)

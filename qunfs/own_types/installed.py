@@ -75,15 +75,15 @@ def install(cluster: Cluster, servers: Sequence[int], running: Sequence[int], ty
     """
     if len({kind.name for kind in types}) < len(set(types)):
         raise LocalError("two types have the same name: rename one")
-    due = [(server, kind) for server in servers for kind in types if not _has(cluster, server, kind)]
-    for server, kind in due:
+    missing = [(server, kind) for server in servers for kind in types if not _has(cluster, server, kind)]
+    for server, kind in missing:
         if server in running:
             raise LocalError(f"server {server} runs without this version of type {kind.name}: stop the cluster first")
         if cluster.server_directory(server).stat().st_uid != os.geteuid():
             raise LocalError(f"{cluster.server_directory(server)} is another user's: give it types as that user")
-    for kind in dict.fromkeys(kind for _, kind in due):
-        _try_alone(kind)
-    for server, kind in due:
+    for kind in dict.fromkeys(kind for _, kind in missing):
+        _check_loadable(kind)
+    for server, kind in missing:
         _write(_file_of(cluster, server, kind), kind._source)
 
 
@@ -96,7 +96,7 @@ def _has(cluster: Cluster, server: int, kind: ObjectType) -> bool:
     return file.exists() and read_small(file) == kind._source
 
 
-def _try_alone(kind: ObjectType) -> None:
+def _check_loadable(kind: ObjectType) -> None:
     """Check in a subprocess that a type's file loads as in a replica, without the modules next to the original."""
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, f"{kind.name}.py")

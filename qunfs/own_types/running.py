@@ -84,12 +84,12 @@ def register(registry: Registry, method: OwnMethod[..., Any]) -> None:
 
 
 def _trial(method: OwnMethod[..., Any], views: Mapping[int, ObjectView], context: Context) -> bytes:
-    return pack(_run(method, *_opened(method, views, context))[0])
+    return pack(_run(method, *_parse_call(method, views, context))[0])
 
 
 def _commit(method: OwnMethod[..., Any], views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
     """Run the method, and apply its changes if their digest is the expected one.  Otherwise answer like a trial."""
-    call, view, header = _opened(method, views, context)
+    call, view, header = _parse_call(method, views, context)
     if header.updates - call.since > TOKENS_KEPT:
         error = f"the object has had more than {TOKENS_KEPT:,} other updates during this call"
         return MethodFailed(pack(Outcome(header.updates, error, is_open=True)))
@@ -117,7 +117,7 @@ def _digest(data: bytes) -> bytes:
     return blake2b(data, digest_size=32).digest()
 
 
-def _opened(
+def _parse_call(
     method: OwnMethod[..., Any], views: Mapping[int, ObjectView], context: Context
 ) -> tuple[Argument, ObjectView, _Header]:
     """Validate a call, and return its argument, the object's view and the object's header.
@@ -142,18 +142,20 @@ def _run(method: OwnMethod[..., Any], call: Argument, view: ObjectView, header: 
     key, began = (method, call.token, call.arguments, header), time.monotonic()
     run = _slow_runs.get(key)
     if run is None:
-        run = _run_anew(method, call.arguments, RowState(view), header.updates)
+        run = _run_uncached(method, call.arguments, RowState(view), header.updates)
         if time.monotonic() - began >= _SLOW_S:
             _slow_runs.put(key, run)
     return run
 
 
-def _run_anew(method: OwnMethod[..., Any], arguments: bytes, state: RowState, updates: int) -> tuple[Outcome, _Changes]:
+def _run_uncached(
+    method: OwnMethod[..., Any], arguments: bytes, state: RowState, updates: int
+) -> tuple[Outcome, _Changes]:
     args, kwargs = unpacked(arguments)
     try:
         result, changes = limited(lambda: (packed(method(state, *args, **kwargs), "the result"), state.changes()))
     except BaseException as error:  # This includes SystemExit.
-        return Outcome(updates, _in_words(error, method.of._file), is_open=isinstance(error, TooSlow)), []
+        return Outcome(updates, _describe_error(error, method.of._file), is_open=isinstance(error, TooSlow)), []
     finally:
         if state.failure is not None:
             raise state.failure
@@ -164,7 +166,7 @@ def _run_anew(method: OwnMethod[..., Any], arguments: bytes, state: RowState, up
     return Outcome(updates, "", result, _digest(pack((result, changes)))), changes
 
 
-def _in_words(error: BaseException, file: str) -> str:
+def _describe_error(error: BaseException, file: str) -> str:
     """Describe an exception in a text that is the same at every replica, and so has a line number but no path."""
     text = f"{type(error).__name__}: {error}".removesuffix(": ")[:_ERROR_CHARACTERS_MAX]
     lines = [line for frame, line in traceback.walk_tb(error.__traceback__) if frame.f_code.co_filename == file]

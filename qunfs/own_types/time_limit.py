@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 SECONDS_MAX: Final = 1.0
 """Maximum run time of a method.  A replica serves no other request while a method runs."""
-_AGAIN_S: Final = 0.001
+_REPEAT_S: Final = 0.001
 _STORE: Final = ("qunfs.protocol.", "qunfs.server.")
 
 
@@ -23,7 +23,7 @@ def limited(work: Callable[[], T]) -> T:
     if signal.getsignal(signal.SIGALRM) is not _interrupt:
         signal.signal(signal.SIGALRM, _interrupt)
     end = time.monotonic() + SECONDS_MAX
-    signal.setitimer(signal.ITIMER_REAL, SECONDS_MAX, _AGAIN_S)
+    signal.setitimer(signal.ITIMER_REAL, SECONDS_MAX, _REPEAT_S)
     try:
         return _interruptible(work)
     finally:
