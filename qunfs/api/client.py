@@ -178,7 +178,7 @@ class Client:
 
 def _unknown(method: OwnMethod[..., Any]) -> OperationRefused:
     return OperationRefused(
-        f"replicas do not know {method} as {method.of._file} has it: "
+        f"replicas do not have the version of {method} that is in {method.of._file}: "
         "stop the cluster, and give the type to start_cluster on each machine"
     )
 

@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 def as_cluster(given: object) -> Cluster:
     """Return ``given`` if it is a Cluster.  Raise TypeError for anything else, such as a cluster's directory."""
     if not isinstance(given, Cluster):
-        raise TypeError(f"{given!r} is no Cluster: qunfs.load_cluster(directory) gives one")
+        raise TypeError(f"{given!r} is not a Cluster: get one with qunfs.load_cluster(directory)")
     return given
 
 

@@ -53,7 +53,7 @@ class Bell:
             try:
                 await self.hear()
             except QunfsError as error:
-                self._runtime.tell(f"cannot learn whether others ask for locks: {error}")
+                self._runtime.tell(f"cannot check whether other clients need locks held here: {error}")
                 await self._runtime.signal().wait(EAGER_FOR_S)
             is_eager = self._runtime.now().monotonic < self._eager_until
             await self._runtime.signal().wait(EAGER_S if is_eager else LISTEN_S)

@@ -363,7 +363,7 @@ class Keeper:
         """
         error = await self._run_with_keepalive(lambda: self._shared.cached.settle(self.obj, set(self.users)))
         if error is not None:
-            self._runtime.tell(f"object {self.obj:x}: what was written under a lock cannot be committed: {error}")
+            self._runtime.tell(f"object {self.obj:x}: cannot commit the writes made under a lock: {error}")
             self._doom(self.users)
             await self._discard()
         if self.claim is None or self._must_withdraw:
@@ -392,7 +392,7 @@ class Keeper:
         await self._shared.bell.catch_up()
         error = await self._run_with_keepalive(lambda: self._shared.cached.refresh(self.obj))
         if error is not None:
-            self._refuse(grantable, NoLocks(f"the file cannot be read anew: {error}"))
+            self._refuse(grantable, NoLocks(f"cannot refresh the file before locking it: {error}"))
         return error is None
 
     def _unspent(self, claim: Claim) -> list[Span]:
@@ -500,7 +500,7 @@ class Keeper:
         for request in waiting:
             for claim in self._rivals.blocking(request):
                 if number := self._rivals.probes.unanswered(claim):
-                    self._runtime.tell(f"object {self.obj:x}: revoking the locks of {claim.label!r}, which is silent")
+                    self._runtime.tell(f"object {self.obj:x}: revoking the locks of {claim.label!r}: it does not reply")
                     await self._send_and_grant(claims.revoke(self.obj, claim, self._who, unless_answered=number))
                     return True
                 if self._rivals.probes.is_due(claim, request, now):

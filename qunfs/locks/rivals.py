@@ -10,9 +10,9 @@ from qunfs.locks.ranges import Kind, Lock, Span, in_the_way, lock_in_the_way
 from qunfs.locks.table import Request, Table
 from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX, WANTED_MAX
 
-_FULL: Final = f"too many mounts and servers lock one file: at most {CLIENT_CLAIMS_MAX} of one client can"
-_TOO_MANY: Final = f"a file that others lock too can have {HELD_MAX} locked ranges here"
-_TOO_ROUGH: Final = f"another mount or server has over {HELD_MAX} ranges of the file locked, and cannot show this one"
+_FULL: Final = f"too many mounts and servers lock one file: the limit is {CLIENT_CLAIMS_MAX} for each client"
+_TOO_MANY: Final = f"too many locked ranges: the limit is {HELD_MAX} while another mount or server also locks the file"
+_TOO_ROUGH: Final = f"cannot tell if the range is free: another mount or server has over {HELD_MAX} locks on the file"
 
 
 class Rivals:

@@ -32,7 +32,7 @@ def register_all(registry: Registry, cluster: Cluster, server: int) -> list[str]
         try:
             methods = _load(file)._methods
         except LocalError as error:
-            raise LocalError(f"{file}: {error}; mend or remove that file") from error
+            raise LocalError(f"{file}: {error}; fix or remove that file") from error
         for method in methods.values():
             register(registry, method)
     return [file.stem for file in files]
@@ -47,9 +47,9 @@ def _require_private(cluster: Cluster, file: Path) -> None:
     for path in (cluster.directory, cluster.directory / "servers", *private):
         status = path.stat()
         if status.st_uid not in (0, os.geteuid()):
-            raise LocalError(f"{path} is another user's, whose code this replica does not run: start it as that user")
+            raise LocalError(f"{path} belongs to another user, so its types are not loaded: run as that user")
         if path in private and status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
-            raise LocalError(f"others can write {path}, from which this replica takes code: chmod go-w")
+            raise LocalError(f"others can write {path}, from which this replica loads code: run chmod go-w on it")
 
 
 def _load(file: Path) -> ObjectType:
@@ -80,7 +80,7 @@ def install(cluster: Cluster, servers: Sequence[int], running: Sequence[int], ty
         if server in running:
             raise LocalError(f"server {server} runs without this version of type {kind.name}: stop the cluster first")
         if cluster.server_directory(server).stat().st_uid != os.geteuid():
-            raise LocalError(f"{cluster.server_directory(server)} is another user's: give it types as that user")
+            raise LocalError(f"{cluster.server_directory(server)} belongs to another user: install types as that user")
     for kind in dict.fromkeys(kind for _, kind in missing):
         _check_loadable(kind)
     for server, kind in missing:
@@ -108,7 +108,7 @@ def _check_loadable(kind: ObjectType) -> None:
     if done.returncode != 0:
         why = done.stderr.strip().rpartition("\n")[2]
         raise LocalError(
-            f"replicas cannot load {kind._file}: {why}; they get this file alone, and what is installed beside qunfs"
+            f"replicas cannot load {kind._file}: {why}; it may import only packages that are installed with qunfs"
         )
 
 

@@ -70,7 +70,7 @@ class ObjectType:
         assert frame.f_back is not None
         module = frame.f_back.f_globals
         if module.get("__name__") == "__main__" or not module.get("__file__"):
-            raise LocalError(f"type {name}: replicas run the file that defines it; give it its own, and import that")
+            raise LocalError(f"type {name}: replicas run the file that defines it; move it to a module and import that")
         self._file: Final[str] = module["__file__"]
         self._source: Final = read_small(Path(self._file))
         self._version: Final = int.from_bytes(blake2b(self._source, digest_size=4).digest()) | PROTOCOL_END
@@ -95,7 +95,7 @@ class ObjectType:
         if all(frame.f_globals.get("__file__") != self._file for frame, _ in callers):
             raise LocalError(f"{method} is added outside {self._file}, the only file that replicas get: move it there")
         if inspect.iscoroutinefunction(function):
-            raise LocalError(f"{method} is async, but a replica runs a method in one go: use a plain def")
+            raise LocalError(f"{method} is async, but replicas run methods synchronously: use a plain def")
         self._methods[method.name] = method
         return method
 
