@@ -1,8 +1,8 @@
-"""``FOLDER/cluster.id``: the identity of the one cluster that may use a contents folder.
+"""Tie a contents folder to the one cluster that may use it, by recording the cluster's id in ``FOLDER/cluster.id``.
 
-A cluster that was loaded from a dump has the ids and stores of the first one.  With the same folder, either would
-delete and overwrite the bytes of the other's files.  A copy of the folder has bytes of its own, so it goes to the
-first cluster that opens it.
+A cluster that was loaded from a dump has the same object ids and store ids as the original cluster.  If the two shared
+a folder, each would delete and overwrite the other's file data.  A copy of the folder has its own data, so it is
+assigned to the first cluster that opens it.
 """
 
 import contextlib
@@ -23,34 +23,38 @@ log = logging.getLogger(__name__)
 
 NAME: Final = "cluster.id"
 LOCK_CLIENTS: Final = "lock-clients.json"
-"""An NFS server lists there the hosts that hold locks."""
+"""Name of the file in a contents folder where an NFS server lists the hosts that hold locks."""
 
 
 def open_folder(cluster: Cluster, folder: Path) -> ContentStore:
-    """Open a contents folder of this cluster, or make it.  Raises LocalError, also when it is another cluster's."""
+    """Open or create a contents folder for this cluster.  Raises LocalError, also if another cluster owns it."""
     return ContentStore(folder, lambda: _admit(cluster, folder))
 
 
 def is_own(cluster: Cluster, folder: Path) -> bool:
-    """Return whether a folder says that it is this cluster's.  Raises LocalError."""
+    """Return whether the folder's ``cluster.id`` file names this cluster.  Raises LocalError."""
     return (folder / NAME).exists() and _objection(cluster, folder) is None
 
 
 def shares_files(folder: Path) -> bool:
-    """Return whether a folder looks like a copy that is made of links, or like the original of one.  Raises OSError."""
+    """Return whether a folder seems to share files with another through hard or symbolic links.  Raises OSError."""
     return (folder / "store").is_symlink() or (folder / "store").stat().st_nlink > 1 or (folder / "data").is_symlink()
 
 
 def assign(cluster: Cluster, folder: Path) -> None:
-    """Make a folder, whose lock the caller holds, this cluster's.  Raises OSError."""
+    """Record this cluster as the owner of a folder.  The caller must hold the folder's lock.  Raises OSError."""
     keys.replace(folder / NAME, f"{cluster.identity.hex()}\n", 0o644)
-    if power_cuts.is_copy(folder):  # The note is void in a copy, and would let the next cluster take the folder.
+    if power_cuts.is_copy(folder):  # A copied power.json is invalid, and would let the next cluster take the folder.
         (folder / power_cuts.NAME).unlink()
     sync_directory(folder)
 
 
 def require_no_ties(folder: Path) -> None:
-    """Raises LocalError for whatever would still reach from the folder to its former cluster, and OSError."""
+    """Check that a folder can be handed over to another cluster.
+
+    Raises LocalError if it shares files through links, holds unsent updates, or lists NFS clients with locks.  May also
+    raise OSError.
+    """
     if shares_files(folder):
         raise LocalError(f"{folder} may share its files with another folder, by links: hand over a copy (cp -aL)")
     if journal.JournalFile(folder).backlog().entries:
@@ -66,6 +70,7 @@ def require_no_ties(folder: Path) -> None:
 
 
 def _may_list_hosts(path: Path) -> bool:
+    """Return whether the lock client file lists any NFS client, or exists but cannot be read."""
     try:
         found = json.loads(read_small(path))
         return bool(found["hosts"] or found.get("clients"))
@@ -76,6 +81,7 @@ def _may_list_hosts(path: Path) -> bool:
 
 
 def _admit(cluster: Cluster, folder: Path) -> None:
+    """Raise LocalError unless this cluster may use the folder.  Take ownership of a new folder or an unused copy."""
     if objection := _objection(cluster, folder):
         try:
             if _is_spare_copy(cluster, folder):
@@ -93,11 +99,12 @@ def _admit(cluster: Cluster, folder: Path) -> None:
     if not (folder / NAME).exists():
         try:
             assign(cluster, folder)
-        except OSError as error:  # the disk may be full, and it takes a mount to make room
+        except OSError as error:  # The disk may be full, and deleting files requires a working mount.
             log.warning("%s cannot be written (%s): the next start tries again", folder / NAME, error.strerror)
 
 
 def _objection(cluster: Cluster, folder: Path) -> str | None:
+    """Return the reason why this cluster may not use the folder, or None if it may."""
     try:
         text = read_small(folder / NAME).strip()
     except FileNotFoundError:
@@ -112,8 +119,8 @@ def _objection(cluster: Cluster, folder: Path) -> str | None:
 
 
 def _objection_to_unnamed(cluster: Cluster, folder: Path) -> str | None:
-    """A folder of an earlier release is judged by its place, or else by its age."""
-    store = (folder / "store").stat()  # written once, at the first use
+    """Check a folder without ``cluster.id``, as earlier releases left it, by its location or else by its age."""
+    store = (folder / "store").stat()  # This file is written only once, when the folder is first used.
     if not store.st_size:
         return None
     is_older = store.st_mtime_ns < cluster.genesis.time_ns
@@ -125,13 +132,13 @@ def _objection_to_unnamed(cluster: Cluster, folder: Path) -> str | None:
 
 
 def _is_spare_copy(cluster: Cluster, folder: Path) -> bool:
-    """Return whether a folder is a copy that nothing has served from, and that no other cluster has in its place."""
+    """Return whether a folder is a never-mounted copy that is not at another cluster's default contents path."""
     home = _cluster_around(folder)
     return power_cuts.is_copy(folder) and not folder.is_symlink() and (home is None or _is_home_of(cluster, home))
 
 
 def _cluster_around(folder: Path) -> Path | None:
-    """Return the directory of the cluster that has a folder in the default place, if there is one."""
+    """Return the enclosing cluster directory if the folder is at ``CLUSTER/clients/NAME/contents``, or None."""
     match folder.resolve().parts:
         case (*above, "clients", _, "contents") if Path(*above, FILE_NAME).exists():
             return Path(*above)

@@ -1,4 +1,4 @@
-"""Find out in few round trips which open files other clients have changed."""
+"""Detect which open files other clients have changed, using few round trips."""
 
 import contextlib
 from collections.abc import Collection
@@ -13,20 +13,21 @@ from qunfs.vfs.roots import root_ctime
 
 
 class ChangeCheck:
-    """Repeated GETATTRs of many files.  The replicas skip each file that still has the version of the last reply."""
+    """Batched GETATTR polling of many files.  The replicas skip files that are unchanged since the last reply."""
 
     def __init__(self, service: MetadataService) -> None:
         self._service = service
         self._kept: dict[int, KeptAnswer] = {}
 
     def keep_only(self, objects: Collection[int]) -> None:
-        """Forget the last replies for all other objects."""
+        """Discard the cached replies for all objects except ``objects``."""
         self._kept = {obj: answer for obj, answer in self._kept.items() if obj in objects}
 
     async def attributes(self, files: list[OpenFile]) -> dict[int, fattr3 | None]:
-        """Return the attributes of one of ``MetadataService.batches``, with None for removed files.
+        """Return the attributes of a batch of files by object id, with None for removed files.
 
-        This never waits for a write-back holder.  It leaves out the files that need an ordinary query.
+        ``files`` is one batch from ``MetadataService.batches``.  The call never waits for a client that holds a
+        write-back delegation.  Files that need an ordinary query are omitted from the result.
         """
         if recheck := getattr(self._service.core, "recheck", None):
             kept = [
@@ -41,5 +42,5 @@ class ChangeCheck:
 
 
 def may_have_changed(file: OpenFile, attributes: fattr3) -> bool:
-    """Return whether attributes may belong to newer contents than those that are known here."""
+    """Return whether the ctime in ``attributes`` is newer than that of the contents cached for the file."""
     return attributes.ctime > (file.known.ctime if file.replicated is None else root_ctime(file) or 0)

@@ -1,4 +1,4 @@
-"""A lock that costs nothing while nobody waits for it: trio's own goes round its loop whenever it is taken."""
+"""An async lock that, unlike ``trio.Lock``, does not yield to the event loop when it is uncontended."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,7 +13,7 @@ _waits: Final[dict[trio.lowlevel.Task, trio.CancelScope]] = {}
 
 
 def give_up(task: trio.lowlevel.Task) -> bool:
-    """Have a task that waits in :func:`may_give_up` get OperationGivenUp instead.  Return whether it does wait."""
+    """Make a task that waits inside :func:`may_give_up` raise OperationGivenUp.  Return whether it was waiting."""
     if task in _waits:
         _waits[task].cancel()
     return task in _waits
@@ -21,7 +21,7 @@ def give_up(task: trio.lowlevel.Task) -> bool:
 
 @contextmanager
 def may_give_up() -> Iterator[None]:
-    """Let :func:`give_up` end a wait for another task, which in turn may wait for servers."""
+    """Make a wait for another task abortable by :func:`give_up`, since that task may be blocked on the servers."""
     task = trio.lowlevel.current_task()
     wait = _waits[task] = trio.CancelScope()
     try:
@@ -34,7 +34,7 @@ def may_give_up() -> Iterator[None]:
 
 
 class CheapLock:
-    """A lock for ``async with``; whoever leaves hands it to the first who waits."""
+    """A FIFO lock for ``async with``.  Releasing it hands it directly to the longest-waiting task."""
 
     __slots__ = ("_holders", "_waiting")
 
@@ -55,7 +55,7 @@ class CheapLock:
         return self._holders > 0
 
     def share(self) -> None:
-        """Keep the lock held until another task has called :meth:`release` too.  Only its holder may call this."""
+        """Add a second holder, so that one more :meth:`release` is needed.  Only a current holder may call this."""
         self._holders += 1
 
     async def __aexit__(

@@ -1,7 +1,8 @@
-"""The interface of a file's contents, and the one commit that tells the replicas of them.
+"""The base class for local and replicated file contents, with the commit logic that both share.
 
-A commit is one SETATTR with the file's size and times.  If it fails, the writes stay dirty and the caller gets the
-error, so the next commit tries again.  ``FileLayer.release`` gives up when the commit of the last handle fails.
+A commit is one SETATTR that sends the file's size and times to the replicas.  If it fails, the file stays dirty and the
+caller gets the error, so the next commit retries.  ``FileLayer.release`` stops retrying when the commit for the last
+handle fails.
 """
 
 import math
@@ -23,29 +24,32 @@ from qunfs.vfs.write_errors import Gap, LossNotes
 
 _LOOK_S: Final = 0.002
 _PARTS_MAX: Final = 64
-"""A commit waits for at most so many parts of an append, because a stream of appends may never show an end."""
+"""Maximum number of append parts that a commit waits for, because a stream of appends may never end."""
 _COPIED_BYTES: Final = 1024 * 1024
 
 
 class Contents(ABC):
-    """One object serves all files of a mount or an NFS server.  ``local`` and ``replicated`` have the two kinds."""
+    """Abstract storage backend for file data.  One instance serves all files of a mount or NFS server.
+
+    The implementations are ``LocalContents`` and ``ReplicatedContents``.
+    """
 
     def __init__(self, store: ContentStore, files: Files, notes: LossNotes) -> None:
         self._store, self._files, self._notes = store, files, notes
         self._kernel, self._errors = files.kernel, files.errors
 
-    # --- what each kind does in its own way ---------------------------------------------------------------------------
+    # --- implemented by each backend ----------------------------------------------------------------------------------
 
     @abstractmethod
     async def fetch(self, file: OpenFile, who: Credentials) -> None:
-        """Learn from the replicas what the file is now."""
+        """Fetch the file's current attributes, and its root hash if it is replicated, from the replicas."""
 
     def use_cached(self, _file: OpenFile, _who: Credentials, _attributes: fattr3, _asked: float, /) -> bool:
-        """Try to use cached attributes in place of :meth:`fetch` for a reader, and return whether they suffice."""
+        """Try to open a file for reading from cached attributes.  Return False if :meth:`fetch` is needed."""
         return False
 
     async def know(self, file: OpenFile, who: Credentials) -> None:
-        """Have attributes of a file that are not older than the attribute time-out."""
+        """Ensure that the file's attributes are no older than the attribute timeout, fetching them if necessary."""
         if cached := self._files.cached(file.object):
             self._files.learn(*cached)
         else:
@@ -53,74 +57,81 @@ class Contents(ABC):
 
     @abstractmethod
     async def load(self, file: OpenFile) -> None:
-        """Look for contents in the folder.  Raises NFS3ERR_IO if they are damaged."""
+        """Open the file's data in the contents folder, if it has any.  Raises NFS3ERR_IO if the data is damaged."""
 
     @abstractmethod
     def opened(self, file: OpenFile, created: fattr3 | None = None) -> None:
-        """The file gets a handle, unless this raises.  ``created`` are its attributes if it was made this moment."""
+        """Prepare the file for a new handle, or raise to refuse the open.
+
+        ``created`` holds the file's attributes if it has just been created.
+        """
 
     @abstractmethod
     async def read(self, handle: Handle, offset: int, size: int) -> bytes:
-        """Return bytes from an offset.  They are fewer only at the end of the file."""
+        """Read up to ``size`` bytes at ``offset``.  The result is short only at the end of the file."""
 
     @abstractmethod
     async def first_data(self, file: OpenFile, start: int, end: int) -> range:
-        """Return the first run of data in a range, or an empty one at its end.  In doubt, all is data."""
+        """Return the first data extent between ``start`` and ``end``, or an empty range at ``end``.
+
+        If the holes are not known, the whole range is reported as data.
+        """
 
     @abstractmethod
     def allocate(self, handle: Handle, mode: int, offset: int, length: int) -> bool:
-        """Have a disk do fallocate(2), which counts as a write.  Return False if no disk has the contents."""
+        """Call fallocate(2) on local contents, which counts as a write.  Return False if they are not local."""
 
     @abstractmethod
     def write(self, handle: Handle, offset: int, data: bytes, appends: bool = False) -> int:
-        """Change bytes, and so make the file dirty.  With ``appends`` they go to the end, whatever the offset.
+        """Write data and mark the file dirty.  With ``appends``, ignore ``offset`` and write at the end.
 
-        Even a write without bytes makes the file reach its offset.
+        Even an empty write extends the file to ``offset``.
         """
 
     @abstractmethod
     async def resize(self, file: OpenFile, new: sattr3, who: Credentials, granted: bool, guard: int | None) -> None:
-        """Do the work of :meth:`truncate`."""
+        """Change the file's size.  :meth:`truncate` calls this for the backend-specific work."""
 
     @abstractmethod
     async def sync(self, file: OpenFile) -> None:
-        """Have what is in the folder survive a power cut.  The file's lock is held.  Raises OSError."""
+        """Flush the file's local contents to disk.  The caller holds the file's lock.  Raises OSError."""
 
     @abstractmethod
     async def send(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None = None) -> None:
-        """Send a SETATTR that tells the replicas of the contents as they are here.  The file's lock is held."""
+        """Send the SETATTR that commits the current contents.  The caller holds the file's lock."""
 
     def statvfs(self) -> os.statvfs_result:
         """Return the free space for contents."""
         return self._store.statvfs()
 
-    # --- what only contents need that several clients share -----------------------------------------------------------
+    # --- hooks for replicated contents, which several clients share ---------------------------------------------------
 
     def may_be_outdated(self, _file: OpenFile, /) -> bool:
-        """Return whether others may have changed the contents since they were last asked for."""
+        """Return whether another client may have changed the contents since they were last fetched."""
         return False
 
     async def refresh(self, _file: OpenFile, _who: Credentials, /) -> None:  # noqa: B027 - optional
-        """Follow what others have written.  If they have removed an open file, it lives on here."""
+        """Pick up other clients' commits.  If another client has removed an open file, it stays usable here."""
 
     async def catch_up(self, _file: OpenFile, /) -> None:  # noqa: B027 - optional
-        """Have the bytes that a file's attributes promise, and all of them in their final place."""
+        """Bring the contents up to date with the attributes, and commit pending appends to fix their offsets."""
 
     async def prepare_write(self, _file: OpenFile, _size: int, /) -> None:  # noqa: B027 - optional
-        """Make room in memory and at the block servers for a write.  The file's lock is not held."""
+        """Ensure that a write fits in memory and on the block servers.  The caller does not hold the file's lock."""
 
     def take_back_queued(self, _file: OpenFile, /) -> bool:
-        """The replicas have refused a queued commit.  Return whether its writes were kept, and are dirty again."""
+        """Handle the refusal of a queued commit.  Return whether its writes were restored as dirty data."""
         return False
 
     # --- committing ---------------------------------------------------------------------------------------------------
 
     async def commit(self, file: OpenFile, *, durable: bool = False, whole: bool = True) -> None:
-        """Tell the replicas of a file's writes, if it has any.
+        """Commit the file's uncommitted writes to the replicas, if there are any.
 
-        With ``durable`` local contents are synced first.  With ``whole`` the commit waits for the rest of an append.
+        With ``durable``, local contents are synced to disk first.  With ``whole``, the commit waits for the remaining
+        parts of an append that the kernel has split.
         """
-        if not file.users:  # It was closed since the caller has found it.
+        if not file.users:  # The file was closed after the caller looked it up.
             return
         self._files.pin(file.object)
         try:
@@ -128,14 +139,17 @@ class Contents(ABC):
                 await self._commit_once(file, durable, whole)
             if file.is_queued:
                 await self._files.write_back.flush()
-                await self._commit_once(file, False, whole)  # If the queued commit was refused, it is dirty again.
+                await self._commit_once(file, False, whole)  # A refused queued commit leaves the file dirty again.
             if not file.dirty:
                 await self._notes.take_back(file.object)
         finally:
             self._files.unpin(file)
 
     async def commit_for_another(self, file: OpenFile) -> None:
-        """Commit for somebody who has not written.  If that fails, the writer's own commit is going to say why."""
+        """Commit on behalf of a caller that is not the writer.
+
+        Failures other than OperationGivenUp are ignored, because the writer's own commit will report them.
+        """
         try:
             await self.commit(file)
         except FAILURES as error:
@@ -143,7 +157,7 @@ class Contents(ABC):
                 raise
 
     async def _commit_once(self, file: OpenFile, durable: bool, whole: bool) -> None:
-        """Commit.  If another store has emptied the file, move it back here with its appends, and commit those."""
+        """Commit.  If another store has truncated the file to zero, take the file back and commit its appends."""
         try:
             await self._lock_and_send(file, durable, whole)
         except StatusError as error:
@@ -156,7 +170,7 @@ class Contents(ABC):
             await self._lock_and_send(file, durable, whole)
 
     async def _lock_and_send(self, file: OpenFile, durable: bool, whole: bool) -> None:
-        """Send the changes under the file's lock, but first wait a moment if more parts of an append may follow."""
+        """Send the changes under the file's lock, after waiting briefly for any remaining parts of an append."""
         for waits_left in reversed(range(_PARTS_MAX if whole else 1)):
             async with file.lock:
                 part = file.awaited_part()
@@ -176,9 +190,10 @@ class Contents(ABC):
                 file.note_append(False)
 
     async def _send_changes(self, file: OpenFile) -> None:
-        """Send the commit, with the file's lock held.  Whatever is written meanwhile stays dirty for the next one.
+        """Send the commit.  The caller holds the file's lock.  Writes that arrive meanwhile stay dirty.
 
-        The commit bears the time of the last write.  Programs take a ctime that moves after close for another's change.
+        The commit is stamped with the time of the last write, because programs treat a ctime that changes after close
+        as a modification by another process.
         """
         if file.dirty and not file.removed:
             changes = file.changes
@@ -196,9 +211,9 @@ class Contents(ABC):
         )
 
     async def _send_granted(self, file: OpenFile, new: sattr3, who: Credentials) -> None:
-        """Send what an open for writing has permitted, although mode and owner may forbid it by now.
+        """Send a change that an open for writing has authorized, even if the mode or owner now forbids it.
 
-        Then it goes in the name of the owner, who may write in any case (RFC 1813, section 4.4).
+        On NFS3ERR_ACCES, retry with the credentials of the owner, who may always write (RFC 1813, section 4.4).
         """
         try:
             await self.send(file, new, who)
@@ -212,11 +227,11 @@ class Contents(ABC):
             new = new._replace(mode=mode)
         try:
             await self.send(file, new, owner)
-        except OperationRefused:  # This client may not act for the owner.
+        except OperationRefused:  # This client is not allowed to act as the owner.
             raise StatusError(nfsstat3.NFS3ERR_ACCES) from None
 
     async def commit_with(self, file: OpenFile, new: sattr3, who: Credentials) -> bool:
-        """Commit together with a SETATTR that has no size.  Return False if that SETATTR must go by itself.
+        """Merge a SETATTR without a size into the file's commit.  Return False if it must be sent separately.
 
         A later commit would overwrite times, or clear set-id bits, that were set after the write.
         """
@@ -237,7 +252,7 @@ class Contents(ABC):
                     return False
                 await self.send(file, merged, who)
             except StatusError as error:
-                if error.status is not nfsstat3.NFS3ERR_REMOTE:  # That one is for the writer to hear.
+                if error.status is not nfsstat3.NFS3ERR_REMOTE:  # The writer's own commit will report that error.
                     raise
                 return False
             file.settle(count)
@@ -248,7 +263,7 @@ class Contents(ABC):
     async def truncate(
         self, file: OpenFile, new: sattr3, who: Credentials, granted: bool = False, guard: int | None = None
     ) -> None:
-        """Send a SETATTR with a size.  It also commits the file's writes, and makes up for what it cuts off."""
+        """Truncate the file with a SETATTR that also commits its writes.  Clear recorded losses that it cuts off."""
         await self.resize(file, new, who, granted, guard)
         file.refusals.clear()
         if new.size:
@@ -258,13 +273,13 @@ class Contents(ABC):
             self._errors.forget(file.object)
 
     async def take_over_if_empty(self, file: OpenFile, who: Credentials) -> None:
-        """Move a file here that has no bytes in another store.
+        """Take ownership of an empty file that belongs to another client's store.
 
-        Uncommitted appends come along, because they belong at the end that the file has now.  Other writes are lost.
+        Uncommitted appends are rewritten at the file's new end.  Other uncommitted writes are lost.
         """
         if file.known.size:
             return
-        if file.removed:  # It exists only here, so nobody has to be told.
+        if file.removed:  # A removed file exists only on this client, so no SETATTR is needed.
             file.set_attributes(file.known._replace(store=self._store.identity))
             return
         is_unsaved, writer = file.dirty, Handle(file, file.writer)
@@ -272,7 +287,7 @@ class Contents(ABC):
         old = os.dup(fd) if is_unsaved and start is not None and fd is not None else None
         try:
             if old is not None:
-                self._store.detach(file.object)  # Otherwise the truncation would reuse these contents.
+                self._store.detach(file.object)  # Otherwise the truncation would reuse the old content file.
             if await self._claim_if_empty(file, who) and old is not None and start is not None:
                 for offset in range(start, os.fstat(old).st_size, _COPIED_BYTES):
                     self.write(writer, offset, read_all(old, _COPIED_BYTES, offset), True)
@@ -285,6 +300,7 @@ class Contents(ABC):
                 self._errors.add(file.object, StatusError(nfsstat3.NFS3ERR_REMOTE))
 
     async def _claim_if_empty(self, file: OpenFile, who: Credentials) -> bool:
+        """Move an empty file to this store with a ctime-guarded truncation.  Return whether this call moved it."""
         while file.known.size == 0 and not self._files.is_here(file.known) and not file.removed:
             try:
                 await self.truncate(file, sattr3(size=0), who, guard=file.known.ctime)

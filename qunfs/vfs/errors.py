@@ -1,6 +1,6 @@
-"""How the file layer refuses: with an NFS status, which each front end translates.
+"""Errors of the file layer.  It reports a refusal as an NFS status, which each front end translates.
 
-Failures below it pass through as they are: OSError from a disk or the block servers, QunfsError from the client.
+Errors from lower layers propagate unchanged: OSError from a disk or the block servers, QunfsError from the client.
 """
 
 from typing import Final
@@ -9,11 +9,11 @@ from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import QunfsError
 
 GONE: Final = frozenset({nfsstat3.NFS3ERR_STALE, nfsstat3.NFS3ERR_NOENT, nfsstat3.NFS3ERR_BADHANDLE})
-"""This is how a service says that an object is no more."""
+"""NFS statuses that mean that an object no longer exists."""
 
 
 class StatusError(Exception):
-    """The service or the file layer refused."""
+    """A request failed with an NFS status, either in the metadata service or in the file layer."""
 
     def __init__(self, status: nfsstat3) -> None:
         super().__init__(status.name)
@@ -21,10 +21,10 @@ class StatusError(Exception):
 
 
 FAILURES: Final = (StatusError, OSError, QunfsError)
-"""A call of the file layer may raise any of these."""
+"""Exception types that any call into the file layer may raise."""
 
 
 def check(status: nfsstat3) -> None:
-    """Raise StatusError unless a procedure succeeded."""
+    """Raise StatusError unless the status is NFS3_OK."""
     if status is not nfsstat3.NFS3_OK:
         raise StatusError(status)

@@ -1,32 +1,31 @@
-"""The contents folder: one file for each object, on the client's own disk.
+"""The contents folder, which stores each object's data as one *content file* on the client's own disk.
 
 ::
 
-    FOLDER/store           the UUID; also the lock that keeps a second mount out
-    FOLDER/cluster.id      whose it is: see belonging.py
-    FOLDER/power.json      when it has lost power: see power_cuts.py
-    FOLDER/unsaved         replicated files with writes in memory: see write_errors.py
-    FOLDER/data/XX/ID      the contents of object ID (16 hexadecimal digits), XX being its last two
-    FOLDER/spare/N         an empty file that lay below data and may do so again, N being 0, 1, 2 ...
-    FOLDER/spare/removed-N the contents of a removed object that the kernel may still ask for, or yet to be freed
+    FOLDER/store           the store's UUID; also locked to keep a second mount out
+    FOLDER/cluster.id      the cluster that owns the folder: see belonging.py
+    FOLDER/power.json      the record of power cuts: see power_cuts.py
+    FOLDER/unsaved         replicated files with writes only in memory: see write_errors.py
+    FOLDER/data/XX/ID      the data of object ID (16 hexadecimal digits); XX is its last two digits
+    FOLDER/spare/N         an emptied content file that awaits reuse; N is 0, 1, 2 ...
+    FOLDER/spare/removed-N the data of a removed object that the kernel may still read, or that is not yet freed
 
-A content file's sticky bit, its *mark*, says that it holds changes which the attribute object has not been told about
-and which its size does not betray.  The bit is set before the first such write and cleared after the SETATTR, so that
-a crash in between shows at the next open.
+A content file and its attributes (the *attribute object* on the replicas) are on different disks, so they can disagree
+after a crash.  :func:`compare` decides which is right, using three pieces of metadata on the content file:
 
-Its executable bit, the *cut*, says that it is about to be as long as the attribute object says, which is told first,
-and was that long before: whatever is found behind that end after a crash is what was cut off, and no uncommitted write.
+* The sticky bit is the *dirty mark*.  It means that the file has uncommitted changes that its size does not reveal. It
+  is set before the first such write and cleared after the SETATTR, so the next open detects a crash in between.
+* The executable bit is the *truncation mark* (``cut`` in the code).  It means that the file was fully committed and is
+  about to be truncated.  The new size is sent to the replicas first.  After a crash, any bytes beyond the committed
+  size are therefore left over from the truncation, and are not uncommitted writes.
+* The *stamp* is an extended attribute, if the disk supports those.  It holds the number of bytes synced, and the ctime
+  at the last sync or truncation.  A power cut cannot explain a shorter file, and an older ctime on the replicas means
+  that they have lost updates.
 
-Its *stamp*, an extended attribute where the disk has those, says how many bytes have been synced, and which ctime the
-attribute object had at the last sync or truncation.  No power cut explains fewer bytes, and replicas with an older
-ctime have forgotten something.
-
-Files of removed objects are emptied and kept for new ones: ext4 gives out no inode again that was freed in the last
-seconds, and where files come and go its search among those costs more than all the rest of a creation.  A file is
-emptied before it becomes a spare and looked at before it becomes contents, so that no object ever shows the bytes of
-another, wherever a crash comes in between.
-
-Contents and their attribute object are on different disks.  Where the two differ, :func:`compare` says which is right.
+Content files of removed objects are emptied and kept as *spares* for new objects. ext4 does not reuse an inode that was
+freed in the last few seconds, and with high file turnover, skipping those inodes costs more than all the rest of a
+creation.  A file is emptied before it becomes a spare and checked again before it is reused, so that no crash can
+expose one object's bytes in another.
 """
 
 import contextlib
@@ -57,27 +56,30 @@ _READ_FLAGS: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
 
 _STAMP_NAME: Final = "user.sync"
 _STAMP: Final = struct.Struct(">QQq")
-"""A stamp has the object, since a spare file keeps its stamp, and the fields of :class:`Stamp`."""
+"""Layout of a stamp: the object id, because a reused spare file keeps its old stamp, then the :class:`Stamp` fields."""
 
 SPARES_MAX: Final = 1024
-"""So many spare files are kept, each with an inode and no blocks.  Creations and removals that alternate need a few
-hundred at most, and after the removal of a whole tree the rest would lie about for good."""
+"""Maximum number of spare files.  Each takes an inode but no blocks.
+
+Alternating creations and removals need a few hundred at most.  After the removal of a whole tree, any more would never
+be used.
+"""
 
 _TICK_NS: Final = 10_000_000
-"""This is how far the time of a write on the disk may be ahead of that in its commit."""
+"""Maximum amount by which a write's timestamp on the disk may be later than the time in its commit."""
 
 
 class FolderInUse(LocalError):
-    """Another process has the contents folder."""
+    """Another process holds the lock on the contents folder."""
 
 
 class ContentStore:
-    """The contents folder of one mount.  File system errors come out as OSError."""
+    """The contents folder of one mount or NFS server.  Its methods raise OSError for file system errors."""
 
     def __init__(self, folder: Path, admit: Callable[[], None] = lambda: None) -> None:
-        """Open a folder, making it at first use.  LocalError when it cannot serve or another mount uses it.
+        """Open and lock a folder, creating it on first use.  Raises LocalError if it is unusable or in use.
 
-        ``admit`` may refuse it: that is called with the lock held, before any file is changed.
+        ``admit`` is called with the lock held, before any file is changed, and may raise to reject the folder.
         """
         try:
             for name in ("data", "spare"):
@@ -94,7 +96,7 @@ class ContentStore:
             self._spare = os.fspath(folder / "spare")
             self._spares = self._count_spares()
             self._counting = threading.Lock()
-            """This is held while the spare files change, because the freeing thread adds to them."""
+            """Lock for the set of spare files, which the freeing thread also adds to."""
             self._aside: dict[int, str] = {}
             self._numbers = count()
             self.freeing: Final = Freeing()
@@ -107,7 +109,7 @@ class ContentStore:
 
     @contextlib.asynccontextmanager
     async def serving(self) -> AsyncIterator[None]:
-        """Sync and free in the background, for as long as a request loop uses the folder."""
+        """Run the background tasks that sync the folder and free removed files, for the duration of the block."""
         async with self.syncing.running():
             with self.freeing.running():
                 yield
@@ -123,6 +125,7 @@ class ContentStore:
             ) from error
 
     def _read_identity(self, folder: Path) -> bytes:
+        """Return the store's UUID, generating and saving one on first use."""
         text = os.pread(self._lock_fd, 64, 0).strip()
         if not text:
             fresh = uuid.uuid4()
@@ -138,9 +141,9 @@ class ContentStore:
         return self._aside.get(obj) or f"{self._data}/{obj & 0xFF:02x}/{obj:016x}"
 
     def open(self, obj: int) -> int | None:
-        """Return a descriptor of an object's contents, or None when there are none here.
+        """Open an object's content file and return the descriptor, or None if the file does not exist.
 
-        It is good for reading only when the disk is (:func:`is_writable`).
+        On a read-only disk the descriptor is read-only (see :func:`is_writable`).
         """
         path = self._path(obj)
         try:
@@ -154,22 +157,22 @@ class ContentStore:
             return os.open(path, _READ_FLAGS)
 
     def reads_only(self, fd: int) -> bool:
-        """Return whether :meth:`open` has given a descriptor that is good for reading only."""
+        """Return whether a descriptor from :meth:`open` is read-only."""
         return self._was_read_only and not is_writable(fd)
 
     def has(self, obj: int) -> bool:
-        """Return whether there are contents of an object here."""
+        """Return whether the object has a content file in this folder."""
         return os.path.lexists(self._path(obj))
 
     def used(self, obj: int) -> int | None:
-        """Return the bytes that an object's contents take on the disk, or None if that does not tell."""
+        """Return the disk usage of an object's content file in bytes, or None if lstat(2) fails."""
         try:
             return os.lstat(self._path(obj)).st_blocks * 512
         except OSError:
             return None
 
     def create(self, obj: int, *, is_new: bool = False) -> int:
-        """Open an object's contents, and make empty ones if there are none.  With ``is_new`` there surely are none."""
+        """Open an object's content file, creating it if necessary.  ``is_new`` promises that it does not exist."""
         path = self._path(obj)
         self.syncing.changed(path.rpartition("/")[0])
         try:
@@ -177,7 +180,7 @@ class ContentStore:
         except OSError as error:
             if error.errno not in NO_ROOM or not self._spares:
                 raise
-            self._drop_spares()  # the disk may be out of inodes, and these have one each
+            self._drop_spares()  # The disk may be out of inodes, and each spare file holds one.
             return self._create(path, is_new)
 
     def _create(self, path: str, is_new: bool) -> int:
@@ -195,7 +198,7 @@ class ContentStore:
         return os.open(path, _OPEN_FLAGS | os.O_CREAT, _PLAIN_MODE) if fd is None else fd
 
     async def sync(self, obj: int) -> None:
-        """Make the contents of an object durable that nobody has open."""
+        """Sync the content file of an object that is not open, and update its stamp."""
         fd = self.open(obj)
         if fd is None:
             return
@@ -207,16 +210,16 @@ class ContentStore:
             os.close(fd)
 
     def set_aside(self, obj: int) -> None:
-        """Keep the contents of a removed object until they are discarded or detached, or until the next start."""
+        """Move a removed object's content file to ``spare/`` until it is discarded or detached, or the next start."""
         self.syncing.removed(obj)
         if obj not in self._aside:
             aside = f"{self._spare}/removed-{next(self._numbers)}"
-            with contextlib.suppress(OSError):  # there are none, or they stay where they are
+            with contextlib.suppress(OSError):  # The file does not exist, or else stays in data/.
                 os.rename(self._path(obj), aside)
                 self._aside[obj] = aside
 
     def discard(self, obj: int) -> None:
-        """Remove an object's contents.  No descriptor may be open, since their file may serve another object."""
+        """Delete an object's contents.  No descriptor may be open, since the file may be reused for another object."""
         self.set_aside(obj)
         if obj in self._aside:
             self.freeing.later(self._free, self._aside.pop(obj))
@@ -224,24 +227,27 @@ class ContentStore:
             self.detach(obj)
 
     def detach(self, obj: int) -> None:
-        """Remove an object's contents; descriptors of them stay good.  Closing the last one frees their blocks."""
+        """Unlink an object's content file.  Open descriptors stay valid, and closing the last one frees the blocks."""
         path = self._aside.pop(obj, self._path(obj))
         self.syncing.removed(obj)
         with contextlib.ExitStack() as afterwards:
-            with contextlib.suppress(OSError):  # there are none, or no more descriptors
+            with contextlib.suppress(OSError):  # The file does not exist, or descriptors have run out.
                 afterwards.callback(self.freeing.later, os.close, os.open(path, os.O_PATH | os.O_CLOEXEC))
             _unlink(path)
 
     # --- spare files ------------------------------------------------------------------------------------------------
 
     def _count_spares(self) -> int:
-        """Count the spare files that an earlier mount has left.  Remove those behind a gap or beyond the limit."""
+        """Count the spare files left by an earlier mount, and delete everything else in ``spare/``.
+
+        Only files numbered consecutively from 0, up to SPARES_MAX, are kept.
+        """
         found = set(os.listdir(self._spare))
         spares = 0
         while spares < SPARES_MAX and str(spares) in found:
             spares += 1
         for name in found.difference(map(str, range(spares))):
-            with contextlib.suppress(OSError):  # it counts for nothing, and a later spare may replace it
+            with contextlib.suppress(OSError):  # A leftover file is ignored, and a later spare may replace it.
                 os.unlink(f"{self._spare}/{name}")
         return spares
 
@@ -256,19 +262,19 @@ class ContentStore:
             _unlink(path)
 
     def _retire(self, path: str) -> bool:
-        """Make a content file the last spare one, if it can be."""
+        """Empty a content file and add it to the spare files.  Return whether that succeeded."""
         fd = None
         try:
             fd = os.open(path, _OPEN_FLAGS)
             status = os.fstat(fd)
             if not _is_plain(status):
                 return False
-            if status.st_size or status.st_blocks:  # an empty file may have reserved space
+            if status.st_size or status.st_blocks:  # An empty file may still have preallocated blocks.
                 os.ftruncate(fd, 0)
             with self._counting:
                 os.rename(path, f"{self._spare}/{self._spares}")
                 self._spares += 1
-        except OSError:  # gone, or no more descriptors, or no room for a name; removal may still succeed
+        except OSError:  # The file is gone, or descriptors or space have run out.  Unlinking it may still work.
             return False
         finally:
             if fd is not None:
@@ -276,7 +282,7 @@ class ContentStore:
         return True
 
     def _reuse(self, path: str) -> int | None:
-        """Move the last spare file to a free ``path`` and return its descriptor, or None if it is unfit."""
+        """Rename the last spare file to the unused ``path``.  Return its descriptor, or None if it is unusable."""
         spare = f"{self._spare}/{self._spares - 1}"
         fd = _open_empty(spare)
         if fd is not None:
@@ -284,31 +290,31 @@ class ContentStore:
                 os.rename(spare, path)
             except OSError as error:
                 os.close(fd)
-                if error.errno == errno.ENOENT:  # it is the folder that is missing
+                if error.errno == errno.ENOENT:  # The target directory is missing, so the caller must create it.
                     raise
                 fd = None
         self._spares -= 1
         return fd
 
     def statvfs(self) -> os.statvfs_result:
-        """Return the room on the file system that holds the folder."""
+        """Return the capacity and free space of the file system that holds the folder."""
         return os.statvfs(self._data)
 
     def close(self) -> None:
-        """Let another mount have the folder."""
+        """Release the folder's lock, so that another mount can use it."""
         os.close(self._lock_fd)
 
 
 def _is_plain(status: os.stat_result) -> bool:
-    """Return whether a file is a content file without a mark, and has no other name that somebody may count on."""
+    """Return whether a file is a regular content file with no dirty or truncation mark and no other hard link."""
     return status.st_mode == stat.S_IFREG | _PLAIN_MODE and status.st_nlink == 1
 
 
 def _open_empty(spare: str) -> int | None:
-    """Return a descriptor of a spare file.
+    """Open a spare file and return its descriptor, or None if it is unusable.
 
-    One that is not as it must be is removed.  It is not emptied here: what is truncated and then written ext4 takes for
-    a file that is being replaced, and sends it to the disk when it is closed.
+    A spare that is not empty and unmarked is deleted instead of truncated. ext4 treats a truncation followed by writes
+    as the replacement of a file, and flushes that file to disk on close.
     """
     try:
         fd = os.open(spare, _OPEN_FLAGS)
@@ -317,7 +323,7 @@ def _open_empty(spare: str) -> int | None:
             return fd
         os.close(fd)
         os.unlink(spare)
-    except OSError:  # gone, or no more descriptors: then a new file cannot be opened either
+    except OSError:  # The spare is gone, or descriptors have run out and creating a file will fail too.
         pass
     return None
 
@@ -328,39 +334,39 @@ def _unlink(path: str) -> None:
 
 
 def mark(fd: int) -> None:
-    """Note that contents are about to change in a way that their size may not show; a cut is void."""
+    """Set the dirty mark before a change that the file's size may not reveal. This clears the truncation mark."""
     os.fchmod(fd, _MARKED_MODE)
 
 
 def mark_cut(fd: int) -> None:
-    """Note that contents, of which the attribute object knows all, are about to lose their end."""
+    """Set the truncation mark on a fully committed content file that is about to be shortened."""
     os.fchmod(fd, _CUT_MODE)
 
 
 def unmark(fd: int) -> None:
-    """Note that the attribute object knows the contents as they are."""
+    """Clear the dirty and truncation marks, because the replicas' attributes now match the content file."""
     os.fchmod(fd, _PLAIN_MODE)
 
 
 def is_marked(status: os.stat_result) -> bool:
-    """Return whether contents may have changed since the attribute object was last told, whatever their size."""
+    """Return whether a content file has the dirty mark, so it may hold uncommitted changes whatever its size."""
     return bool(status.st_mode & stat.S_ISVTX)
 
 
 def is_cut(status: os.stat_result) -> bool:
-    """Return whether contents that are longer than the attribute object says have an end that was to be cut off."""
+    """Return whether a content file has the truncation mark, so bytes beyond the committed size are leftovers."""
     return bool(status.st_mode & stat.S_IXUSR)
 
 
 class Stamp(NamedTuple):
-    """What was so at the last sync or truncation of contents."""
+    """The number of synced bytes and the ctime, as recorded at a content file's last sync or truncation."""
 
     synced: int = 0
     ctime: int = 0
 
 
 def stamp(fd: int, obj: int, new: Stamp) -> None:
-    """Stamp contents.  If that fails they have no stamp, which only tells less."""
+    """Write a content file's stamp.  On failure remove the old one, since a missing stamp only weakens recovery."""
     try:
         os.setxattr(fd, _STAMP_NAME, _STAMP.pack(obj, *new))
     except OSError:
@@ -369,7 +375,7 @@ def stamp(fd: int, obj: int, new: Stamp) -> None:
 
 
 def read_stamp(fd: int, obj: int) -> Stamp:
-    """Return the stamp of contents, or one of zeros if they have none."""
+    """Return a content file's stamp, or an all-zero stamp if it has none for this object."""
     with contextlib.suppress(OSError, struct.error):
         owner, synced, ctime = _STAMP.unpack(os.getxattr(fd, _STAMP_NAME))
         if owner == obj:
@@ -378,26 +384,26 @@ def read_stamp(fd: int, obj: int) -> Stamp:
 
 
 def shorten(fd: int, obj: int, size: int, ctime: int) -> None:
-    """Cut off an end, as the attribute object with this ctime has it."""
+    """Truncate a content file to ``size``, and stamp it with the ctime that the replicas gave the truncation."""
     stamp(fd, obj, Stamp(min(size, read_stamp(fd, obj).synced) if size else 0, ctime))
     forget_appends(fd)
     os.ftruncate(fd, size)
 
 
 def is_writable(fd: int) -> bool:
-    """Return whether contents were opened on a disk that took writes then."""
+    """Return whether a descriptor is open for writing."""
     return fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
 
 
 def end_of(fd: int) -> int:
-    """Return the size of contents, at a third of the cost of fstat.  Nothing goes by their descriptor's position."""
+    """Return a content file's size, at a third of the cost of fstat.  This moves the file position, which is unused."""
     return os.lseek(fd, 0, os.SEEK_END)
 
 
 def read_all(fd: int, size: int, offset: int, end: int | None = None) -> bytes:
-    """Read contents from an offset.  The bytes are fewer only at the ``end``, which the caller may know.
+    """Read ``size`` bytes at ``offset``, or fewer at the end of the file.  ``end`` is the file's size, if known.
 
-    What a disk cannot read may come out as a short read, and the error only with the next one.
+    Short reads are continued, because a disk error may first show as a short read and only then as an exception.
     """
     data = os.pread(fd, size, offset)
     while 0 < len(data) < size and offset + len(data) != end:
@@ -409,10 +415,10 @@ def read_all(fd: int, size: int, offset: int, end: int | None = None) -> bytes:
 
 
 def write_all(fd: int, data: bytes, offset: int, end: int | None = None) -> int:
-    """Write all of the data, as the kernel expects of a FUSE write.  Return where the ``end`` was before.
+    """Write all of ``data``, as the kernel expects of a FUSE write, and return the file's previous size.
 
-    If that fails, for lack of room most likely, nothing is left behind the old end: whoever appends is told that it has
-    failed, and goes on from there.
+    ``end`` is that size, if known.  If the write fails, most likely for lack of space, the file is truncated back to
+    it, so that a program that appends can continue from there after the error.
     """
     end = end_of(fd) if end is None else end
     try:
@@ -427,25 +433,28 @@ def write_all(fd: int, data: bytes, offset: int, end: int | None = None) -> int:
 
 
 class Found(Enum):
-    """How contents are, compared with what the attribute object says."""
+    """The result of comparing a content file with the attributes on the replicas."""
 
     AS_TOLD = auto()
     AHEAD = auto()
-    """They have changes that the replicas have not heard of, or have forgotten."""
+    """The file has changes that the replicas never received, or have lost."""
     BEHIND = auto()
-    """They still have an end that was cut off, or the mark of a change that has been told."""
+    """The file still has a tail that was truncated away, or the dirty mark of a change that was committed."""
     SHORTENED = auto()
-    """A power cut has taken an end that was never synced."""
+    """A power cut has lost the end of the file, which was never synced."""
     DAMAGED = auto()
-    """They are short or missing, and nothing explains it."""
+    """The file is too short or missing, and no crash explains it."""
 
 
 def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[Found, int]:
-    """Return how contents are and how many of their bytes count.  Nobody is changing them.  Missing ones have no fd."""
+    """Compare a content file with the replicas' attributes ``told``.  Return the result and the valid size.
+
+    ``fd`` is None if the content file is missing.  The file must not change during the call.
+    """
     if fd is None:
         if told.size == 0:
             return Found.AS_TOLD, 0
-        # Contents whose creation the disk has saved were removed, and it is the replicas that have forgotten it.
+        # If the file's creation had reached the disk, it was deleted later and the replicas have lost that update.
         is_unsaved = any(span.saved <= told.ctime + _TICK_NS for span in store.cuts.striking(told))
         return Found.SHORTENED if is_unsaved else Found.DAMAGED, 0
     status = os.fstat(fd)
@@ -465,21 +474,21 @@ def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[Found, i
         return Found.AHEAD, size
     if size < told.size:
         return Found.SHORTENED if is_struck else Found.AHEAD if is_marked(status) else Found.DAMAGED, size
-    # After a kill, contents are as they were left.  After a cut they may be older than what the replicas were told.
+    # After a kill the content file is up to date.  After a power cut it may be older than the last commit.
     if is_struck and told.store and stamp.ctime < told.ctime:
-        if size == told.size and status.st_mtime_ns <= told.ctime + _TICK_NS:  # the mark has come back
+        if size == told.size and status.st_mtime_ns <= told.ctime + _TICK_NS:  # The cut undid the clearing of the mark.
             return Found.BEHIND, size
-        if told.size == 0 and status.st_mtime_ns <= told.mtime + _TICK_NS:  # other truncations are synced
+        if told.size == 0 and status.st_mtime_ns <= told.mtime + _TICK_NS:  # Truncations to other sizes are synced.
             return Found.BEHIND, 0
     return Found.AHEAD, size
 
 
 def as_left(store: ContentStore, told: fattr3) -> fattr3:
-    """Return attributes with the size that a power cut has left, so that no program plans with more."""
+    """Return the attributes with the size that survived a power cut, so that programs do not expect lost bytes."""
     if not told.size or told.store != store.identity or not store.cuts.striking(told):
         return told
     fd = None
-    with suppress(OSError):  # the open is going to say why
+    with suppress(OSError):  # Opening the file will report the error.
         try:
             fd = store.open(told.fileid)
             found, size = compare(store, told, fd)
@@ -494,5 +503,5 @@ def as_left(store: ContentStore, told: fattr3) -> fattr3:
 
 
 def size_of(fd: int | None) -> int:
-    """Missing contents have no bytes."""
+    """Return the size of a content file, or 0 if ``fd`` is None."""
     return 0 if fd is None else end_of(fd)

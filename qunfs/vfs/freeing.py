@@ -1,7 +1,7 @@
-"""Freeing the blocks of contents may wait for the disk, so no request loop does it: one thread does.
+"""Free the disk blocks of removed content files in a background thread, so that the request loop does not block.
 
-Only files that have left ``data`` are handed over, so the lag shows in nothing but the disk's room.  Whoever asks for
-that room, or finds none, waits for the thread.
+The thread only gets files that have already left ``data/``, so its lag affects nothing but the free space.  A request
+that queries the free space, or runs out of it, waits for the thread.
 """
 
 import errno
@@ -21,14 +21,17 @@ log = logging.getLogger(__name__)
 NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
 
 BEHIND_MAX: Final = 1024
-"""So many files may wait for the thread, each perhaps with a descriptor.  The next removal waits for the first."""
+"""Maximum number of jobs queued for the thread, each of which may hold a descriptor.  Further removals block."""
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
 
 class Freeing:
-    """The thread of one contents folder.  Outside :meth:`running` there is no request loop, and all is done at once."""
+    """The background thread that frees disk space for one contents folder.
+
+    Outside :meth:`running` there is no request loop to protect, so jobs run synchronously.
+    """
 
     def __init__(self) -> None:
         self._thread: ThreadPoolExecutor | None = None
@@ -37,7 +40,7 @@ class Freeing:
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Have the thread work within the block, and finish at its end."""
+        """Run the thread for the duration of the block, and wait for its remaining jobs on exit."""
         with ThreadPoolExecutor(1, "freeing") as self._thread:
             try:
                 yield
@@ -45,7 +48,7 @@ class Freeing:
                 self._thread = None
 
     def later(self, job: Callable[..., None], *arguments: object) -> None:
-        """Have the thread run a job after those that it has."""
+        """Queue a job for the thread, blocking first if the queue is full."""
         if self._thread is None:
             job(*arguments)
             return
@@ -54,7 +57,10 @@ class Freeing:
         self._last.append(self._thread.submit(_attempt, job, *arguments))
 
     async def now(self, job: Callable[..., None], fd: int, *arguments: object) -> None:
-        """Wait for a job on contents that stay, such as a truncation.  Their descriptor may be closed meanwhile."""
+        """Run a job such as a truncation in a worker thread, and wait for it.
+
+        The job gets a duplicate of ``fd``, so the original may be closed meanwhile.
+        """
         copy = None
         if self._thread is not None:
             with suppress(OSError):  # Without a free descriptor the job runs in the request loop.
@@ -69,12 +75,12 @@ class Freeing:
             os.close(copy)
 
     async def finished(self) -> None:
-        """Wait until all that was handed over so far is free."""
+        """Wait until the thread has finished all jobs queued so far."""
         if self._last and not self._last[-1].done():
             await trio.to_thread.run_sync(self._last[-1].result, abandon_on_cancel=True)
 
     def with_room(self, job: Callable[_P, _T], *arguments: _P.args, **options: _P.kwargs) -> _T:
-        """Run a job that needs room.  If it finds none, block until the thread has finished, and run it once more."""
+        """Run a job that needs disk space.  If the disk is full, block until the queued jobs finish and retry once."""
         try:
             return job(*arguments, **options)
         except OSError as error:

@@ -1,13 +1,13 @@
-"""``FOLDER/journal``: the updates that a mount has acknowledged and the replicas may not have yet.
+"""The write-back journal, ``FOLDER/journal``: updates that a mount has acknowledged but may not have sent yet.
 
 ::
 
-    qunfs mount journal 3 BOOT      a line: the format, and the machine's boot id or the word "sealed"
+    qunfs mount journal 3 BOOT      header line: the format, then the machine's boot id or the word "sealed"
     length, CRC-32, record ...      see qunfs/delegation/backlog.py
 
-A running mount never syncs it.  After a power cut it could hold updates that were done long ago, and sending them again
-would undo later ones.  So it counts only until the machine restarts or the disk is mounted anew, unless an ending mount
-has synced and sealed it.
+A running mount never syncs the journal. After a power cut it could therefore hold updates that were applied long ago,
+and replaying them would undo later ones.  So a journal is valid only until the machine restarts or the disk is
+remounted, unless the mount synced and sealed it at shutdown.
 """
 
 import contextlib
@@ -33,16 +33,16 @@ NAME: Final = "journal"
 _KIND: Final = b"qunfs mount journal "
 FORMAT: Final = _KIND + b"3 "
 _EARLIER: Final = re.compile(_KIND + b"[12] ")
-"""Earlier formats have fewer kinds of records, and fewer fields."""
+"""Header of the earlier formats, which only have fewer record types and fewer fields."""
 _SEALED: Final = b"sealed"
 _UNSYNCED: Final = re.compile(FORMAT + rb"[0-9a-f-]{36}|\0\0.*|")
-"""After a restart the first line matches this: a power cut may also leave zeros, or nothing."""
+"""Pattern for the header of an unsynced journal after a restart.  A power cut may also leave zeros, or nothing."""
 _HEAD: Final = struct.Struct(">II")
 _NEW: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW
 
 
 class JournalFile:
-    """The journal of a contents folder whose lock the caller holds.  There is no file while nothing is queued."""
+    """The journal of a contents folder whose lock the caller holds.  The file exists only while updates are queued."""
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / NAME
@@ -50,7 +50,7 @@ class JournalFile:
         self._is_sealed = False
 
     def backlog(self) -> Backlog:
-        """Return the queue that an earlier mount has left.  Raises LocalError."""
+        """Load the queue of updates that an earlier mount left.  Raises LocalError."""
         try:
             line, _, data = self._path.read_bytes().partition(b"\n")
         except FileNotFoundError:
@@ -79,13 +79,13 @@ class JournalFile:
         return LocalError(f"{self._path} is damaged: remove it to do without the last changes of its mount")
 
     def _records(self, data: bytes) -> list[bytes]:
-        """Return all records but a last one that was cut short, which nobody has relied on."""
+        """Parse and verify the records.  Drop an incomplete last record, which was never acknowledged."""
         records, at = [], 0
         while at + _HEAD.size <= len(data):
             length, checksum = _HEAD.unpack_from(data, at)
             at += _HEAD.size + length
             if at > len(data):
-                if _begins_with_record(data[at - length :]):  # so it is the length that is wrong
+                if _begins_with_record(data[at - length :]):  # The record is complete, so its length field is corrupt.
                     raise self._damaged()
                 break
             records.append(data[at - length : at])
@@ -96,7 +96,7 @@ class JournalFile:
         return records
 
     def append(self, record: bytes) -> bool:
-        """Add a record; after a failure the journal must be rewritten."""
+        """Append a record and return whether that succeeded.  After a failure, call :meth:`rewrite`."""
         data = _framed(record)
         try:
             return self._fd is not None and os.write(self._fd, data) == len(data)
@@ -104,7 +104,7 @@ class JournalFile:
             return False
 
     def rewrite(self, records: Sequence[bytes], seal: bool = False) -> bool:
-        """Replace all records in one step."""
+        """Atomically replace all records, and return whether that succeeded.  With ``seal``, also sync the file."""
         try:
             fd = None
             if records:
@@ -114,7 +114,7 @@ class JournalFile:
             if self._fd is not None:
                 os.close(self._fd)
             self._fd = fd
-            if seal or self._is_sealed:  # a sealed journal must not come back after a power cut
+            if seal or self._is_sealed:  # A replaced sealed journal must not reappear after a power cut.
                 sync_directory(self._path.parent)
             self._is_sealed = seal
         except OSError as error:
@@ -140,7 +140,7 @@ class JournalFile:
         return fd
 
     def close(self, records: Sequence[bytes]) -> bool:
-        """Leave these records for the next mount, durably.  Return whether the disk took them."""
+        """Save the records durably for the next mount and close the file.  Return whether they were written."""
         is_written = self.rewrite(records, seal=bool(records))
         if self._fd is not None:
             os.close(self._fd)
@@ -149,7 +149,7 @@ class JournalFile:
 
 
 def _begins_with_record(data: bytes) -> bool:
-    """Records are msgpack, which shows by itself where it ends."""
+    """Return whether ``data`` starts with a complete record.  Records are msgpack, which is self-delimiting."""
     try:
         msgpack.unpackb(data)
     except ValueError as error:

@@ -1,7 +1,7 @@
-"""Contents in the folder of one mount or NFS server.
+"""Local contents: file data that is stored in the contents folder of one mount or NFS server.
 
-The store that wrote first owns the contents.  Elsewhere the file can be looked at but not read or written (EREMOTE),
-until somebody truncates it to zero and so takes it over.
+The store that writes a file first owns its contents.  Other clients can see the file's attributes, but their reads and
+writes fail with EREMOTE until one of them takes the file over by truncating it to zero.
 """
 
 import ctypes
@@ -48,7 +48,7 @@ _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
 class LocalContents(Contents):
-    """The writes of these contents go to a file on this machine at once."""
+    """The storage backend that writes file data straight to the contents folder on this machine."""
 
     def __init__(
         self,
@@ -69,7 +69,7 @@ class LocalContents(Contents):
             return
         asked = self._files.inodes.now()
         result = await self._service.getattr(who, file.object)
-        if not file.removed:  # by this mount, meanwhile
+        if not file.removed:  # This mount may have removed the file during the GETATTR.
             self._files.check_itself(result.status, file.object)
             cached = self._files.inodes.fresh(file.object)
             self._files.learn(result.obj_attributes, asked)
@@ -77,9 +77,9 @@ class LocalContents(Contents):
                 self._kernel.invalidate(file.object)
 
     async def load(self, file: OpenFile, kept: int | None = None) -> None:
-        """Look for the contents; if a crash left them different from the attribute object, have the two agree.
+        """Open the content file, and reconcile it with the replicas' attributes if a crash left the two different.
 
-        ``kept`` is how much of them is wanted, if somebody is about to cut off the rest.
+        If the caller is about to truncate the file, ``kept`` is the new size.  Damage beyond that size is ignored.
         """
         if file.local.loaded and not file.local.mending:
             return
@@ -99,7 +99,10 @@ class LocalContents(Contents):
                 await self._mend(file, os.fstat(fd))
 
     def _open_contents(self, file: OpenFile) -> tuple[int | None, Found]:
-        """Open the contents and compare them with the attribute object.  Only a read-only disk leaves them behind."""
+        """Open the content file and compare it with the replicas' attributes.
+
+        An interrupted truncation is finished here, so the result is BEHIND only on a read-only disk.
+        """
         fd, known = self._store.open(file.object), file.known
         try:
             found, size = compare(self._store, known, fd)
@@ -107,7 +110,8 @@ class LocalContents(Contents):
                 return fd, found
             status = os.fstat(fd)
             if found is not Found.BEHIND:
-                if size < status.st_size or is_cut(status):  # zeros in the place of an append, or a void note
+                # Drop the zeros of a lost append, or a stale truncation mark.
+                if size < status.st_size or is_cut(status):
                     self._syncing.changed(file.object)
                     mark(fd)
                     os.ftruncate(fd, size)
@@ -125,7 +129,7 @@ class LocalContents(Contents):
         return fd, found
 
     async def _accept_loss(self, file: OpenFile) -> None:
-        """Tell the attribute object the size that a power cut has left, and change nothing else."""
+        """Commit the smaller size that a power cut has left, keeping the file's mode and mtime."""
         known, size = file.known, size_of(file.local.fd)
         log.warning(
             "object %x: a power cut has cost its last %d bytes, which were not synced; it has %d now",
@@ -139,6 +143,7 @@ class LocalContents(Contents):
             file.settle(file.changes)
 
     async def _mend(self, file: OpenFile, status: os.stat_result) -> None:
+        """Commit the writes that an earlier mount left uncommitted in the content file."""
         log.warning("object %x: a mount ended before it had recorded its last write; recording it", file.object)
         file.note_change(file.owner, max(status.st_mtime_ns, file.known.mtime))
         file.local.mended_from = file.known.size
@@ -149,10 +154,11 @@ class LocalContents(Contents):
 
     @contextmanager
     def _mending(self, file: OpenFile, what: str) -> Iterator[None]:
+        """Wrap a crash-recovery commit.  Log a refusal instead of raising it."""
         file.local.mending = True
         try:
             yield
-        except (StatusError, OperationRefused) as error:  # This mount shows what it has, and tries again later.
+        except (StatusError, OperationRefused) as error:  # This mount serves its local data, and retries later.
             log.warning("object %x: recording its %s failed with %s", file.object, what, error)
         finally:
             file.local.mending = False
@@ -170,7 +176,7 @@ class LocalContents(Contents):
         self._files.require_here(file)
         if file.local.fd is None or not self._files.is_here(file.known):
             return b""
-        if file.local.cutting:  # The new size may show before the thread has cut the rest off.
+        if file.local.cutting:  # The new size may be visible before the thread has truncated the file.
             size = min(size, max(0, file.size - offset))
         try:
             data = read_all(file.local.fd, size, offset, None if file.dirty or file.removed else file.known.size)
@@ -232,7 +238,7 @@ class LocalContents(Contents):
         return size
 
     def _descriptor(self, file: OpenFile, kept: int | None = None) -> int:
-        """Return a descriptor for writing, and make the contents if there are none.  :meth:`load` explains ``kept``."""
+        """Return a writable descriptor, creating the content file if necessary.  See :meth:`load` for ``kept``."""
         if file.local.reads_only or (file.local.fd is None and not file.local.loaded):
             self._open_to_change(file, kept)
         if file.local.fd is None:
@@ -246,7 +252,7 @@ class LocalContents(Contents):
         return file.local.fd
 
     def _open_to_change(self, file: OpenFile, kept: int | None) -> None:
-        """Open the contents, if there are any.  Raise EROFS if they still can only be read."""
+        """Open the content file for writing, if it exists.  Raise EROFS if the disk is still read-only."""
         fd, found = self._open_contents(file)
         if (fd is None and file.local.reads_only) or (fd is not None and self._store.reads_only(fd)):
             if fd is not None:
@@ -258,16 +264,18 @@ class LocalContents(Contents):
         file.local.fd, file.local.reads_only, file.local.cut = fd, False, False
         file.local.marked = fd is not None and found is not Found.AS_TOLD and is_marked(os.fstat(fd))
 
-    # --- telling the attribute object ---------------------------------------------------------------------------------
+    # --- committing and truncating ------------------------------------------------------------------------------------
 
     async def send(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None = None) -> None:
         asked = self._files.inodes.now()
         file.local.telling = True
-        if new.wrote and file.local.rewritten:  # as ext4 does: the old bytes are gone, so the new ones must not linger
+        # Like ext4, sync early after a truncate-and-rewrite, because the old data is already gone.
+        if new.wrote and file.local.rewritten:
             file.local.rewritten = False
             self._syncing.soon(file.object)
         setattr_ = partial(self._service.setattr, who, file.object, new, guard)
-        shrinks = new.size is not None and new.size < file.known.size  # contents are cut next, which cannot be undone
+        # Truncating the content file afterwards cannot be undone, so a shrinking SETATTR must not stay queued.
+        shrinks = new.size is not None and new.size < file.known.size
         result = await (self._files.write_back.for_good(file.object, setattr_) if shrinks else setattr_())
         if self._files.outlives(file, result.status):
             return
@@ -287,22 +295,22 @@ class LocalContents(Contents):
             self._errors.require_saved(file.object)
         except OSError as error:
             name_contents(error, file)
-            if self.on_lost_writes is not None:  # The writers send them again.
+            if self.on_lost_writes is not None:  # NFS clients then resend their writes.
                 self.on_lost_writes()
                 self._errors.make_up(file.object, Gap.ON_DISK)
             raise
-        if (file.local.fd, file.known.ctime) == (fd, ctime):  # No other client has truncated it meanwhile.
+        if (file.local.fd, file.known.ctime) == (fd, ctime):  # Skip the stamp if the file has changed during the sync.
             stamp(fd, file.object, Stamp(min(size, size_of(fd)), ctime))
 
     async def sync_before_growing(self, file: OpenFile) -> None:
-        """An NFS server syncs before it sends a size that a truncation has raised, or a killed process has left."""
+        """On an NFS server, sync before committing a size that was raised by a truncation or left by a crash."""
         if self.on_lost_writes is not None:
             await self.sync(file)
 
     async def resize(self, file: OpenFile, new: sattr3, who: Credentials, granted: bool, guard: int | None) -> None:
-        """Contents grow before the attribute object knows and shrink after: a refusal must lose nothing.
+        """Resize the file.  Grow the content file before the SETATTR and shrink it after, so a refusal loses no data.
 
-        If the mount is killed in between, the note of the cut has the next open cut them.
+        If the mount is killed in between, the truncation mark makes the next open finish the truncation.
         """
         size = new.size or 0
         if size > 0:
@@ -311,7 +319,7 @@ class LocalContents(Contents):
         async with file.lock:
             if not self._files.is_here(file.known):
                 file.lose_contents()
-                self._store.discard(file.object)  # of an older generation
+                self._store.discard(file.object)  # Any content file here is from an older generation of the file.
             if size == 0 and file.local.loaded and file.local.fd is None:
                 fd, before = None, 0
             else:
@@ -332,32 +340,34 @@ class LocalContents(Contents):
                     mark_cut(fd)
                     file.local.cut = True
                 if file.removed:
-                    if fd is not None and size < before:  # a queued removal may yet be lost
+                    # Mark the file dirty, because a queued removal may still be lost.
+                    if fd is not None and size < before:
                         mark(fd)
                         file.local.marked, file.local.cut = True, False
                     file.note_change(who, self._files.now_ns())
                 else:
                     await self._send_size(file, new, who, before, granted, guard)
-                if file.local.fd is not None and size < before:  # It is closed if the removed file is another store's.
+                # There is no descriptor if another store owns the file.
+                if file.local.fd is not None and size < before:
                     await self._cut(file, file.local.fd, size, who)
             file.settle(changes)
-            if 0 < size < before:  # after a power cut, a lost truncation would look like a lost rewrite
-                with suppress(OSError):  # it is done, and the next fsync tells
+            if 0 < size < before:  # Sync, because after a power cut a lost truncation would look like a lost rewrite.
+                with suppress(OSError):  # The truncation has succeeded, and the next fsync reports the error.
                     await self.sync(file)
 
     async def _commit_before_cut(self, file: OpenFile, size: int) -> None:
-        """The note of a cut cannot tell an end that is to go from uncommitted writes, so there must be none."""
+        """Commit pending writes before shrinking, since recovery could not tell them from the truncated tail."""
         if not (file.dirty or file.removed or file.local.cut) and (file.local.marked or size > file.known.size):
             file.note_change(file.owner, self._files.now_ns())
         if file.dirty:
             await self.sync_before_growing(file)
-        with suppress(StatusError):  # the truncation may succeed all the same, and supersedes them
+        with suppress(StatusError):  # The truncation may still succeed, and it supersedes those writes.
             await self._send_changes(file)
 
     async def _cut(self, file: OpenFile, fd: int, size: int, who: Credentials) -> None:
-        """Have contents as long as the attribute object says by now.  If that fails, the file is dirty."""
+        """Truncate the content file to the size just committed.  If that fails, mark the file dirty and raise."""
         try:
-            if size_of(fd) > size:  # learning the new size may have cut them
+            if size_of(fd) > size:  # Processing the SETATTR reply may already have truncated it.
                 await self._store.freeing.now(shorten, fd, file.object, size, file.known.ctime)
         except OSError:
             file.note_change(who, self._files.now_ns())
@@ -372,6 +382,7 @@ class LocalContents(Contents):
     async def _send_size(
         self, file: OpenFile, new: sattr3, who: Credentials, before: int, granted: bool, guard: int | None
     ) -> None:
+        """Send the SETATTR for a resize.  If it is refused, restore the content file to its size ``before``."""
         if (new.size or 0) > file.known.size:
             await self.sync_before_growing(file)
         generation = file.known.generation if new.size else None
@@ -392,13 +403,16 @@ class LocalContents(Contents):
 
 @contextmanager
 def _cutting(file: OpenFile) -> Iterator[None]:
-    """Keep the replicas' answer from cutting the contents in the request loop, unless an earlier cut is in doubt."""
+    """Keep the SETATTR reply from truncating the content file in the request loop; the caller does it in a thread.
+
+    This has no effect while the outcome of an earlier truncation is unknown.
+    """
     file.local.cutting, file.local.is_cut_due = not file.local.cut, False
     try:
         yield
     finally:
         file.local.cutting = False
-        if file.local.is_cut_due:  # The request may have been given up before it has cut them.
+        if file.local.is_cut_due:  # The request may have been aborted before it truncated the content file.
             file.catch_up()
 
 
@@ -410,7 +424,7 @@ def _allocate(fd: int, mode: int, offset: int, length: int) -> None:
 
 
 def _require_whole(file: OpenFile, fd: int | None, found: Found, kept: int | None) -> None:
-    """Refuse damaged contents with EIO, and close them.  :meth:`LocalContents.load` explains ``kept``."""
+    """Close a damaged content file and raise NFS3ERR_IO.  See :meth:`LocalContents.load` for ``kept``."""
     if found is not Found.DAMAGED or (kept is not None and kept <= size_of(fd)):
         return
     if fd is None:
@@ -438,13 +452,14 @@ def _elsewhere(file: OpenFile) -> tuple[None, Found]:
 
 
 def _shows_in_size(file: OpenFile, offset: int) -> bool:
-    """Return whether a write there that changes anything makes the size differ from the attribute object's.
+    """Return whether a write at ``offset`` would be detectable after a crash from the file's size alone.
 
-    It does if nothing below that size is touched, no other size is on its way, and none has left an end that is to go.
+    It would if it starts at or beyond the committed size, no SETATTR with a size is in doubt, and no truncation is
+    pending.
     """
     return not file.local.telling and not file.local.cut and offset >= file.known.size
 
 
 def name_contents(error: OSError, file: OpenFile) -> None:
-    """Have an error, the disk's most likely, say in the log whose contents these are."""
+    """Set the error's filename to identify the object, so that the log shows which file was affected."""
     error.filename = f"contents of object {file.object:x}"

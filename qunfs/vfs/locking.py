@@ -1,4 +1,8 @@
-"""This module refreshes, commits and discards a mount's files when its claims change (docs/internals/locks.md)."""
+"""Keep a mount's files consistent with its file locks (docs/internals/locks.md).
+
+A *claim* is the set of ranges of a file that this mount may lock.  Caches are refreshed when a claim grows.
+Writes are committed before it is returned, and discarded if it is lost.
+"""
 
 import contextlib
 import logging
@@ -30,7 +34,7 @@ from qunfs.vfs.open_file import OpenFile
 log = logging.getLogger(__name__)
 
 RETURN_S: Final = 2.0
-"""A front end that ends tries for so long to give its claims back.  Others can revoke what is left."""
+"""Seconds that a front end spends returning its lock claims at shutdown.  Other clients can revoke the rest."""
 
 
 class _HasLocker(Protocol):
@@ -42,7 +46,7 @@ T = TypeVar("T", bound=_HasLocker)
 
 
 class Seat(NamedTuple):
-    """What a locker is known by, and the nursery for its tasks."""
+    """The identity of a locker (client index, location hash and readable label), and the nursery for its tasks."""
 
     client: int
     place: bytes
@@ -51,19 +55,22 @@ class Seat(NamedTuple):
 
 
 class Pages(Protocol):
-    """A mount implements this for the kernel's pages of replicated files."""
+    """Interface to the kernel's page cache for replicated files, implemented by the mount."""
 
     layer: FileLayer
 
     async def refresh(self, file: OpenFile) -> None:
-        """Have the kernel forget all that it has of a file."""
+        """Invalidate the kernel's cached pages and attributes of a file."""
 
     async def send_mapped(self, file: OpenFile) -> None:
-        """Have the kernel send what programs have written to mappings."""
+        """Make the kernel write back the dirty pages of the file's memory mappings."""
 
 
 class FileLocks:
-    """This connects one mount's locker to its files.  The mount uses :attr:`service` for everything."""
+    """The glue between a mount's locker and its open files.
+
+    The mount must send all requests through :attr:`service`, which fences them when a lock is lost.
+    """
 
     def __init__(
         self,
@@ -73,7 +80,11 @@ class FileLocks:
         make_pages: Callable[[MetadataService, Locker], Pages],
         expire_names: Callable[[bytes], Awaitable[None]] | None = None,
     ) -> None:
-        """``make_pages`` builds the file layer on the locker.  ``expire_names`` ends names that are under no lease."""
+        """Create the locker and the fenced service.
+
+        ``make_pages`` builds the file layer on top of them.  ``expire_names`` expires the kernel's cached names that
+        the given lease does not cover.
+        """
         self._files, self._expire_names = files, expire_names
         self._check = ChangeCheck(service)
         run, runtime = os.urandom(RUN_BYTES), TrioRuntime(seat.nursery)
@@ -85,13 +96,14 @@ class FileLocks:
         self._layer = self.pages.layer
 
     async def unlock(self, gap: Lock) -> None:
-        """Commit the file, and unlock a range whatever comes of that.  Raises LockLost if it had been lost."""
+        """Commit the file, then unlock the range even if the commit fails.  Raises LockLost if the lock was lost."""
         file = self._files.find(gap.obj)
         try:
             if file is not None and self._ends_writing(gap):
                 if file.dirty:
                     await self._layer.commit(file)
-                if status := self._files.errors.error_since(gap.obj):  # Programs often ignore what close(2) says.
+                # Report losses here too, since programs often ignore close(2).
+                if status := self._files.errors.error_since(gap.obj):
                     raise StatusError(status)
         finally:
             if self.locker.unlock(gap):
@@ -103,20 +115,20 @@ class FileLocks:
         return not file.dirty and self._files.errors.error_since(file.object) is None
 
     def _ends_writing(self, gap: Lock) -> bool:
-        """Return whether the owner has a write lock.
+        """Return whether the owner of ``gap`` holds a write lock on the file.
 
-        A reader neither waits for the commit of another's writes nor gets its error.
+        Releasing a read lock neither waits for other owners' writes nor gets their errors.
         """
         return any(lock.owner == gap.owner and lock.exclusive for lock in self.locker.held(gap.obj))
 
-    # --- for the locker -----------------------------------------------------------------------------------------------
+    # --- callbacks of the locker --------------------------------------------------------------------------------------
 
     def _has_removed(self, obj: int) -> bool:
         file = self._files.find(obj)
         return file is not None and file.is_removed_here
 
     async def refresh(self, obj: int) -> None:
-        """Drop all cached names and attributes, and all outdated pages, since a lock may guard other files too."""
+        """Invalidate all cached names and attributes, and all stale pages, since a lock may guard other files too."""
         if self._expire_names is not None:
             await self._expire_names(self._files.write_back.lease())
         for known in {obj, *self._files.inodes.forget_fresh()}:
@@ -132,7 +144,7 @@ class FileLocks:
                     if file.object not in others and file.may_have_old_pages:
                         nursery.start_soon(self._refresh_other, file, False)
                 await self._refresh_locked(obj)
-        except ExceptionGroup as errors:  # The log is to show the cause, and not the group.
+        except ExceptionGroup as errors:  # Log the underlying error instead of the group.
             raise main_error(errors) from None
 
     async def _refresh_locked(self, obj: int) -> None:
@@ -145,18 +157,19 @@ class FileLocks:
                 await self.pages.refresh(file)
 
     def _may_be_outdated(self, file: OpenFile) -> bool:
-        """Return whether a program has a file open whose contents another mount can change."""
+        """Return whether the file is open and cached here, and another mount could change its contents."""
         is_open = file.handles > 0 and not file.removed
         is_cached = file.replicated is not None or self._files.kernel.may_serve_reads(file)
         return is_open and is_cached and not self._files.write_back.lease_on(file.object)
 
     async def _refresh_changed(self, files: list[OpenFile]) -> None:
-        """Ask in one batch which files have changed, and read only those anew.
+        """Query in one batch which files have changed, and refresh only those.
 
-        This cannot wait until a file is used: a mapping goes by the kernel's pages and size, and asks for nothing.
+        This cannot be deferred until a file is used, because a memory mapping uses the kernel's cached pages and size
+        without sending a request.
         """
         present = await self._check.attributes(files)
-        with contextlib.suppress(QunfsError):  # Then the rest count as changed.
+        with contextlib.suppress(QunfsError):  # On failure, the remaining files are treated as changed.
             present |= await self.service.attributes_of(files[0].opener, {f.object for f in files} - present.keys())
         async with trio.open_nursery() as nursery:
             for file in files:
@@ -166,10 +179,10 @@ class FileLocks:
                     nursery.start_soon(self._refresh_other, file, has_changed)
 
     async def _refresh_other(self, file: OpenFile, has_changed: bool) -> None:
-        """Follow the root of a file that ``has_changed``, and drop its pages unless the contents are the same."""
+        """Fetch the root hash of a file that ``has_changed``, and invalidate its pages unless they are still valid."""
         if not file.handles:
             return
-        with self._files.using(file.object), contextlib.suppress(*FAILURES):  # A reader is going to hear why.
+        with self._files.using(file.object), contextlib.suppress(*FAILURES):  # The next read will report the error.
             if has_changed:
                 with contextlib.suppress(*FAILURES):
                     await self._know(file)
@@ -187,33 +200,36 @@ class FileLocks:
                 raise
 
     async def settle(self, obj: int, users: Collection[int]) -> None:
+        """Commit the writes that a claim guards and flush the write-back queue, before the claim shrinks."""
         for file in self._guarded(obj, users):
             try:
                 if file.users:
                     with self._files.using(file.object):
                         await self._commit(file)
             except FAILURES as error:
-                if file.object == obj or isinstance(error, OperationGivenUp):  # Other writers hear by themselves.
+                # Errors in other files are reported to their own writers.
+                if file.object == obj or isinstance(error, OperationGivenUp):
                     raise
-        with contextlib.suppress(QunfsError):  # The release waits for the queue anyway, but answers nobody meanwhile.
+        # Flush now.  Releasing the claim would wait for the queue anyway, and would serve no requests meanwhile.
+        with contextlib.suppress(QunfsError):
             await self._files.write_back.flush()
 
     async def _commit(self, file: OpenFile) -> None:
         if file.replicated is not None:
             await self.pages.send_mapped(file)
-        async with file.lock:  # a commit under way may name the claim
+        async with file.lock:  # Wait for any commit in progress, because it may refer to the claim.
             pass
         await self._layer.commit(file)
 
     async def discard(self, obj: int, users: Collection[int]) -> None:
-        """Drop the uncommitted writes under a lost claim.
+        """Discard the uncommitted writes that were made under a lost claim.
 
-        Local contents stay, because no other holder writes to that folder.
+        Local contents are kept, because no other lock holder can write to this contents folder.
         """
         for file in self._files.all():
             if file.users and file.replicated is not None:
                 with self._files.using(file.object), contextlib.suppress(*FAILURES):
-                    await self.pages.send_mapped(file)  # The fence refuses the pages of those who used the claim.
+                    await self.pages.send_mapped(file)  # The fence rejects the pages of the lost claim's users.
         for file in self._guarded(obj, users):
             if file.users and file.replicated is not None:
                 with self._files.using(file.object), contextlib.suppress(*FAILURES):
@@ -224,7 +240,7 @@ class FileLocks:
                     await self.pages.refresh(file)
 
     def _guarded(self, obj: int, users: Collection[int]) -> list[OpenFile]:
-        """Return the files that the users have written or may have mapped, and then the locked file."""
+        """Return the open files that ``users`` have written or may have mapped, followed by the locked file."""
         files = [file for file in self._files.all() if file.attributes is not None and not file.removed]
         written = [file for file in files if file.object != obj and _may_have_written(file, users)]
         return written + [file for file in files if file.object == obj]
@@ -236,7 +252,11 @@ def _may_have_written(file: OpenFile, users: Collection[int]) -> bool:
 
 
 def seat_of_mount(client: int, store: ContentStore, label: str, nursery: trio.Nursery) -> Seat:
-    """Return a seat whose place all runs of a mount have in common.  A copy of the folder elsewhere gets another."""
+    """Return a mount's locker identity.
+
+    Its ``place`` is the same across restarts of the mount, but differs for a copy of the contents folder at another
+    path or on another host.
+    """
     host = socket.gethostname()
     place = blake2b(store.identity + os.fsencode(f"{host} {store.folder.absolute()}"), digest_size=PLACE_BYTES)
     return Seat(client, place.digest(), f"{host}:{os.getpid()} {label}", nursery)
@@ -244,7 +264,7 @@ def seat_of_mount(client: int, store: ContentStore, label: str, nursery: trio.Nu
 
 @contextlib.asynccontextmanager
 async def running_locker(make: Callable[[trio.Nursery], T], *, keep: bool = False) -> AsyncIterator[T]:
-    """Run the locker that ``make`` builds on a nursery for its tasks.  At the end it is closed with ``keep``."""
+    """Run the locker of the object that ``make`` builds from a nursery.  On exit, call its ``close(keep=keep)``."""
     async with background() as nursery:
         tasks = await nursery.start(_shielded_nursery)
         locker = None
@@ -260,7 +280,7 @@ async def running_locker(make: Callable[[trio.Nursery], T], *, keep: bool = Fals
 
 
 async def _shielded_nursery(task_status: trio.TaskStatus[trio.Nursery]) -> None:
-    """Provide a nursery whose tasks outlast the front end's cancellation, so that they can give claims back."""
+    """Provide a nursery that is shielded from the front end's cancellation, so its tasks can still return claims."""
     async with trio.open_nursery() as nursery:
         nursery.cancel_scope.shield = True
         task_status.started(nursery)
@@ -268,7 +288,7 @@ async def _shielded_nursery(task_status: trio.TaskStatus[trio.Nursery]) -> None:
 
 
 class _Signal:
-    """A signal is an event that can be awaited for a limited time."""
+    """An event whose wait has a timeout."""
 
     def __init__(self) -> None:
         self._event = trio.Event()
@@ -283,7 +303,7 @@ class _Signal:
 
 
 class TrioRuntime:
-    """This gives a locker trio's clock and tasks."""
+    """The trio implementation of the clock, events, tasks and logging that a locker needs."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery

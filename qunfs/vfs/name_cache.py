@@ -1,19 +1,21 @@
-"""What names are bound to, as far as a mount can tell without asking.
+"""A cache of directory entries, which lets a mount answer lookups without querying the replicas.
 
-Every binding that was ever seen is a *hint*, which updates take along and the service checks.  Some are *knowledge*, as
-good as a lookup for as long as the kernel itself would believe one:
+A *binding* maps a name to an object, or to ABSENT.  Every cached binding is at least a *hint*, which updates pass along
+and the replicas verify.  Some bindings are *confirmed*, and can replace a lookup for as long as the kernel would cache
+one:
 
-* The ctime of a directory grows with every change of it.  A binding that was seen when the directory had a certain
-  ctime holds for as long as the directory shows that ctime.  Whatever answer shows it confirms all that is known of
-  the directory, as of when that answer was asked for; after the entry time-out without an answer nothing is known.
-* An update by this mount that found the directory with that ctime was the only change since: what is known moves on
-  to the ctime that it left.  Any other ctime is somebody else's doing, and everything known before becomes a hint: the
-  directory gets a new *epoch*, and a binding counts only in the epoch in which it was seen.
-* A directory is known *whole* when this mount made it or has listed all of it within one epoch; then names that were
-  never seen are known to be bound to nothing.
+* Every change of a directory increases its ctime, so a binding stays valid while the directory has the ctime at which
+  the binding was seen.  Any reply that shows this ctime reconfirms all bindings of the directory, as of the time of its
+  request.  Without such a reply they expire after the entry timeout.
+* If an update by this mount found the directory at the cached ctime, it was the only change, and the bindings carry
+  over to the new ctime.  Any other ctime means a change by another client.  The directory then starts a new *epoch*,
+  and bindings from earlier epochs are only hints.
+* A directory is cached *whole* if this mount created it or has listed all of it within one epoch.  Names that were
+  never seen are then known not to exist.
 
-While updates of this mount are under way, a newer ctime is most likely theirs: it neither confirms nor ends anything.
-Answers of such updates that overtake each other wait, and nothing is told of the directory, until the gap is filled.
+While updates by this mount are in flight, a newer ctime is most likely theirs, so it neither confirms nor invalidates
+anything.  Replies to such updates that arrive out of order are held back, and the cache answers no lookups in the
+directory until the missing reply arrives.
 """
 
 import math
@@ -28,49 +30,49 @@ from qunfs.base.recent import remember
 from qunfs.nfs.types import fattr3, wcc_data
 
 NAMES_MAX: Final = 65_536
-"""So many names are remembered, in about 20 MiB.  The attribute cache is as large, since the kernel wants both."""
+"""Maximum number of cached names (about 20 MiB).  The attribute cache is as large, since the kernel needs both."""
 
 REMOVED_MAX: Final = 1024
-"""So many of them may be removed names.  A lock file's is soon asked for again, but most never are."""
+"""Maximum number of cached names of removed files.  A lock file's name is soon looked up again, but most never are."""
 
 DIRECTORIES_MAX: Final = 4096
-"""So many directories can have known names, in about 2 MiB.  Of the others only hints are kept."""
+"""Maximum number of directories with confirmed names (about 2 MiB).  Other directories have only hints."""
 
 ABSENT: Final = 0
-"""The name was seen to be bound to nothing."""
+"""The object id that marks a name as nonexistent (a negative cache entry)."""
 
 PATIENCE_MIN: Final = 4
-"""So many lookups must find nothing in a directory before it is worth a listing."""
+"""Number of failed lookups in a directory after which the mount first lists the directory."""
 
 PATIENCE_MAX: Final = 256
-"""That number doubles after each listing, up to this.  A useless listing then adds little to the lookups."""
+"""Upper limit for that threshold, which doubles after each listing so that useless listings add little cost."""
 
 EARLY_MAX: Final = 32
-"""So many updates may wait for one that they overtook.  With more, the missing one counts as another client's."""
+"""Maximum number of out-of-order update replies held back.  Beyond it, the gap counts as another client's change."""
 
 _HINT: Final = 0
-"""Bindings of this epoch are only hints."""
+"""The epoch of bindings that are only hints."""
 
 _STICKY: Final = 0o1000
 
 
 Mark: TypeAlias = tuple[int, int]
-"""This is an epoch of a directory, and how many of its bindings had given way to others by then."""
+"""A directory's epoch and its eviction count, used to check that the pages of a listing belong together."""
 
 
 class Binding(NamedTuple):
-    """What a name is known to be bound to."""
+    """A confirmed mapping from a name to an object id, or to ABSENT."""
 
     object: int
     asked: float
-    """This is when the request was sent that confirmed it last."""
+    """Send time of the request that last confirmed the binding."""
     sticky: bool
-    """This says whether the directory lets only owners remove names."""
+    """True if the directory has the sticky bit, so that only owners may remove its entries."""
 
 
 @dataclass(eq=False, slots=True)
 class _Update:
-    """What an update of this mount did to a directory."""
+    """The result of an update by this mount: the directory's new attributes and its changed bindings."""
 
     after: fattr3
     asked: float
@@ -79,7 +81,7 @@ class _Update:
 
 @dataclass(eq=False, slots=True)
 class _Directory:
-    """What is known of a directory."""
+    """The cached state of one directory."""
 
     epoch: int
     ctime: int
@@ -87,25 +89,25 @@ class _Directory:
     sticky: bool
     whole: bool = False
     losses: int = 0
-    """So many bindings of this epoch had to give way to others."""
+    """Number of this epoch's bindings that were evicted from the cache."""
     patience: int = PATIENCE_MIN
-    """So many lookups may still find nothing before the next listing."""
+    """Number of failed lookups that remain until the directory is listed."""
     patience_next: int = PATIENCE_MIN * 2
     early: dict[int, _Update] = field(default_factory=dict)
-    """These updates have overtaken others.  They are kept by the ctime that they found."""
+    """Updates whose replies arrived ahead of an earlier update's, keyed by the directory's ctime before the update."""
 
 
 class NameCache:
-    """The names lately seen, each with an object id or ABSENT, and what is known of their directories."""
+    """An LRU cache that maps (directory, name) to an object id or ABSENT, and tracks each directory's ctime."""
 
     def __init__(
         self, capacity: int = NAMES_MAX, lifetime_s: float = 0.0, now: Callable[[], float] = time.monotonic
     ) -> None:
-        """``lifetime_s`` is the entry time-out.  With 0 all bindings are hints."""
+        """Create an empty cache.  ``lifetime_s`` is the entry timeout; if it is 0, all bindings are only hints."""
         self._capacity = capacity
         self._lifetime_s = lifetime_s
         self.is_believed: Final = lifetime_s > 0
-        """This says whether anything can be knowledge."""
+        """True if the entry timeout is positive, so that cached bindings can replace lookups."""
         self._now = now
         self._outdated = -math.inf
         self._bound: OrderedDict[tuple[int, bytes], tuple[int, int]] = OrderedDict()
@@ -117,29 +119,29 @@ class NameCache:
     # --- hints --------------------------------------------------------------------------------------------------------
 
     def learn(self, directory: int, name: bytes, obj: int) -> None:
-        """Note a binding that was seen in an unknown state of its directory."""
+        """Cache a binding as a hint, unless the name already has one from the directory's current epoch."""
         held, known = self._bound.get((directory, name)), self._directories.get(directory)
         if held is None or known is None or held[1] != known.epoch:
             self._bind(directory, name, obj, _HINT)
 
     def forget(self, directory: int, name: bytes) -> None:
-        """Forget a name, and make the other names of its directory mere hints."""
+        """Drop a name from the cache, and demote the other names in its directory to hints."""
         self.drop(directory)
         self._bound.pop((directory, name), None)
 
     def hint(self, directory: int, name: bytes) -> int | None:
-        """Return the object that a name is believed to be bound to, ABSENT for none, or None if nothing is known."""
+        """Return the unverified cached object id for a name, ABSENT if it did not exist, or None if not cached."""
         held = self._bound.get((directory, name))
         return None if held is None else held[0]
 
     def object_at(self, directory: int, name: bytes) -> int | None:
-        """Return the object that a name is believed to be bound to, or None if it is unknown or there is none."""
+        """Return the unverified cached object id for a name, or None if it is not cached or did not exist."""
         return self.hint(directory, name) or None
 
-    # --- knowledge ----------------------------------------------------------------------------------------------------
+    # --- confirmed bindings -------------------------------------------------------------------------------------------
 
     def known(self, directory: int, name: bytes) -> Binding | None:
-        """Return what a name is bound to, if that was so at a time less than the entry time-out ago."""
+        """Return the name's binding if it was confirmed within the entry timeout, or else None."""
         known = self._directories.get(directory)
         if known is None or known.early or known.asked + self._lifetime_s <= self._now():
             return None
@@ -158,15 +160,15 @@ class NameCache:
         return Binding(obj, known.asked, known.sticky)
 
     def saw(self, attributes: fattr3, asked: float) -> None:
-        """Note a directory's attributes, which confirm its names or make them hints."""
+        """Record a directory's attributes: the same ctime confirms its names, and a newer one makes them hints."""
         known = self._directories.get(attributes.fileid)
         if known is not None:
             self._confirm(known, attributes, asked)
 
     def found(self, attributes: fattr3, bindings: Iterable[tuple[bytes, int]], asked: float) -> Mark | None:
-        """Names were seen to be bound to objects, or ABSENT, in the state of a directory that has these attributes.
+        """Cache bindings from a lookup or listing that returned these directory attributes.
 
-        The answer is a mark for :meth:`listed` when that is knowledge now, and None when they are only hints.
+        Return a mark for :meth:`listed` if the bindings are now confirmed, or None if they are only hints.
         """
         directory = attributes.fileid
         known = self._directories.get(directory)
@@ -182,27 +184,27 @@ class NameCache:
         return mark
 
     def made(self, attributes: fattr3, asked: float) -> None:
-        """This mount made a directory, which had these attributes when it was empty."""
+        """Record that this mount has created a directory, which is therefore known to be empty."""
         if self.is_believed and attributes.fileid not in self._directories:
             self._begin(attributes, asked).whole = True
 
     def updating(self, directory: int) -> None:
-        """An update of a directory by this mount is about to be sent; :meth:`updated` must follow."""
+        """Record that this mount is about to send an update of a directory.  Call :meth:`updated` afterwards."""
         self._updating[directory] = self._updating.get(directory, 0) + 1
 
     def updated(self, directory: int) -> None:
-        """Note that an update has ended, with or without an answer."""
+        """Record that an update of a directory has ended, with or without a reply."""
         left = self._updating[directory] - 1
         if left:
             self._updating[directory] = left
             return
         del self._updating[directory]
         known = self._directories.get(directory)
-        if known is not None and known.early:  # a gap that no answer is going to fill: somebody else's change
+        if known is not None and known.early:  # No reply can fill the gap now, so another client made that change.
             self._give_up(known)
 
     def changed(self, directory: int, wcc: wcc_data, names: Mapping[bytes, int], asked: float) -> None:
-        """An update by this mount changed a directory, and bound these names to objects, or ABSENT."""
+        """Apply the reply to this mount's update of a directory.  ``names`` holds the bindings that it changed."""
         known = self._directories.get(directory)
         if wcc.before is None or wcc.after is None:
             self.drop(directory)
@@ -220,29 +222,29 @@ class NameCache:
         elif known.ctime < wcc.after.ctime:
             self._start_over(known, _Update(wcc.after, asked, names))
             return
-        else:  # a later state was seen before this answer came
+        else:  # A newer state of the directory was seen before this reply arrived.
             self.found(wcc.after, names.items(), asked)
         for name, obj in names.items():
             self.learn(directory, name, obj)
 
     def outdate(self) -> None:
-        """Each directory must be seen again before its names count as known."""
+        """Expire all confirmed names, until each directory's attributes have been fetched again."""
         self._outdated = self._now()
 
     def drop(self, directory: int) -> None:
-        """Make all names of a directory mere hints."""
+        """Demote all cached names of a directory to hints."""
         self._directories.pop(directory, None)
 
     # --- listings -----------------------------------------------------------------------------------------------------
 
     def listed(self, directory: int, mark: Mark) -> None:
-        """All names of a directory were seen, with the same mark each time."""
+        """Record a complete listing whose pages all returned ``mark``, so that uncached names count as absent."""
         known = self._directories.get(directory)
         if known is not None and (known.epoch, known.losses) == mark:
             known.whole = True
 
     def wants_listing(self, directory: int) -> bool:
-        """Count a lookup that has found nothing, and return whether a listing of its directory would pay."""
+        """Count a failed lookup, and return whether it is now worthwhile to list the directory."""
         known = self._directories.get(directory)
         if known is None or known.whole:
             return False
@@ -253,7 +255,7 @@ class NameCache:
         known.patience_next = min(PATIENCE_MAX, known.patience_next * 2)
         return True
 
-    # --- inside -------------------------------------------------------------------------------------------------------
+    # --- internals ----------------------------------------------------------------------------------------------------
 
     def _begin(self, attributes: fattr3, asked: float) -> _Directory:
         directory = attributes.fileid
@@ -262,7 +264,7 @@ class NameCache:
         return known
 
     def _confirm(self, known: _Directory, attributes: fattr3, asked: float) -> bool:
-        """Note that a directory had these attributes, and return whether they are those of the known state."""
+        """Process a directory's attributes, and return whether their ctime then matches the cached state."""
         if attributes.ctime > known.ctime and attributes.fileid not in self._updating:
             self._start_over(known, _Update(attributes, asked, {}))
         if attributes.ctime != known.ctime:
@@ -272,7 +274,7 @@ class NameCache:
         return True
 
     def _give_up(self, known: _Directory) -> None:
-        """Start a new epoch, because the update that others wait for is not this mount's."""
+        """Stop waiting for a missing update, which must be another client's, and start a new epoch."""
         self._start_over(known, max(known.early.values(), key=lambda update: update.after.ctime))
 
     def _start_over(self, known: _Directory, update: _Update) -> None:
@@ -282,7 +284,7 @@ class NameCache:
         self._move(known, update)
 
     def _follow(self, known: _Directory, update: _Update | None) -> None:
-        """Apply an update to what is known, and those that waited for it."""
+        """Apply an update to the cached directory, followed by the out-of-order updates that waited for it."""
         while update is not None:
             self._move(known, update)
             update = known.early.pop(known.ctime, None)

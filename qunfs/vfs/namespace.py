@@ -1,8 +1,8 @@
-"""Creating, linking, removing and renaming, with all that must come before and after, for FUSE and NFS alike.
+"""Create, link, remove and rename, with the commits and cache updates that they need, for FUSE and NFS alike.
 
-Before a file gets a new name, its writes are committed.  After an update, cached names and attributes follow it, and a
-file that has lost its last name loses its contents.  The waits that other mounts rely on are one layer further down, in
-the procedures (``qunfs.nfs.beliefs``), so programs without a file layer have them too.
+Before a file gets a new name, its writes are committed.  After an update, the cached names and attributes are adjusted,
+and a file that has lost its last name has its contents deleted.  The delays that let other mounts' name caches expire
+are one layer down, in ``qunfs.nfs.beliefs``, so they also apply to programs that use no file layer.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
@@ -29,33 +29,40 @@ from qunfs.vfs.files import Files
 from qunfs.vfs.name_cache import ABSENT
 
 Name: TypeAlias = tuple[int, bytes]
-"""This is a directory and a name in it."""
+"""A directory's object id and the name of an entry in it."""
 
 BeforeNaming: TypeAlias = Callable[[Credentials, int, bool], Awaitable[None]]
 
 
 class KernelNames:
-    """What a kernel's cache of names has to hear.  This class stands for none, as at an NFS server."""
+    """Hooks that keep the record of the kernel's cached names up to date.
+
+    This base class does nothing.  The NFS server uses it, and the FUSE mount overrides it.
+    """
 
     def made(self, directory: int, name: bytes, obj: int, asked: float) -> object:
-        """Note that an object has got a name here."""
+        """Record that this mount has created a name for an object."""
 
     def remove(self, directory: int, name: bytes) -> object:
-        """Note that a name was taken away here."""
+        """Record that this mount has removed a name."""
 
     def renamed(self, source: Name, target: Name, obj: int, swapped: int, asked: float) -> None:
-        """Note that an object was renamed here.  In an exchange, ``swapped`` has gone the other way."""
+        """Record that this mount has renamed an object.  In an exchange, ``swapped`` moved the other way."""
 
     def doubt(self, obj: int) -> None:
-        """Note that nobody knows what an update has done to an object."""
+        """Record that an update of an object was aborted, so its outcome is unknown."""
 
     def may_hold(self, _obj: int, /) -> bool:
-        """Return whether the kernel is yet to forget a removed object."""
+        """Return whether the kernel may still hold a reference to a removed object."""
         return False
 
 
 class Namespace:
-    """Each method returns its procedure's result, whatever the status.  Callers pass the service for their call."""
+    """Directory operations that keep the caches up to date.
+
+    Each operation returns the NFS procedure's result, even if its status is an error.  The caller passes in the
+    metadata service to use.
+    """
 
     def __init__(
         self,
@@ -64,12 +71,16 @@ class Namespace:
         kernel: KernelNames | None = None,
         on_change: Callable[[int], object] = lambda _: None,
     ) -> None:
-        """``before_naming`` is that of the file layer.  ``on_change`` gets each directory whose listing is void."""
+        """Set up the operations on top of a table of open files.
+
+        ``before_naming`` is ``FileLayer.before_naming``.  ``on_change`` is called with each directory whose cached
+        listing has become stale.
+        """
         self._files, self._inodes, self._names = files, files.inodes, files.names
         self._before_naming, self._kernel, self._on_change = before_naming, kernel or KernelNames(), on_change
 
     async def make(self, name: Name, procedure: Callable[[], Awaitable[CREATE3res]]) -> CREATE3res:
-        """Run a CREATE, MKDIR, SYMLINK or MKNOD of this name."""
+        """Run ``procedure``, a CREATE, MKDIR, SYMLINK or MKNOD of ``name``, and cache the result."""
         with self.changing(name) as asked:
             result = await procedure()
             if self._bind(result.status, name, result.obj, result.dir_wcc, asked):
@@ -89,10 +100,10 @@ class Namespace:
     async def remove(
         self, service: MetadataService, who: Credentials, name: Name, hint: int | None, *, directory: bool = False
     ) -> REMOVE3res | RMDIR3res:
-        """Run a REMOVE, or an RMDIR for a ``directory``.  ``hint`` is the object that probably has the name."""
+        """Run a REMOVE, or an RMDIR if ``directory`` is true.  ``hint`` is the object that probably has the name."""
         with self.changing(name, objects=(hint,)) as asked:
             result = await (service.rmdir if directory else service.remove)(who, *name, hint)
-            is_conclusive = result.status is not nfsstat3.NFS3ERR_NOTEMPTY  # That one leaves the cached names true.
+            is_conclusive = result.status is not nfsstat3.NFS3ERR_NOTEMPTY  # After NOTEMPTY the cache is still valid.
             if is_conclusive and self._bind(result.status, name, ABSENT, result.dir_wcc, asked):
                 self._kernel.remove(*name)
                 self.lost_link(result.object, result.obj_attributes, asked)
@@ -107,7 +118,7 @@ class Namespace:
         flags: int = 0,
         before_naming: BeforeNaming | None = None,
     ) -> RENAME3res:
-        """Run a RENAME.  ``before_naming`` replaces the usual one."""
+        """Run a RENAME.  ``before_naming``, if given, overrides the callback passed to the constructor."""
         hints = self._names.object_at(*source), self._names.hint(*target)
         before = partial(before_naming or self._before_naming, who)
         with self.changing(source, target, objects=hints) as asked:
@@ -118,14 +129,14 @@ class Namespace:
                 self._forget(source, target)
         return result
 
-    # --- keeping the caches in step -----------------------------------------------------------------------------------
+    # --- updating the caches ------------------------------------------------------------------------------------------
 
     @contextmanager
     def changing(self, *names: Name, objects: tuple[int | None, ...] = ()) -> Iterator[float]:
-        """Enclose an update of these names and objects, and yield the time at which it is sent.
+        """Wrap an update of these names and objects, and yield the time at which it is sent.
 
-        If it fails, what is cached about the names and their directories is dropped.  If it is given up, it may still
-        have taken effect, so the attributes of the objects are dropped too.
+        If the block raises, the cache entries for the names and their directories are dropped.  An aborted update may
+        still have taken effect, so in that case the attributes of the objects are dropped too.
         """
         for directory, _ in names:
             self._names.updating(directory)
@@ -146,10 +157,10 @@ class Namespace:
     def _forget(self, *names: Name) -> None:
         for directory, name in names:
             self._names.forget(directory, name)
-            self._inodes.forget(directory)  # It may be gone.
+            self._inodes.forget(directory)  # The directory itself may have been removed.
 
     def _bind(self, status: nfsstat3, name: Name, obj: int, wcc: wcc_data, asked: float) -> bool:
-        """Note the outcome of an update that binds one name, and return whether it has succeeded."""
+        """Update the caches after an operation on one name, and return whether the operation succeeded."""
         if status is nfsstat3.NFS3_OK:
             self.names_changed(name[0], wcc, {name[1]: obj}, asked)
         else:
@@ -157,19 +168,19 @@ class Namespace:
         return status is nfsstat3.NFS3_OK
 
     def names_changed(self, directory: int, wcc: wcc_data, names: dict[bytes, int], asked: float) -> None:
-        """Note that an update has bound names in a directory to objects, or to ABSENT."""
+        """Update the caches after names in a directory were bound to new objects, or to ABSENT."""
         self._names.changed(directory, wcc, names, asked)
         self._inodes.learn_wcc(directory, wcc, asked)
 
     def attributes_changed(self, obj: int, wcc: wcc_data, asked: float) -> None:
-        """Note that an update has changed the attributes of an object, but no names."""
+        """Update the caches after an operation that changed an object's attributes but no names."""
         self._names.changed(obj, wcc, {}, asked)
         if wcc.after is None:
             self._inodes.forget(obj)
         self._files.learn(wcc.after, asked)
 
     def renamed(self, source: Name, target: Name, swaps: bool, result: RENAME3res, asked: float) -> None:
-        """Note what RENAME did to two names.  It changes nothing if both are links to the same file."""
+        """Update the caches after a successful RENAME, which is a no-op if both names link to the same file."""
         (from_dir, from_name), (to_dir, to_name) = source, target
         left = result.moved if is_unchanged(result.fromdir_wcc) else result.replaced if swaps else ABSENT
         if from_dir == to_dir:
@@ -187,7 +198,7 @@ class Namespace:
             self.lost_link(result.replaced, result.replaced_attributes, asked)
 
     def lost_link(self, obj: int, attributes: fattr3 | None, asked: float) -> None:
-        """Note that an object has lost a name, perhaps its last."""
+        """Update the caches after an object has lost a name.  If that was its last name, treat it as removed."""
         self._inodes.forget(obj)
         self._names.drop(obj)
         if attributes is None:

@@ -1,14 +1,16 @@
-"""A file in use.  Its fields change only by its own methods, and those of its contents by their kind's module.
+"""The state of an open file and of its handles.
 
-An :class:`OpenFile` exists while a handle or a request uses the object.  It is in one of three states:
+An :class:`OpenFile` exists while a handle or a request uses the object.  Only its own methods change its fields, and
+only the module of the storage backend changes those of its ``local`` or ``replicated`` state.  It has three states:
 
-state    what holds                             what leads there
-clean    The replicas know all writes.          an open; a commit (``settle``); a loss (``drop_writes``)
-dirty    Its size and mtime are the local ones. a write (``note_change``); the refusal of a queued commit
-removed  It exists only here, without commits.  the loss of its last name (``remove``), here or on another client
+* Clean: the replicas know of all writes.  Entered by an open, a commit (``settle``) or a loss (``drop_writes``).
+* Dirty: the local size and mtime override those on the replicas.  Entered by a write (``note_change``), or when a
+  queued commit is refused.
+* Removed: the file exists only on this client, and is not committed.  Entered when any client removes its last name
+  (``remove``).
 
-A commit that fails leaves the file dirty.  A removed file comes back only if its removal was queued and is refused
-(``doubt``, then ``learn``).  In any state its contents may go from local to replicated, and never back.
+A failed commit leaves the file dirty.  A removed file comes back only if its removal was queued and then refused
+(``doubt``, then ``learn``).  In any state the contents may change from local to replicated, but never back.
 """
 
 import os
@@ -30,149 +32,152 @@ from qunfs.vfs.folder import end_of, shorten, unmark
 SUPERUSER: Final = Credentials(0, 0)
 
 NEXT_PART_S: Final = 0.5
-"""This is how long a kernel may take to send the next part of an append."""
+"""Maximum time that the kernel may take to send the next part of an append that it has split."""
 
 
 @dataclass(eq=False, slots=True)
 class LocalState:
-    """The state of contents in the folder.  It holds their only descriptor."""
+    """The state of an open file's data in the contents folder, including the only descriptor of its content file."""
 
     fd: int | None = None
     loaded: bool = False
-    """This says whether the contents folder was looked at: from then on no descriptor means no contents."""
+    """True once the contents folder has been checked.  From then on, ``fd is None`` means that there is no data."""
     is_new: bool = False
-    """This says whether the file was created while open, and has had no contents yet."""
+    """True if the file was created by an open and has no content file yet."""
     reads_only: bool = False
-    """This says whether the descriptor is good for reading only: the disk was when it was opened."""
+    """True if the descriptor is read-only, because the disk was read-only when it was opened."""
     marked: bool = False
-    """This says whether the contents file is marked as having uncommitted writes (see folder.py)."""
+    """True if the content file has the dirty mark, which signals uncommitted writes (see folder.py)."""
     cut: bool = False
-    """This says whether the contents file is marked as being truncated (see folder.py)."""
+    """True if the content file has the truncation mark, which signals a pending truncation (see folder.py)."""
     cutting: bool = False
-    """This says whether a request waits for the only truncation that is under way, and will cut the contents itself."""
+    """True while a request awaits the only truncation in progress, and will shorten the content file itself."""
     is_cut_due: bool = False
-    """This says whether the replicas have shown that truncation meanwhile."""
+    """True if a reply showed the truncated size while ``cutting`` was set, so the content file must be shortened."""
     mending: bool = False
-    """This says whether changes are being told that an earlier mount had not committed."""
+    """True while crash recovery is committing the state that an earlier mount left in the content file."""
     mended_from: int | None = None
-    """The attribute object had this size when those changes were found."""
+    """The committed size at the time crash recovery found uncommitted writes, or None."""
     telling: bool = False
-    """This says whether a size was sent to the attribute object, and may or may not have arrived."""
+    """True while the outcome of a SETATTR with a size is unknown."""
     rewritten: bool = False
-    """This says whether the contents were emptied, and no write has been committed since."""
+    """True if the file was truncated to zero and no write has been committed since."""
     appended_from: int | None = None
-    """If all uncommitted changes are appends, they begin here."""
+    """Offset of the first uncommitted append, if all uncommitted changes are appends."""
 
     def take_appends(self) -> int | None:
-        """Return :attr:`appended_from` to a caller that is going to move those bytes."""
+        """Return and reset :attr:`appended_from`, for a caller that is about to move the appended bytes."""
         start, self.appended_from = self.appended_from, None
         return start
 
     def note_mended(self, size: int) -> None:
-        """The contents are longer than this size, which is all that a kernel may know."""
+        """Record that the contents are longer than ``size``, which may be the only size that the kernel knows."""
         self.mended_from = size
 
     def close(self, close: Callable[[int], None] | None = None) -> None:
-        """Give up the descriptor, to ``close`` if that is given."""
+        """Close the descriptor, using the function ``close`` instead of ``os.close`` if it is given."""
         fd, self.fd = self.fd, None
         if fd is not None:
-            (close or os.close)(fd)  # for good, even if it fails
+            (close or os.close)(fd)  # The descriptor is forgotten even if closing it fails.
 
 
 @dataclass(eq=False, slots=True)
 class Basis:
-    """The only version that an NFS server's writes may be committed over.  It follows that server's own commits."""
+    """The file version, identified by its ctime, on which an NFS server's uncommitted writes are based.
+
+    The writes may be committed only on top of this version.  It advances with the server's own commits.
+    """
 
     ctime: int
     committed: int = 0
-    """This is the number of the last change before the uncommitted ones."""
+    """Sequence number of the last change before the uncommitted ones."""
     is_dropped: bool = False
-    """This says whether the uncommitted changes were dropped, because somebody else had changed the file."""
+    """True if the uncommitted changes were discarded because another client had changed the file."""
 
 
 @dataclass(eq=False, slots=True)
 class ReplicatedState:
-    """The state of contents in blocks."""
+    """The state of an open file whose data is stored on the block servers."""
 
     draft: Draft
     root_ctime: int | None = None
-    """The file had the draft's base at this ctime.  It is None until a root is known."""
+    """A ctime at which the file's root hash was that of the draft's base, or None until a root is known."""
     basis: Basis | None = None
     sending: trio.Event | None = None
-    """This is there while a commit with appends is under way, and is set when its outcome is known."""
+    """While a commit with appends is in progress, an event that is set when its outcome is known."""
     next_part: trio.Event | None = None
-    """This is there while the last append may be only a part of what a program has written at once."""
+    """While more parts of a split append may follow, an event that is set when the next arrives or the wait ends."""
     has_returned: Callable[[], bool] = lambda: False
-    """This says whether that write is known to be over."""
+    """Callback that returns whether the write(2) call behind the split append is known to have finished."""
     queued: Draft | None = field(default=None, kw_only=True)
-    """Without ``-o writeback``, the draft of a queued commit is kept until the replicas have taken it."""
+    """Without ``-o writeback``, a copy of a queued commit's draft, kept until the replicas accept the commit."""
     is_provisional: bool = field(default=False, kw_only=True)
-    """This says whether the draft's base has appends that were still queued, and may go elsewhere."""
+    """True if the draft's base includes appends that were still queued, and may end up at another offset."""
     dropping: CheapLock = field(default_factory=CheapLock, kw_only=True)
-    """This is held while the kernel drops the pages."""
+    """Lock that is held while the kernel invalidates the file's pages."""
 
 
 @dataclass(eq=False, slots=True)
 class OpenFile:
-    """A regular file in use here.  Its contents may go from local to replicated meanwhile."""
+    """A regular file that is in use on this client.  Its contents may change from local to replicated meanwhile."""
 
     object: int
     attributes: fattr3 | None = None
-    """These are the newest attributes that the service gave.  They are never None once a handle exists."""
+    """The newest attributes received from the replicas.  Never None once a handle exists."""
     users: int = 0
-    """This is how many handles and requests use it."""
+    """Reference count: the number of handles and requests that use the file."""
     handles: int = 0
     _: KW_ONLY
     opener: Credentials = SUPERUSER
-    """This is who last opened it: the client may ask in that name."""
+    """Credentials of the user who last opened the file, which the client may use for its own queries."""
     removed: bool = False
     is_removed_here: bool = False
-    """This says whether the replicas have removed it for this front end.  A queued removal may yet be refused."""
+    """True once the replicas have confirmed this front end's removal of the file.  A queued one may yet be refused."""
     discards: int = 0
-    """This is how often what was written to it under a lost lock has been dropped."""
+    """Number of times that writes to the file were discarded because a lock was lost."""
     doubted: bool = False
-    """This says whether its attributes or removal may come from a queued update that the replicas have refused."""
+    """True if the attributes or the removal may come from a queued update that the replicas have refused."""
     lock: CheapLock = field(default_factory=CheapLock)
-    """It is held during a commit or a truncation: two SETATTRs under way could take effect in the wrong order."""
+    """Lock held during a commit or truncation, because concurrent SETATTRs could take effect in the wrong order."""
 
     dirty: bool = False
-    """This says whether the contents have changes that the attribute object was not told about."""
+    """True if the contents have uncommitted changes."""
     changes: int = 0
-    """This counts changes, so that a SETATTR can tell whether it covered them all."""
+    """Number of changes so far, which lets a commit detect writes that arrived while it was in flight."""
     mtime: int = 0
-    """This is when the contents last changed, if dirty."""
+    """Time of the last change to the contents.  Valid only while the file is dirty."""
     writer: Credentials = SUPERUSER
-    """This is who last changed the contents, if dirty."""
+    """Credentials of the user who last changed the contents.  Valid only while the file is dirty."""
     time_stands_until: float = 0.0
-    """Only ``qunfs.compat`` uses it."""
+    """Time until which writes of mapped pages leave the mtime alone.  Used only by ``qunfs.compat``."""
     can_be_mapped: bool = False
-    """This says whether it has had a handle by which a mapping can write."""
+    """True if the file has had a read-write handle, through which a memory mapping can write."""
     streams: int = 0
-    """This is how many of its handles write for others to read."""
+    """Number of handles that are write-only or appending (see :attr:`Handle.streams`)."""
     rebases: int = 0
-    """The number of changes of the contents that the kernel has had no part in."""
+    """Number of changes to the contents that did not go through the kernel's page cache."""
     paged: int = 0
     """The value of :attr:`rebases` at which the kernel's pages were last known to be right."""
     has_unreported_removal: bool = False
     """True if another client has removed it while it was open here, and no writer has been given an error."""
     synced: int = 0
-    """This is the number of the last change that a sync has saved, or has found lost."""
+    """Sequence number of the last change that a sync has made durable, or has found to be lost."""
     refusals: "dict[Handle, nfsstat3]" = field(default_factory=dict)
-    """These handles give this error until the file is truncated."""
+    """Map from a handle to the error that its reads and writes return until the file is truncated."""
 
     local: LocalState = field(default_factory=LocalState)
     replicated: ReplicatedState | None = None
 
     @property
     def known(self) -> fattr3:
-        """The attributes of a file whose attributes were fetched."""
+        """The file's attributes.  Raises NFS3ERR_STALE if they have not been fetched."""
         if self.attributes is None:
             raise StatusError(nfsstat3.NFS3ERR_STALE)
         return self.attributes
 
     @property
     def draft(self) -> Draft | None:
-        """Its replicated contents, if it has any."""
+        """The draft (base version plus uncommitted writes) of a replicated file, or None for any other file."""
         return None if self.replicated is None else self.replicated.draft
 
     @property
@@ -181,41 +186,41 @@ class OpenFile:
 
     @property
     def is_queued(self) -> bool:
-        """Return whether a queued commit has writes that make it dirty again if the replicas refuse them."""
+        """True if a queued commit holds writes that become dirty again if the replicas refuse it."""
         return self.replicated is not None and self.replicated.queued is not None
 
     @property
     def has_appends(self) -> bool:
-        """Return whether uncommitted appends are among its writes."""
+        """True if the file has uncommitted appends."""
         if self.replicated is None:
             return self.dirty and self.local.appended_from is not None
         return self.replicated.draft.has_appends
 
     @property
     def size(self) -> int:
-        """The size as seen here: that of the contents while they are ahead of the attribute object."""
+        """The file's size as seen on this client, including uncommitted writes."""
         if self.local.fd is not None and (self.dirty or self.removed):
             return end_of(self.local.fd)
         return self.known.size if self.replicated is None else max(self.known.size, self.replicated.draft.end)
 
     def used(self, attributes: fattr3, size: int) -> int:
-        """Return the most that it takes with its uncommitted writes."""
+        """Return an upper bound on the space that the file uses, including its uncommitted writes."""
         return size if self.replicated is None else min(size, attributes.used + self.replicated.draft.weight)
 
-    # --- users --------------------------------------------------------------------------------------------------------
+    # --- reference counts ---------------------------------------------------------------------------------------------
 
     def pin(self) -> None:
         self.users += 1
 
     def unpin(self) -> bool:
-        """Count one user less.  Return whether that was the last, who closes the contents."""
+        """Decrement the reference count.  At zero, close the content file and return True."""
         self.users -= 1
         if not self.users:
             self.local.close()
         return not self.users
 
     def add_handle(self, handle: "Handle", refusal: nfsstat3 | None = None, opener: Credentials | None = None) -> None:
-        """One of its users has become a handle.  With a ``refusal`` that is of no use until the file is truncated."""
+        """Register a handle that has already pinned the file.  With a ``refusal``, its I/O fails until a truncation."""
         if not self.handles:
             self.note_fresh_pages(self.rebases)
         self.handles += 1
@@ -233,22 +238,22 @@ class OpenFile:
     # --- attributes and removal ---------------------------------------------------------------------------------------
 
     def learn(self, attributes: fattr3) -> bool:
-        """Take attributes from the replicas, unless it has newer ones or is removed.  Return whether it took them."""
+        """Adopt attributes from the replicas unless they are older or the file is removed.  Return True if adopted."""
         if self.doubted:
             self.attributes, self.removed, self.doubted = None, False, False
         is_new = not self.removed and (self.attributes is None or attributes.ctime >= self.attributes.ctime)
         if is_new:
             if self.attributes is not None and self.attributes.store not in (b"", attributes.store):
-                self.note_misplaced()  # Another store has taken the contents over.
+                self.note_misplaced()  # Another store now owns the contents, so the kernel's pages are stale.
             self.attributes = attributes
         return is_new
 
     def doubt(self) -> None:
-        """The replicas have refused a queued update of it, so their next word counts even if it looks older."""
+        """Accept the next attributes even if they look older, because the replicas have refused a queued update."""
         self.doubted = True
 
     def remove(self, attributes: fattr3, has_contents: Callable[[fattr3], bool], fd: int | None) -> None:
-        """It has lost its last name, and keeps the size that it has here.  ``fd`` is for contents not yet loaded."""
+        """Mark the file as removed, keeping its local size.  ``fd`` is its content file, if that is not yet loaded."""
         self.doubted = False
         if self.removed:
             return
@@ -256,9 +261,9 @@ class OpenFile:
             self.local.fd = fd
         size = attributes.size if self.attributes is None else self.size
         if self.replicated is not None and self.replicated.root_ctime is not None:
-            size = self.replicated.draft.size  # A newer size may be known, but not its root.
+            size = self.replicated.draft.size  # A newer size may be known, but not the root hash that goes with it.
         self.learn(attributes)
-        if not has_contents(self.known):  # Nobody sees the old ones again.
+        if not has_contents(self.known):  # The open contents have been replaced and must not be read again.
             self.lose_contents()
             size = self.known.size
         self.attributes = self.known._replace(nlink=0, size=size, used=self.used(self.known, size))
@@ -268,18 +273,24 @@ class OpenFile:
         self.has_unreported_removal = is_unreported
 
     def confirm_removal(self) -> None:
-        """The replicas have run this client's removal of it."""
+        """Record that the replicas have executed this client's removal of the file."""
         self.is_removed_here = True
 
     def set_attributes(self, attributes: fattr3, *, has_mtime: bool = False) -> None:
-        """Change a removed file, whose attributes are here alone.  A chosen mtime replaces that of its last write."""
+        """Set the attributes of a removed file, which exist only on this client.
+
+        With ``has_mtime``, the new mtime overrides that of the last write.
+        """
         self.attributes = attributes
         self.dirty = self.dirty and not has_mtime
 
     # --- writes -------------------------------------------------------------------------------------------------------
 
     def note_change(self, writer: Credentials, mtime: int, step_ns: int = 0) -> None:
-        """Note a change, which is later than any before.  ``step_ns`` sets its time apart from other clients'."""
+        """Mark the file dirty, with an mtime later than any earlier change.
+
+        ``step_ns`` is added to the mtime to make it differ from other clients' timestamps.
+        """
         before = max(0 if self.attributes is None else self.attributes.ctime, self.mtime if self.dirty else 0)
         self.changes += 1
         self.dirty = True
@@ -287,36 +298,36 @@ class OpenFile:
         self.mtime = mtime if mtime > before and not step_ns else WALL.after(max(before, mtime) + step_ns)
 
     def note_merge(self, ctime: int, now_ns: int) -> None:
-        """Its writes now lie over another client's.  Caches and make(1) go by the mtime, so it gets a new one."""
+        """Advance the mtime after merging with another client's commit, so that caches and make(1) notice."""
         self.mtime = max(now_ns, WALL.after(max(ctime, self.mtime)))
 
     def note_append(self, halved: bool) -> None:
-        """A part of an append has come after which another may follow, or else the program's write is over."""
+        """Wake a commit that waits for the next part of an append.  ``halved`` means that another part may follow."""
         if (state := self.replicated) is not None:
             if state.next_part is not None:
                 state.next_part.set()
             state.next_part = trio.Event() if halved else None
 
     def expect_return(self, has_returned: Callable[[], bool]) -> None:
-        """Take what tells whether the program's write of the next part of an append is over."""
+        """Register a callback that returns whether the write(2) call behind a split append has finished."""
         if self.replicated is not None:
             self.replicated.has_returned = has_returned
 
     def note_misplaced(self) -> None:
-        """Note that the kernel's pages may have bytes that the file does not have there."""
+        """Record that the kernel's cached pages may no longer match the file's contents."""
         self.rebases += 1
 
     @property
     def may_have_old_pages(self) -> bool:
-        """True if the kernel's pages may lack a change that is known here.  Following a root drops no pages."""
+        """True if the kernel's pages may lack a change known here.  Fetching a new root does not invalidate them."""
         return self.paged < self.rebases
 
     def note_fresh_pages(self, rebases: int) -> None:
-        """Note that the kernel has dropped the pages that it had at this count of changes."""
+        """Record that the kernel's pages are up to date as of this value of :attr:`rebases`."""
         self.paged = max(self.paged, rebases)
 
     def awaited_part(self) -> trio.Event | None:
-        """Return what the next part of an append is going to set, if one may still come."""
+        """Return the event that the next part of a split append will set, or None if no more parts are expected."""
         state = self.replicated
         return None if state is None or state.next_part is None or state.has_returned() else state.next_part
 
@@ -324,45 +335,45 @@ class OpenFile:
         self.synced = changes
 
     def settle(self, changes: int) -> None:
-        """The attribute object knows all changes up to number ``changes``."""
+        """Record that all changes up to number ``changes`` are committed.  Mark the file clean if none followed."""
         local = self.local
         if local.appended_from is not None:
             local.appended_from = max(local.appended_from, self.known.size)
         if self.changes == changes and not self.removed:
             self.dirty = False
             if (local.marked or local.cut) and local.fd is not None:
-                with suppress(OSError):  # the disk is read-only: the next open tells it once more
+                with suppress(OSError):  # On a read-only disk the mark stays, and the next open commits again.
                     unmark(local.fd)
                     local.marked = local.cut = False
 
     def catch_up(self) -> None:
-        """Cut off what a truncation has cut whose answer nobody waited for."""
+        """Shorten the content file to finish a truncation that took effect after its request was aborted."""
         fd = self.local.fd
         if self.local.cut and fd is not None and not self.dirty and end_of(fd) > self.known.size:
             if self.local.cutting:
                 self.local.is_cut_due = True
                 return
-            with suppress(OSError):  # as long as the disk is read-only
+            with suppress(OSError):  # This fails while the disk is read-only.
                 shorten(fd, self.object, self.known.size, self.known.ctime)
 
     def drop_writes(self) -> None:
-        """Give up the uncommitted writes.  The caller records that."""
+        """Discard the uncommitted writes.  The caller must record the loss."""
         self.dirty = False
         if self.replicated is not None:
             self.replicated.draft.begin_at(self.replicated.draft.base)
 
     def fence(self) -> None:
-        """A lock is lost, so pages of a mapping that are on their way must not be written."""
+        """Reject writes of mapped pages that are still in flight, because a lock has been lost."""
         self.discards += 1
 
     def become_replicated(self, draft: Draft) -> ReplicatedState:
-        """Its contents are in blocks from now on.  Local ones that are still open have been truncated away."""
+        """Switch the file to replicated contents.  Close any local content file, which a truncation made obsolete."""
         self.lose_contents()
         state = self.replicated = ReplicatedState(draft)
         return state
 
     def lose_contents(self) -> None:
-        """The contents are another store's now: what was written here counts no more."""
+        """Close the content file and forget its uncommitted writes, because another store now owns the contents."""
         local = self.local
         local.close()
         local.loaded, self.dirty, local.marked, local.cut = True, False, False, False
@@ -370,28 +381,28 @@ class OpenFile:
 
 @dataclass(eq=False, slots=True)
 class Handle:
-    """One open of a file, on behalf of whoever opened it."""
+    """One open of a file, with the credentials and flags that it was opened with."""
 
     file: OpenFile
     credentials: Credentials
     keeps_atime: bool = False
-    """This says whether it was opened with O_NOATIME."""
+    """True if the file was opened with O_NOATIME."""
     appends: bool = False
-    """This says whether it was opened with O_APPEND."""
+    """True if the file was opened with O_APPEND."""
     can_map: bool = False
-    """This says whether it was opened for reading and writing, as a mapping that writes needs it."""
+    """True if the file was opened with O_RDWR, which a writable shared mapping requires."""
     writes: bool = True
-    """This says whether it was opened for writing."""
+    """True if the file was opened for writing."""
     refused: int = 0
-    """``WriteBack.refused``, the count of refused queued updates, stood here at its open."""
+    """Value of ``WriteBack.refused``, the number of refused queued updates, when the handle was opened."""
     seen: int = field(default=0, kw_only=True)
-    """``WriteErrors.count`` stood here at its open or its last failed fsync.  Later losses are new to it."""
+    """Value of ``WriteErrors.count`` at the open or the last failed fsync.  Later losses are reported to the handle."""
     told: int = field(default=0, kw_only=True)
-    """``WriteErrors.count`` stood here when a close or fsync of it last failed."""
+    """Value of ``WriteErrors.count`` when a close or fsync of the handle last failed."""
     rebases: int = field(default=0, kw_only=True)
-    """This is how often others had changed the file when it was opened."""
+    """Value of :attr:`OpenFile.rebases` when the handle was opened."""
 
     @property
     def streams(self) -> bool:
-        """Return whether it writes for others to read, as to a log, and not to a scratch file that it reads itself."""
+        """True if the handle is write-only or appending, as for a log that others read, unlike a scratch file."""
         return self.writes and (self.appends or not self.can_map)

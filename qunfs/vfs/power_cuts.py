@@ -1,12 +1,13 @@
-"""Which writes to a contents folder a power cut can cost or has cost, and the syncs that keep those few.
+"""Detect which writes to a contents folder a power cut may have lost, and sync regularly to limit the loss.
 
-A running mount keeps in ``FOLDER/power.json`` since when it has unsynced writes, and in which cache they are.  Whoever
-finds that note and another cache knows that they may be lost.  Files are compared with the replicas only when they are
-used, so the spans of time are kept.
+A running mount records in ``FOLDER/power.json`` the time of its last full sync, and an id of the kernel's page cache
+for that disk.  If the next mount finds a different cache id, writes after that time may have been lost.  Files are
+compared with the replicas only when they are used, so the time spans of past power cuts are kept.
 
-A cut can also leave zeros in the place of appended bytes.  For an append to a block that is on the disk already, ext4
-saves the new size with its next commit, and the bytes up to half a minute later.  So such an append leaves a *witness*
-in an extended attribute, which is saved with the size: where the unsynced end begins, and a place in it without a zero.
+A power cut can also leave zeros in place of appended bytes.  For an append to a block that is already on disk, ext4
+saves the new size with its next journal commit, but the data up to half a minute later.  Such an append therefore
+records a *witness* in an extended attribute, which is saved together with the size.  The witness holds the start of the
+unsynced tail, and the position of a nonzero byte in it.
 """
 
 import contextlib
@@ -37,39 +38,46 @@ _FORMAT: Final = 1
 _SPANS_MAX: Final = 64
 _OPEN_END: Final = (1 << 63) - 1
 _RENAMING_NS: Final = 60_000_000_000
-"""At most this passes between writing the note and giving it its name."""
+"""Maximum time between writing ``power.json`` and renaming it into place."""
 
 _WITNESS_NAME: Final = "user.tail"
 _WITNESS: Final = struct.Struct(">IqQH")
-"""A witness has the object's low bits, the time, the beginning and the place behind that.  It must fit an inode."""
+"""Layout of a witness, which must fit in an inode.
+
+The fields are the low bits of the object id, the time, the start of the unsynced tail, and the position of a nonzero
+byte relative to that start.
+"""
 _LOW: Final = 0xFFFFFFFF
 _BLOCK: Final = 4096
 
 CHECKPOINT_S: Final = 30.0
-"""This is how often all is synced.  The kernel would write it about as soon; what counts is to know that it has."""
+"""Seconds between full syncs.  The kernel would write the data about as soon, but a sync proves that it has."""
 _ONE_BY_ONE_MAX: Final = 32
-"""For more files and folders the whole file system is synced, which also waits for what others write there."""
+"""Maximum number of files and directories to fsync individually.
+
+Beyond it the whole file system is synced, which also waits for other programs' writes.
+"""
 _CHOSEN_MAX: Final = 1024
-"""If more parts are unsynced, all are synced at once: choosing among them would take long at every call."""
+"""Maximum number of unsynced paths to filter.  Beyond it all are synced, since filtering would slow every call."""
 _REST_S: Final = 0.02
-"""This passes between two rounds of early syncs, so that a loop of rewrites does not keep the disk busy."""
+"""Pause between two rounds of early syncs, so that a loop of rewrites does not keep the disk busy."""
 
 Part = int | str
-"""A part is the contents of an object, or the path of a directory."""
+"""Something to sync: the id of an object with a content file, or the path of a directory."""
 
 
 class Span(NamedTuple):
-    """The times around a power cut, in nanoseconds."""
+    """The interval around a power cut in which writes may have been lost, in nanoseconds since the epoch."""
 
     since: int
-    """This is when all was last synced."""
+    """Time of the last full sync before the power cut."""
     until: int
-    """This is when the folder was opened again."""
+    """Time at which the folder was opened again after the power cut."""
     saved: int
-    """Contents were last made or removed then, as far as the disk knew.  It saves such changes in order."""
+    """Time of the last creation or removal of a content file that reached the disk, which saves those in order."""
 
     def ended(self) -> "Span":
-        """A machine may start with its clock behind.  Then the end stays open until the clock has been set."""
+        """Return the span with an open end set to now, unless the clock is still behind after the restart."""
         now = time.time_ns()
         return self._replace(until=now) if self.until == _OPEN_END and now > max(self.since, self.saved) else self
 
@@ -80,10 +88,10 @@ def boot_id() -> str:
 
 
 def _cache_id(folder: Path) -> str:
-    """Return a UUID that stays the same for as long as the kernel remembers a folder's unsynced writes.
+    """Return a UUID that changes whenever the kernel may have lost the folder's unsynced writes.
 
-    A disk can lose power without its machine.  Then it is mounted anew, for which ext4, XFS and F2FS make a new
-    directory in /sys/fs.  Unlike the id of a mount, that is the same in every container.
+    A disk can lose power while its machine keeps running.  It is then remounted, and ext4, XFS and F2FS create a new
+    directory in /sys/fs.  Unlike a mount id, that directory's inode number is the same in every container.
     """
     mounted: list[int] = []
     with suppress(OSError):
@@ -95,7 +103,7 @@ def _cache_id(folder: Path) -> str:
 
 
 def is_copy(folder: Path) -> bool:
-    """Return whether a folder is known to have been copied since its last mount: the note there names its own inode."""
+    """Return whether a folder was copied since its last mount, judging by the inode number in ``power.json``."""
     with suppress(OSError, ValueError, TypeError, LookupError):
         note = json.loads(read_small(folder / NAME))
         return bool(note["format"] == _FORMAT and note["inode"] != (folder / NAME).stat().st_ino)
@@ -103,15 +111,15 @@ def is_copy(folder: Path) -> bool:
 
 
 class PowerCuts:
-    """The power cuts of a folder whose lock the caller holds."""
+    """The power cuts recorded in a contents folder's ``power.json``.  The caller must hold the folder's lock."""
 
     def __init__(self, folder: Path) -> None:
         self._path, self._inodes = folder / NAME, _cache_id(folder)
         self.spans: list[Span] = []
         self.was_left_synced = False
-        """This says whether the last mount is known to have ended in order."""
+        """True if the previous mount is known to have shut down cleanly."""
         self.is_new = False
-        """This says whether there has been a cut since the last mount began."""
+        """True if there has been a power cut since the previous mount started."""
         try:
             self._read()
         except FileNotFoundError:
@@ -125,7 +133,7 @@ class PowerCuts:
             raise ValueError("another release has made it")
         status = self._path.stat()
         if note["inode"] != status.st_ino or status.st_ctime_ns > status.st_mtime_ns + _RENAMING_NS:
-            return  # a copy of a folder, or one that was put back, lacks writes for another reason
+            return  # The folder was copied or restored, so a power cut does not explain missing writes.
         spans = [Span(*map(int, each)) for each in note["cuts"]]
         self.was_left_synced = note["since"] is None
         if not self.was_left_synced and note["cache"] != self._inodes:
@@ -135,7 +143,7 @@ class PowerCuts:
         self.spans = spans[-_SPANS_MAX:]
 
     def note(self, since: int | None) -> None:
-        """Note that writes from this time on may be unsynced, or with None that the mount ends.  Raises OSError."""
+        """Record that writes after ``since`` may be unsynced, or a clean shutdown if it is None.  Raises OSError."""
         self.spans = [span.ended() for span in self.spans]
         with replacing(self._path, "draft") as draft:
             draft.unlink(missing_ok=True)
@@ -148,9 +156,10 @@ class PowerCuts:
         sync_directory(self._path.parent)
 
     def striking(self, told: fattr3, contents: os.stat_result | None = None) -> list[Span]:
-        """Return the cuts shortly before which a file was changed, and since which its contents were left alone.
+        """Return the power cuts that may have affected a file: it changed shortly before, and its contents not since.
 
-        A rename moves the ctime out of the span and utimes(2) the mtime, so any of the times will do.
+        A rename moves the ctime out of the span and utimes(2) moves the mtime, so it is enough that any one timestamp
+        falls within the span.
         """
         times = (told.ctime, told.mtime) if contents is None else (told.ctime, told.mtime, contents.st_ctime_ns)
         return [
@@ -163,13 +172,13 @@ class PowerCuts:
 
 
 def note_overwrite(fd: int, end: int, offset: int, data: bytes) -> None:
-    """Data was written below the end.  Zeros at the witness's place would pass for lost bytes."""
+    """Remove the append witness if an overwrite puts zeros near the end, where they would look like lost data."""
     if offset + len(data) > end - _BLOCK and 0 in data[max(end - _BLOCK - offset, 0) : end - offset]:
         forget_appends(fd)
 
 
 def note_append(fd: int, obj: int, start: int, offset: int, data: bytes) -> None:
-    """Data was appended at an offset; the file was ``start`` bytes long when it was last synced."""
+    """Record a witness for data appended within the last synced block.  ``start`` is the size at the last sync."""
     room = start + -start % _BLOCK - offset
     if room > 0 and offset >= start and (length := len(bytes(data[:room]).rstrip(b"\0"))):
         with suppress(OSError):
@@ -177,13 +186,13 @@ def note_append(fd: int, obj: int, start: int, offset: int, data: bytes) -> None
 
 
 def forget_appends(fd: int) -> None:
-    """Remove the witness, because the contents are about to be shortened."""
+    """Remove the append witness, before a change such as a truncation makes it invalid."""
     with suppress(OSError):
         os.removexattr(fd, _WITNESS_NAME)
 
 
 def true_size(fd: int, obj: int, size: int, cuts: PowerCuts) -> int:
-    """Return the size of contents without the zeros that a cut has left in the place of an append."""
+    """Return a content file's size without the trailing zeros that a power cut left in place of an append."""
     try:
         owner, when, start, place = _WITNESS.unpack(os.getxattr(fd, _WITNESS_NAME))
     except (OSError, struct.error):
@@ -196,22 +205,25 @@ def true_size(fd: int, obj: int, size: int, cuts: PowerCuts) -> int:
 
 
 class Syncing:
-    """The unsynced parts of one folder.  ``path_of`` tells where the contents of an object are."""
+    """The set of unsynced files and directories in one contents folder, and the tasks that sync them.
+
+    ``path_of`` maps an object id to the path of its content file.
+    """
 
     def __init__(self, folder: Path, path_of: Callable[[int], str], cuts: PowerCuts) -> None:
         self._folder, self._path_of, self._cuts = folder, path_of, cuts
         self._round = 0
         self._unsynced: dict[Part, int] = {}
-        """Each has the round of its last change.  A sync begins a new round, and so knows what it has covered."""
+        """Map from each unsynced part to the round of its last change.  Every sync starts a new round."""
         self.failed: Final[set[int]] = set()
-        """The disk has lost writes of these objects.  write_errors.py takes them out."""
+        """Objects for which fsync failed, so the disk has lost writes.  ``WriteErrors`` drains this set."""
         self.ends: Final[dict[Part, int]] = {}
-        """Contents that have been appended to since their last sync had this size then."""
+        """Size at the last sync of each content file that has been appended to since."""
         self._soon: set[int] = set()
         self._woken = trio.Event()
 
     def changed(self, part: Part) -> None:
-        """Call this along with every change."""
+        """Mark a content file or directory as unsynced.  Call this with every change."""
         self._unsynced[part] = self._round
 
     def removed(self, obj: int) -> None:
@@ -223,12 +235,12 @@ class Syncing:
         return obj in self._unsynced
 
     def soon(self, obj: int) -> None:
-        """Have contents synced at once, without waiting for it."""
+        """Schedule an immediate background sync of an object's content file."""
         self._soon.add(obj)
         self._woken.set()
 
     async def sync(self, obj: int, fd: int) -> None:
-        """Make contents and their name durable.  Raises OSError."""
+        """Sync a content file and its unsynced parent directories.  Raises OSError."""
         folders = self._folders_of(obj)
 
         def work() -> None:
@@ -238,7 +250,7 @@ class Syncing:
         await self._covering([obj, *folders], work)
 
     async def sync_all(self, covers: Callable[[int], bool] = lambda _: True) -> None:
-        """Make the contents durable that it ``covers``.  Those that fail go to :attr:`failed`."""
+        """Sync the content files for which ``covers`` is true.  Add those that fail to :attr:`failed`."""
         parts = list(self._unsynced)
         if len(parts) <= _CHOSEN_MAX:
             objects = [part for part in parts if isinstance(part, int) and covers(part)]
@@ -251,6 +263,7 @@ class Syncing:
         return [each for each in (folder, os.path.dirname(folder)) if each in self._unsynced]
 
     async def _covering(self, parts: Collection[Part], work: Callable[[], None]) -> None:
+        """Run the sync ``work`` in a thread, then mark as synced those ``parts`` that did not change meanwhile."""
         covered = self._round
         self._round += 1
         for part in parts:
@@ -260,7 +273,7 @@ class Syncing:
             if self._unsynced.get(part, self._round) <= covered:
                 del self._unsynced[part]
 
-    # --- in threads ---------------------------------------------------------------------------------------------------
+    # --- run in worker threads ----------------------------------------------------------------------------------------
 
     def _fsync(self, obj: int, fd: int) -> None:
         try:
@@ -276,7 +289,7 @@ class Syncing:
             if isinstance(part, str):
                 os.fsync(fd)
             else:
-                with contextlib.suppress(OSError):  # One file that fails keeps no other back.
+                with contextlib.suppress(OSError):  # One failing file must not keep the others from being synced.
                     self._fsync(part, fd)
         finally:
             os.close(fd)
@@ -285,21 +298,21 @@ class Syncing:
         for part in parts:
             try:
                 self._sync_part(part)
-            except FileNotFoundError:  # It was removed meanwhile.
+            except FileNotFoundError:  # The file was removed meanwhile.
                 continue
 
     def _sync_many(self, parts: Collection[Part]) -> None:
         if len(parts) > _ONE_BY_ONE_MAX:
-            with contextlib.suppress(OSError):  # it does not say which file has failed
+            with contextlib.suppress(OSError):  # syncfs(2) does not say which file failed, so fall back to fsync.
                 _sync_file_system(self._folder)
                 return
         self._sync_each(parts)
 
-    # --- while a mount runs -------------------------------------------------------------------------------------------
+    # --- background syncing -------------------------------------------------------------------------------------------
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Within the block a power cut can be told from damage; after it all is synced."""
+        """Sync regularly and keep ``power.json`` current for the duration of the block.  Sync everything on exit."""
         with self._logging_failure():
             await trio.to_thread.run_sync(self._begin)
         try:
@@ -317,12 +330,13 @@ class Syncing:
         if not self._cuts.was_left_synced:
             if any((self._folder / "data").iterdir()):
                 _sync_file_system(self._folder)
-            with contextlib.suppress(PermissionError):  # the folder may be new; its parent need not be readable
+            # A new folder needs this sync, but its parent may be unreadable.
+            with contextlib.suppress(PermissionError):
                 sync_directory(self._folder.parent)
         self._cuts.note(WALL.now())
 
     async def checkpoint(self, is_last: bool = False) -> None:
-        """Sync all that has been written so far, and note that."""
+        """Sync everything written so far, and record that in ``power.json``."""
         now, parts = WALL.now(), list(self._unsynced)
         if parts or is_last:
             with self._logging_failure():
@@ -340,7 +354,7 @@ class Syncing:
 
     @contextlib.contextmanager
     def _logging_failure(self) -> Iterator[None]:
-        """The disk may be full, and it takes a mount to make room."""
+        """Log an OSError instead of raising it: the disk may be full, and deleting files requires a working mount."""
         try:
             yield
         except OSError as error:
@@ -348,7 +362,7 @@ class Syncing:
 
 
 async def regularly(job: Callable[[], Awaitable[None]]) -> None:
-    """Run a job as often as all is synced, until cancelled."""
+    """Run a job every CHECKPOINT_S seconds until cancelled."""
     while True:
         await trio.sleep(CHECKPOINT_S)
         await job()

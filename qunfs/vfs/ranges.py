@@ -1,8 +1,8 @@
-"""Calls on ranges of a file: finding holes, fallocate(2) and copy_file_range(2).
+"""Operations on byte ranges of a file: SEEK_HOLE and SEEK_DATA, fallocate(2) and copy_file_range(2).
 
-Whatever changes bytes goes through ``FileLayer.write``, so all rules for writes hold for it.  Replicated zeros are not
-stored and equal blocks are stored once.  So writing zeros makes holes, and a copy shares the blocks of its source.  It
-stores them again, which is what keeps the collector from deleting them.
+Every change goes through ``FileLayer.write``, so all rules for writes apply.  In replicated files, zeros are not stored
+and identical blocks are stored once.  Writing zeros therefore makes holes, and a copy shares the blocks of its source.
+The copy still uploads those blocks again, which keeps the garbage collector from deleting them.
 """
 
 from enum import IntFlag
@@ -19,12 +19,12 @@ from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import Handle
 
 COPIED_MAX: Final = 64 * 1024 * 1024
-"""A copy returns after so many bytes of data, so that its program gets its signals."""
+"""Maximum number of data bytes per copy_file_range(2) call, so that the calling program can receive signals."""
 _STEP_BYTES: Final = 4 * BLOCK_BYTES
 
 
 class Mode(IntFlag):
-    """The flags of fallocate(2).  Without PUNCH_HOLE or ZERO_RANGE that call reserves space."""
+    """The mode flags of fallocate(2).  Without PUNCH_HOLE or ZERO_RANGE, the call reserves space."""
 
     KEEP_SIZE = 0x01
     PUNCH_HOLE = 0x02
@@ -32,7 +32,7 @@ class Mode(IntFlag):
 
 
 class Ranges:
-    """The calls on ranges for one mount.  They raise StatusError and OSError."""
+    """Hole seeking, fallocate(2) and copy_file_range(2) for one mount.  The methods raise StatusError and OSError."""
 
     def __init__(self, layer: FileLayer, files: Files) -> None:
         self._layer, self._contents, self._files = layer, layer.contents, files
@@ -40,7 +40,7 @@ class Ranges:
     # --- finding holes ------------------------------------------------------------------------------------------------
 
     async def seek(self, handle: Handle, offset: int, *, hole: bool) -> int | None:
-        """Return where the next hole or the next data begins, or None if only the end of the file comes."""
+        """Return the offset of the next hole if ``hole`` is true, or else of the next data.  None means ENXIO."""
         file = handle.file
         if self._contents.may_be_outdated(file):  # Another mount may have filled what looks like a hole here.
             await self._contents.refresh(file, handle.credentials)
@@ -56,13 +56,13 @@ class Ranges:
     async def _first_data(self, handle: Handle, start: int, end: int) -> range:
         self._files.require_here(handle.file)
         data = await self._contents.first_data(handle.file, start, end)
-        await self._layer.admit(handle)  # Finding a hole is reading its zeros.
+        await self._layer.admit(handle)  # Finding a hole counts as a read, so the user's locks must still be held.
         return data
 
     # --- changing -----------------------------------------------------------------------------------------------------
 
     async def allocate(self, handle: Handle, mode: int, offset: int, length: int) -> None:
-        """Serve fallocate(2).  Block servers set nothing aside, so to reserve is only to check their space."""
+        """Handle fallocate(2).  Block servers cannot reserve space, so for them this only checks the free space."""
         file, action, end = handle.file, mode & ~int(Mode.KEEP_SIZE), offset + length
         if action not in (0, Mode.PUNCH_HOLE, Mode.ZERO_RANGE):
             raise StatusError(nfsstat3.NFS3ERR_NOTSUPP)
@@ -80,11 +80,14 @@ class Ranges:
             await self._write_zeros(handle, offset, end)
         if not mode & Mode.KEEP_SIZE:
             await self._extend(handle, end)
-        if not is_on_disk:  # Only a commit makes holes of zeros, and shows others the size.
+        if not is_on_disk:  # Only a commit turns zeros into holes and publishes the new size.
             await self._layer.commit(file)
 
     async def _extend(self, handle: Handle, size: int) -> None:
-        """Make a file at least so long.  A truncation would cut it if another mount has just made it longer."""
+        """Extend a file to at least ``size`` with an empty write.
+
+        A truncation would lose data if another mount has just made the file longer.
+        """
         if size > handle.file.size:
             await self._layer.write(handle, 0, b"", partial(self._contents.write, handle, size, b""), appends=False)
 
@@ -99,10 +102,10 @@ class Ranges:
     async def _write(self, handle: Handle, offset: int, data: bytes) -> None:
         await self._layer.write(handle, offset, data, appends=False)
         if len(data) >= BLOCK_BYTES:
-            await trio.lowlevel.checkpoint()  # more is likely to follow, and other requests must not wait for all
+            await trio.lowlevel.checkpoint()  # More large writes are likely to follow, so let other requests run.
 
     async def copy(self, source: Handle, offset: int, target: Handle, target_offset: int, length: int) -> int:
-        """Serve copy_file_range(2), and keep holes.  Return how many bytes are copied, and fail only if none is."""
+        """Handle copy_file_range(2), preserving holes.  Return the bytes copied, and raise only if there are none."""
         if self._contents.may_be_outdated(source.file):
             await self._contents.refresh(source.file, source.credentials)
         done, end, shift, left = offset, min(offset + length, source.file.size), target_offset - offset, COPIED_MAX

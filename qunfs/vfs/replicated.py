@@ -1,4 +1,7 @@
-"""Files whose bytes the cluster keeps.  Writes stay in memory until a commit."""
+"""Replicated contents: file data that is stored on the block servers.
+
+Writes stay in memory, in the file's *draft*, until a commit uploads them.
+"""
 
 import contextlib
 import logging
@@ -30,42 +33,46 @@ from qunfs.vfs.write_errors import LossNotes
 log = logging.getLogger(__name__)
 
 FILE_HELD_MAX: Final = 16 * 1024 * 1024
-"""Once a file has so many uncommitted bytes, the next write commits them first."""
+"""Amount of uncommitted data in one file at which the next write first commits the file."""
 _HALVED_FACTOR: Final = 4
-"""This is how much more a file may hold so that an append stays whole."""
+"""Multiplier for FILE_HELD_MAX while a split append is incomplete, so that the append is committed whole."""
 HELD_MAX: Final = 128 * 1024 * 1024
-"""All files together may have so many uncommitted bytes."""
+"""Limit on the uncommitted bytes of all files together."""
 SIZE_MAX: Final = 1 << 50
-"""A file of this size has four levels of nodes."""
+"""Maximum file size.  A file of this size has a hash tree with four levels of nodes."""
 WRITE_BACK_S: Final = 10.0
-"""This is how often files that stay open are committed."""
+"""Seconds between background commits of dirty files that stay open."""
 _RENEWALS: Final = 3
-"""This is how often within the grace the blocks of a removed file are stored again."""
+"""Number of times per gc grace period that the blocks of a removed but still open file are stored again."""
 
 _PAGE_BYTES: Final = 4096
-"""A block takes at least so much."""
+"""Minimum space that a block takes on a block server."""
 _SHARE: Final = 2
-"""Drafts may hold this part of the space: other mounts hold some too, and liars may claim more than they have."""
+"""Divisor for the free space that drafts may fill: other mounts have drafts too, and servers may overstate it."""
 
 
 class Space:
-    """This class fails a write that the block servers have no space for, since many programs ignore close(2).
+    """A free-space check that fails a write if the block servers are full, since many programs ignore close(2) errors.
 
-    Its estimates of the drafts only make it commit early; they fail no write.
+    The estimated size of the drafts only triggers early commits.  An estimate never fails a write.
     """
 
     def __init__(self, gauge: Gauge, files: Files, commit: Callable[[OpenFile], Awaitable[None]]) -> None:
         self._gauge, self._files, self._commit = gauge, files, commit
         self._has_asked = False
         self._weight = 0
-        """All drafts weigh at most this.  It is counted anew when it seems too much."""
+        """Upper bound on the total weight of all drafts.  It is recomputed when it exceeds the limit."""
 
     async def require(self, file: OpenFile, size: int) -> None:
-        """Raise OSError unless a write fits, or what a commit of the file raises.  The file's lock is not held."""
+        """Raise OSError unless ``size`` more bytes fit on the block servers.
+
+        This may commit the file, and raise that commit's error.  The caller does not hold the file's lock.
+        """
         if not self._has_asked and math.isinf(self._gauge.space()):
             await self._gauge.ask_for_space()
         self._has_asked = True
-        weight, share = size + 2 * BLOCK_BYTES, self._gauge.space() / _SHARE  # it may touch a block at either end
+        # A write may touch an extra block at each end.
+        weight, share = size + 2 * BLOCK_BYTES, self._gauge.space() / _SHARE
         if self._weight + weight > share:
             self._weight = sum(other.draft.weight for other in self._files.all() if other.draft is not None)
         if self._weight + weight > share:
@@ -78,11 +85,15 @@ class Space:
         self._weight += weight
 
     async def _commit_all(self, file: OpenFile, *, within_appends: bool) -> None:
-        """Only a commit shows what drafts take: zeros and blocks that are there already take nothing."""
+        """Commit drafts to find out their real size, since zeros and already stored blocks take no space.
+
+        ``within_appends`` selects either the files that are in the middle of a split append, or all the others.
+        """
         for other in self._files.all():
             state = other.replicated
             if state is not None and state.draft.held and within_appends == (state.next_part is not None):
-                ignored = () if other is file else (StatusError, OSError)  # Another file's writer is going to hear.
+                # Another file's errors are reported to its own writer.
+                ignored = () if other is file else (StatusError, OSError)
                 with contextlib.suppress(*ignored):
                     await self._commit(other)
 
@@ -92,7 +103,7 @@ class Space:
 
 
 class ReplicatedContents(Contents):
-    """These contents are in blocks.  Files that are still in the folder are passed on to ``local``."""
+    """The storage backend for data on the block servers.  It delegates to ``local`` for files stored locally."""
 
     def __init__(
         self,
@@ -104,7 +115,7 @@ class ReplicatedContents(Contents):
         replication: Replication,
         is_locking: Callable[[int, int], bool] = lambda _uid, _obj: False,
     ) -> None:
-        """``is_locking`` tells whether a lock may guard a user's commit of a file, which then is not queued."""
+        """Create the backend.  A commit is never queued if ``is_locking(uid, obj)`` says that a lock may guard it."""
         super().__init__(store, files, notes)
         self._local, self._is_locking = local, is_locking
         self._room, self._unsaved = replication.room, replication.unsaved
@@ -112,7 +123,7 @@ class ReplicatedContents(Contents):
         self._ahead = ReadAhead(replication.nursery)
         self._space = None if replication.gauge is None else Space(replication.gauge, files, self._spill)
         self._held = 0
-        """The drafts hold at most this.  It is counted anew when it seems too much."""
+        """Upper bound on the uncommitted bytes in all drafts.  It is recomputed when it reaches HELD_MAX."""
         replication.nursery.start_soon(self._commit_regularly)
         replication.nursery.start_soon(self._keep_removed, replication)
 
@@ -130,7 +141,7 @@ class ReplicatedContents(Contents):
             if not file.removed:
                 await self._roots.follow(file, who)
         except StatusError:
-            if not file.removed:  # by this mount, meanwhile
+            if not file.removed:  # Ignore the error if this mount removed the file during the query.
                 raise
 
     def use_cached(self, file: OpenFile, who: Credentials, attributes: fattr3, asked: float, /) -> bool:
@@ -181,8 +192,9 @@ class ReplicatedContents(Contents):
             raise StatusError(nfsstat3.NFS3ERR_STALE)
         draft = self._roots.draft_of(file)
         if draft.appended_from is not None and offset + size > draft.appended_from:
-            await self.commit(file)  # if they moved, a follower would miss bytes and repeat others
-            if await is_behind(file, self._files):  # they were queued: their writer has gone after a failed close
+            await self.commit(file)  # Fix the appends' offsets first, or a tailing reader could miss or repeat bytes.
+            # The appends were queued by a writer that left after a failed close.
+            if await is_behind(file, self._files):
                 await self.refresh(file, handle.credentials)
         self._ahead.reading(file.object, draft, offset, size)
         try:
@@ -233,7 +245,7 @@ class ReplicatedContents(Contents):
         return len(data)
 
     def note_change(self, file: OpenFile, writer: Credentials) -> None:
-        """Make the file dirty, and list it for the next mount in case this one is killed."""
+        """Mark the file dirty, and add it to the unsaved list so that the next mount can detect a loss after a kill."""
         file.note_change(writer, self._files.now_ns(), self._files.step_ns)
         if self._unsaved is not None and not file.removed:
             self._unsaved.add(file.object, writer)
@@ -244,6 +256,7 @@ class ReplicatedContents(Contents):
             await self._space.require(file, size)
 
     async def _bound_memory(self, file: OpenFile) -> None:
+        """Commit files as needed to keep uncommitted data within the per-file and total memory limits."""
         state = file.replicated
         if state is not None and state.draft.weight >= FILE_HELD_MAX * (
             1 if state.next_part is None else _HALVED_FACTOR
@@ -260,12 +273,12 @@ class ReplicatedContents(Contents):
                 continue
             try:
                 await self._spill(other)
-            except StatusError:  # about that file alone, whose writer is going to hear of it
+            except StatusError:  # The error concerns only that file, and will be reported to its writer.
                 if other is file:
                     raise
 
     async def _spill(self, file: OpenFile) -> None:
-        """Get a file's writes out of memory now."""
+        """Free the memory of a file's uncommitted writes by committing them, or only storing them if it is removed."""
         await self.commit(file, whole=False)
         if file.users and file.removed and file.draft is not None:
             async with file.lock:
@@ -276,15 +289,15 @@ class ReplicatedContents(Contents):
             await trio.sleep(WRITE_BACK_S)
             for file in self._files.all():
                 if file.draft is not None and file.dirty:
-                    with contextlib.suppress(*FAILURES):  # The next fsync or close tries again, and says why.
+                    with contextlib.suppress(*FAILURES):  # The next fsync or close retries and reports the error.
                         await self.commit(file)
 
     async def _keep_removed(self, replication: Replication) -> None:
-        """Store the blocks of removed open files again and again, since the collector knows nothing of those."""
+        """Periodically store the blocks of removed but open files again, so that gc does not delete them."""
         began = trio.current_time()
         while True:
             due = began + replication.grace_s() / _RENEWALS
-            await trio.sleep_until(min(due, trio.current_time() + WRITE_BACK_S))  # the grace may change
+            await trio.sleep_until(min(due, trio.current_time() + WRITE_BACK_S))  # The grace period may change.
             if trio.current_time() < due:
                 continue
             began = trio.current_time()
@@ -303,7 +316,7 @@ class ReplicatedContents(Contents):
         if file.removed and file.draft is not None:
             await renew(vault, file.draft.base.root)
 
-    # --- telling the attribute object -------------------------------------------------------------------------------
+    # --- committing and truncating ------------------------------------------------------------------------------------
 
     async def sync(self, file: OpenFile) -> None:
         await self._local.sync(file)
@@ -312,17 +325,18 @@ class ReplicatedContents(Contents):
         state = file.replicated
         if state is None or file.removed:
             return False
-        state.root_ctime = 0  # So the true root is followed, although it may be older.
+        state.root_ctime = 0  # Make the next fetch adopt the real root, even if its ctime is older.
         self._kernel.misplaced(file)
         queued, state.queued = state.queued, None
         if queued is not None:
             state.draft.go_back(queued)
-            if not file.dirty:  # Otherwise its next commit includes them anyway.
+            if not file.dirty:  # A dirty file's next commit includes the restored writes anyway.
                 self.note_change(file, file.writer)
         return queued is not None
 
     async def send(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None = None) -> None:
-        stays_in_folder = new.wrote or (new.size and not is_replicated(file))  # Only emptying it moves it to blocks.
+        # A local file becomes replicated only when it is truncated to zero.
+        stays_in_folder = new.wrote or (new.size and not is_replicated(file))
         if file.draft is None and stays_in_folder:
             await self._local.send(file, new, who, guard)
             return
@@ -339,7 +353,7 @@ class ReplicatedContents(Contents):
             self._unsaved.drop(file.object)
 
     async def resize(self, file: OpenFile, new: sattr3, who: Credentials, granted: bool, guard: int | None) -> None:
-        """Commit at once.  Truncating to zero makes any file a replicated one."""
+        """Resize the file and commit immediately.  Truncating a local file to zero makes it a replicated one."""
         if is_replicated(file) or not new.size:
             _require_size(new.size or 0)
             async with file.lock:
@@ -360,7 +374,7 @@ class ReplicatedContents(Contents):
 
 
 async def _store_removed(file: OpenFile, draft: Draft, size: int) -> None:
-    """Store the draft of a file without a name, which has its root here alone."""
+    """Upload the draft of a removed file without a commit.  Only this client knows the new root hash."""
     used = min(size, file.known.used + draft.weight)
     draft.begin_at(await draft.store(size))
     file.set_attributes(file.known._replace(size=size, used=used))

@@ -1,4 +1,4 @@
-"""The way to the blocks, which a mount or an NFS server needs for replicated contents."""
+"""Set up the access to the block servers that a mount or NFS server needs for replicated contents."""
 
 import contextlib
 from collections.abc import AsyncIterator, Callable
@@ -17,30 +17,30 @@ from qunfs.vfs.write_back import Outbox
 from qunfs.vfs.write_errors import Unsaved
 
 Room = Callable[[], tuple[int, int] | None]
-"""This returns the total and the free bytes for contents, if they are known."""
+"""A callback that returns the total and the free bytes for file contents, or None if they are unknown."""
 
 
 @dataclass(frozen=True, slots=True)
 class BlockAccess:
-    """The way to a cluster's blocks."""
+    """The connections, encryption key and settings needed to use a cluster's block servers."""
 
     servers: Servers
     seal: Seal
     room: Room
     cache_bytes: int = DISK_BYTES
     may_write: Callable[[], bool] = lambda: True
-    """This says whether the client's present rights let it store blocks."""
+    """Callback that returns whether the client's current rights allow it to store blocks."""
     grace_s: Callable[[], float] = lambda: DEFAULT_TIMES.gc_grace_s
-    """For how long blocks that no file names are sure to be kept."""
+    """Callback that returns the gc grace period: the seconds for which unreferenced blocks are sure to be kept."""
     gauge: Gauge | None = None
     for_shortening: Servers | None = None
     for_queue: Servers | None = None
-    """The same servers, for the blocks of queued commits.  These are sent ahead of all others."""
+    """The same block servers, for the blocks of queued commits, which are sent ahead of all other blocks."""
 
 
 @dataclass(frozen=True, slots=True)
 class Replication:
-    """The way to the blocks with an open cache, and a nursery for work in the background."""
+    """Block server access for a running front end, with an open block cache and a nursery for background tasks."""
 
     vault: Vault
     room: Room
@@ -55,9 +55,9 @@ class Replication:
 async def replicating(
     access: BlockAccess | None, folder: Path, outbox: Outbox | None = None, *, for_mount: bool = False
 ) -> AsyncIterator[Replication | None]:
-    """Open the block cache in a contents folder.  The block gets None if contents are local.
+    """Open the block cache in a contents folder and yield a Replication, or None if contents are local.
 
-    Only a mount lists its unsaved files: NFS clients send their writes again.
+    Only a mount keeps a list of unsaved files, because NFS clients resend their writes after a server crash.
     """
     if access is None:
         yield None

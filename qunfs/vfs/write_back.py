@@ -1,8 +1,8 @@
-"""Write-back: which updates may wait in the client's queue, and when they must be at the replicas.
+"""Write-back: decide which updates may wait in the client's queue, and when they must reach the replicas.
 
-The blocks of queued commits wait in the journal and go to the block servers together.  Only then may those commits
-leave.  One that stays queued for long, or is found in a journal, has its blocks stored again, because the collector may
-have deleted them.
+The blocks of queued commits wait in the journal and are uploaded to the block servers in batches.  A commit is sent
+only after its blocks are stored.  If it stays queued for long, or is recovered from a journal, its blocks are stored
+again, because the garbage collector may have deleted them.
 """
 
 import contextlib
@@ -43,31 +43,34 @@ T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 FINAL_FLUSH_S: Final = 5.0
-"""How long an ending mount waits for replicas that do not reply.  The next mount sends the rest of its queue."""
+"""Seconds that a mount waits at shutdown for unresponsive replicas.  The next mount sends the rest of the queue."""
 SLOW_FLUSH_S: Final = 55.0
-"""How long it goes on while the replicas take its heartbeats.  ``qunfs umount`` waits a little longer."""
+"""Timeout for the flush at shutdown while the replicas still answer heartbeats.  ``qunfs umount`` waits longer."""
 RETURN_S: Final = 0.5
-"""This is how long it tries if only its lease is left, which others can wait out."""
+"""Seconds spent returning the lease at shutdown if the queue is empty.  Other clients can wait for it to expire."""
 
 _UNLINKING: Final = ("dir.remove", "dir.rename")
 
 CARRIED_MAX: Final = 4 << 20
-"""The queue holds at most so many bytes of blocks, which is less than the block servers let a client overdraw."""
+"""Maximum bytes of blocks in the queue.  This is less than the overdraft that the block servers allow a client."""
 _CARRIED_MIN: Final = 256 << 10
-"""The queue may hold so much however slow the block servers have been."""
+"""Bytes of blocks that the queue may always hold, however slow the block servers have been."""
 _SPACE_MIN: Final = 16 * CARRIED_MAX
-"""With less space, or if too few servers tell, programs wait for their blocks and so hear what becomes of them."""
+"""Minimum free space for queuing commits.
+
+With less, or if too few servers report their space, commits are synchronous so that programs see storage errors.
+"""
 TOGETHER_S: Final = 0.01
-"""This is how long blocks wait for others, with which they share a sync."""
+"""Time for which queued blocks wait for more blocks, so that the batch shares one sync."""
 _LOOK_S: Final = 1.0
 
 
 class NotQueued(Exception):
-    """A commit has had no effect, and must go to the replicas at once."""
+    """The commit could not be queued and had no effect.  The caller must send it to the replicas directly."""
 
 
 class Outbox:
-    """An outbox stores the blocks of queued commits.  :meth:`run` must go on for as long as the queue is sent."""
+    """The uploader for the blocks of queued commits.  :meth:`run` must be running for as long as the queue is being sent."""
 
     def __init__(
         self,
@@ -77,28 +80,28 @@ class Outbox:
         grace_s: Callable[[], float],
         repeat: Callable[[Entry, int], Awaitable[None]],
     ) -> None:
-        """``repeat`` makes a new commit of a queued append that others have overtaken."""
+        """Create an outbox.  ``repeat`` rebuilds a queued append commit after a conflict with another client."""
         self._client, self._holder = client, client.holder
         self._servers, self._space, self._grace_s, self._repeat_at = servers, space, grace_s, repeat
         self._allowed: float = _CARRIED_MIN
-        """The block servers take so many bytes well within a recall, judging by the last time."""
+        """Limit on queued block bytes: what the block servers can store well within a recall, at the last speed."""
         self.unstored: Final[dict[int, tuple[Credentials, Exception]]] = {}
-        """For each file whose blocks could not be stored, the writer and the error wait here for the file layer."""
+        """Map from each file whose upload failed to its writer and the error, for the file layer to report."""
         self._has_work, self._is_awaited = trio.Event(), trio.Event()
         self._holder.on_awaited = self._hurry
 
     def has_room(self, size: int) -> bool:
-        """Return whether a commit with about so many bytes of blocks may be queued."""
+        """Return whether a commit with about ``size`` bytes of blocks may be queued."""
         return self._holder.backlog.carried + size <= self._allowed and _SPACE_MIN <= self._space() < math.inf
 
     def is_crowded(self, size: int) -> bool:
-        """Return whether such a commit has to let others leave first, and they can."""
+        """Return whether a commit of ``size`` bytes must wait for the queue to drain, and the queue can drain."""
         holder = self._holder
         is_full = holder.is_full() or size <= self._allowed < holder.backlog.carried + size
         return is_full and bool(holder.backlog.entries) and holder.sender.obstacle is None
 
     def queue(self, commit: Call, blocks: dict[bytes, bytes], appended: bytes) -> bytes:
-        """Queue a commit and return its answer, or raise NotQueued.  ``appended`` are the sealed bytes of an append."""
+        """Queue a commit and return its answer, or raise NotQueued.  ``appended`` is an append's encrypted data."""
         has_room = self.has_room(sum(map(len, blocks.values())))
         answer = self._client.gather_commit(commit, blocks, appended) if has_room else None
         if answer is None:
@@ -107,7 +110,7 @@ class Outbox:
         return answer
 
     def find(self, name: bytes) -> bytes | None:
-        """Return a sealed block from the queue, which the servers may not have yet."""
+        """Return an encrypted block from the queue, which the block servers may not have yet, or None."""
         if self._holder.backlog.carried:
             for entry in self._holder.backlog.entries:
                 if entry.blocks is not None and name in entry.blocks:
@@ -115,7 +118,7 @@ class Outbox:
         return None
 
     def has_appends(self, obj: int) -> bool:
-        """Return whether a file has appends in the queue, where they can still move."""
+        """Return whether a file has queued appends, whose offsets may still change."""
         backlog = self._holder.backlog
         return obj in backlog.last_of and any(entry.appended and entry.member.home == obj for entry in backlog.entries)
 
@@ -128,7 +131,7 @@ class Outbox:
             self._is_awaited.set()
 
     async def run(self, scope: trio.CancelScope, delay_s: float) -> None:
-        """Store blocks until the scope is cancelled.  They wait ``delay_s`` for others, unless somebody waits."""
+        """Upload blocks until ``scope`` is cancelled.  Batch them for ``delay_s``, unless a caller is waiting."""
         self._holder.sender.on_overtaken = self._wake
         with scope:
             while True:
@@ -152,7 +155,7 @@ class Outbox:
             self._give_up(entry, error)
 
     def _hold_stale(self, commits: list[Entry]) -> list[Entry]:
-        """Hold back commits whose blocks were stored too long ago, and return all that wait for their blocks."""
+        """Hold back commits whose blocks were stored too long ago, and return all commits that need an upload."""
         self._holder.fresh_ns = min(FRESH_NS, int(self._grace_s() / 3 * 1e9))
         self._holder.wall_ns = WALL.now()
         for entry in commits:
@@ -165,7 +168,7 @@ class Outbox:
         try:
             await self._servers.put(blocks)
         except (OSError, QunfsError) as error:
-            if len(commits) > 1:  # it may be about one of them
+            if len(commits) > 1:  # Retry one by one, because the error may concern only one commit.
                 for entry in commits:
                     await self._store([entry])
             else:
@@ -178,22 +181,26 @@ class Outbox:
         commit = entry.member
         log.error("object %x: what was written to it cannot be stored: %s", commit.home, error)
         self.unstored[commit.home] = commit.credentials, error.with_traceback(None)
-        self._let_go([entry], NEVER)  # With that time the replicas refuse the commit.
+        self._let_go([entry], NEVER)  # This storage time makes the replicas refuse the commit.
 
     def _let_go(self, commits: list[Entry], stored: int) -> None:
+        """Stamp commits with the time at which their blocks were stored, and release them for sending."""
         for entry in commits:
             entry.member, entry.is_held = stamped(entry.member, stored), entry.is_overtaken
         self._client.wake()
 
     def _note_pace(self, size: int, taken_s: float) -> None:
-        """A few bytes that were quick show nothing new: their time is that of a round trip."""
+        """Adjust the queue limit to the upload speed.
+
+        A quick upload never lowers the limit, because the time for a few bytes measures only the round trip.
+        """
         fitting = size * DRAIN_S / 2 / max(taken_s, 1e-6)
         allowed = fitting if taken_s > DRAIN_S / 2 else max(fitting, self._allowed)
         self._allowed = min(max(allowed, _CARRIED_MIN), CARRIED_MAX)
 
 
 class Queuing:
-    """An update core for one commit, which it puts into an outbox."""
+    """An adapter for ``MetadataService`` that puts one commit into an outbox instead of sending it."""
 
     def __init__(self, outbox: Outbox, blocks: dict[bytes, bytes], appended: bytes) -> None:
         self._outbox, self._blocks, self._appended = outbox, blocks, appended
@@ -206,7 +213,7 @@ class Queuing:
 
 
 class WriteBack:
-    """The queue of a mount whose client holds delegations.  Without such a client nothing is ever queued."""
+    """A mount's queue of acknowledged but unsent updates.  Nothing is queued unless the client holds delegations."""
 
     def __init__(
         self, client: HoldingClient | None = None, mode: Mode = Mode.NONE, outbox: Outbox | None = None
@@ -218,32 +225,35 @@ class WriteBack:
         if client is not None:
             client.holder.sender.on_lost_writes = self._lost_at_start.append
         self.joins_changes: Final = mode is Mode.WRITE_THROUGH
-        """This says whether only the changes of open files are queued, until they are closed."""
+        """True in write-through mode, where only changes to open files are queued, and only until they are closed."""
         self.told = 0
-        """An fsync has failed for so many of the refused updates."""
+        """Number of refused updates that a failed fsync has already reported."""
         left = [] if client is None else [entry.member for entry in client.holder.backlog.entries]
         self._unlinked: Final = {obj for update in left if update.method in _UNLINKING for obj in update.objects}
-        """The last mount's removals and renames have these objects.  They may be sent before :meth:`recover` runs."""
+        """Objects in the previous mount's queued removals and renames, which may be sent before :meth:`recover`."""
 
     @property
     def refused(self) -> int:
-        """Return how many acknowledged updates did not take effect as they were."""
+        """Number of acknowledged updates that the replicas did not apply as they were queued."""
         return 0 if self.client is None else self.client.holder.sender.refused
 
     @property
     def spared(self) -> Collection[int]:
-        """Return the objects of refused updates that took no effect at all."""
+        """Ids of the objects whose refused updates had no effect at all."""
         return () if self.client is None else self.client.holder.sender.spared
 
     def tell_lost_writes(self, to: Callable[[int], None], has_lost: Callable[[int], bool] | None = None) -> None:
-        """Pass on each file whose commit is refused.  While it ``has_lost`` bytes, no waiting update names it."""
+        """Register ``to`` to be called with each file whose queued commit is refused, including earlier refusals.
+
+        While ``has_lost`` returns true for a file, a waiting rename or link of that file fails.
+        """
         if self.client is not None:
             self.client.holder.sender.on_lost_writes, self.client.holder.has_lost_writes = to, has_lost
         while self._lost_at_start:
             to(self._lost_at_start.pop())
 
     def outbox_for(self, obj: int, size: int, *, is_empty: bool) -> Outbox | None:
-        """Return the outbox if such a commit is likely to be queued.  By default only a file's first one is."""
+        """Return the outbox if this commit is likely to be queued, or None.  By default, the file must be empty."""
         if self.client is None or self.outbox is None or not self.lease_on(obj):
             return None
         if self.joins_changes and (not is_empty or obj not in self.client.holder.deferred or obj in self.spared):
@@ -251,7 +261,7 @@ class WriteBack:
         return self.outbox if self.outbox.has_room(size) else None
 
     async def wait_for_room(self, obj: int, size: int) -> None:
-        """Wait until a commit of so many bytes fits.  One that is not queued would wait for the whole queue."""
+        """Wait until a commit of ``size`` bytes fits in the queue.  An unqueued commit would wait for all of it."""
         while (
             self.outbox is not None and self.outbox.is_crowded(size) and not self.joins_changes and self.lease_on(obj)
         ):
@@ -259,20 +269,26 @@ class WriteBack:
             await self.client.flush(self.client.holder.backlog.done + 1)
 
     def lease(self) -> bytes:
-        """Return the mount's lease if it is valid, and otherwise nothing."""
+        """Return the mount's lease if it is valid, or else empty bytes."""
         tenure = None if self.client is None else self.client.holder.tenure
         return tenure.lease if tenure is not None and tenure.is_valid(time.monotonic(), WALL.now()) else b""
 
     def lease_on(self, obj: int) -> bytes:
-        """Return the valid lease under which an object is delegated, if any.  No other client changes it meanwhile."""
+        """Return the valid lease under which an object is delegated, or empty bytes.
+
+        No other client can change the object while that lease is valid.
+        """
         return self.lease() if self.client is not None and self.client.holder.tenure.copies.has(obj) else b""
 
     def lacks(self, directory: int, name: bytes, who: Credentials) -> bool:
-        """Return whether a delegated directory has no such entry, and may be searched."""
+        """Return whether a delegated directory is known not to contain ``name``, and the user may search it."""
         return self.client is not None and self.client.lacks(directory, name, who)
 
     def contents(self, obj: int, who: Credentials) -> CONTENTSres | None:
-        """Return the root of a delegated file from its copy.  Each open and unlink needs it, and a query costs more."""
+        """Return a delegated file's attributes and root hash from the local copy, or None.
+
+        Every open and unlink needs the root, and an ordinary query costs more.
+        """
         rows = None if self.client is None else self.client.contents_here(obj, who)
         return None if rows is None else CONTENTSres(nfsstat3.NFS3_OK, fattr3_of(obj, rows[0]), rows[1])
 
@@ -282,7 +298,7 @@ class WriteBack:
 
     @contextlib.contextmanager
     def deferring(self, obj: int) -> Iterator[None]:
-        """Within the block, changes of an open file's attributes may be queued, and may overtake those of others."""
+        """Let changes to an open file's attributes be queued within the block.  They may overtake other changes."""
         deferred = [] if self.client is None else self.client.holder.deferred
         deferred.append(obj)
         try:
@@ -291,25 +307,25 @@ class WriteBack:
             deferred.remove(obj)
 
     def holds_up_close(self, obj: int) -> bool:
-        """Return whether a file has queued changes that must be at the replicas when it is closed."""
+        """Return whether a file has queued changes that must reach the replicas before close(2) returns."""
         return self.joins_changes and self.is_unsent(obj)
 
     def has_dropped(self, obj: int, refused: int) -> bool:
-        """Return whether a change that close waits for was dropped, since :attr:`refused` stood at this number."""
+        """Return whether a change that close(2) waits for was dropped since :attr:`refused` had the given value."""
         return refused != self.refused and self.joins_changes and obj in self.spared
 
     def hurry(self) -> None:
-        """Send the queue now, because an update that waits for it is going to follow."""
+        """Start sending the queue now, because an update that must wait for it is about to follow."""
         if self.client is not None and self.client.holder.backlog.entries:
             self.client.hurry()
 
     async def flush(self, obj: int = 0) -> None:
-        """Wait until the replicas have all that was acknowledged, or that of one object."""
+        """Wait until the replicas have all queued updates, or only those up to the last update of ``obj``."""
         if self.client is not None and self.client.holder.backlog.entries:
             await self.client.flush(self.client.holder.backlog.last_of.get(obj, 0) if obj else None)
 
     async def sync(self) -> None:
-        """Flush the queue.  Raise EIO for refusals for which no call had failed when this one began."""
+        """Flush the queue.  Raise EIO if updates were refused that no sync had reported when this call began."""
         reported = self.told
         await self.flush()
         if self.refused != reported:
@@ -317,7 +333,10 @@ class WriteBack:
             raise StatusError(nfsstat3.NFS3ERR_IO)
 
     async def for_good(self, obj: int, update: Callable[[], Awaitable[T]]) -> T:
-        """Make an update of an object that does no harm if repeated, and return an answer that the replicas share."""
+        """Run an idempotent update, wait until it reaches the replicas, and return its result.
+
+        The update is retried if any queued update is refused meanwhile.
+        """
         while True:
             refused = self.refused
             answer = await update()
@@ -327,18 +346,18 @@ class WriteBack:
                 return answer
 
     def afterwards(self, obj: int, action: Callable[[], None]) -> None:
-        """Do something once the replicas have all updates of an object, and never if they have refused one."""
+        """Run ``action`` once the replicas have all queued updates of an object, or never if they refuse one."""
         if self.client is None:
             action()
         else:
             self.client.holder.afterwards(obj, action)
 
     async def recover(self, service: MetadataService, contents: ContentStore) -> None:
-        """Send the queue that the last mount has left, and delete the contents of the files that it removes."""
+        """Send the queue that the previous mount left, and delete the contents of the files that it removes."""
         if self.client is None:
             return
         own = Credentials(os.getuid(), os.getgid())
-        with trio.move_on_after(RECOVER_S), contextlib.suppress(QunfsError, OSError):  # qunfs fsck finds what stays
+        with trio.move_on_after(RECOVER_S), contextlib.suppress(QunfsError, OSError):  # qunfs fsck finds leftovers.
             await self.flush()
             for obj in filter(is_file, self._unlinked):
                 if (await service.getattr(own, obj)).status is nfsstat3.NFS3ERR_STALE:
@@ -346,14 +365,14 @@ class WriteBack:
 
 
 async def _resign(client: HoldingClient) -> None:
-    """Send the queue and return the lease.  Give up when the replicas stop taking heartbeats."""
+    """Send the queue and return the lease.  Abort when the replicas stop answering heartbeats."""
     holder = client.holder
     while True:
         heartbeats = holder.counters["heartbeats"]
         with trio.move_on_after(FINAL_FLUSH_S if holder.backlog.entries else RETURN_S):
             await client.resign()
             return
-        if holder.counters["heartbeats"] < heartbeats + 2:  # A second one is sent only after the first one's reply.
+        if holder.counters["heartbeats"] < heartbeats + 2:  # Two sent heartbeats prove that the first was answered.
             return
 
 
@@ -361,12 +380,16 @@ async def _resign(client: HoldingClient) -> None:
 async def writing_back(
     client: HoldingClient | None, mode: Mode, folder: Path, tag: bytes, outbox: Outbox | None = None
 ) -> AsyncIterator[WriteBack]:
-    """Use delegations and the journal of a locked contents folder within the block.  Raises LocalError."""
+    """Enable delegations and the journal for the duration of the block.  Raises LocalError.
+
+    The caller must hold the lock of the contents folder.
+    """
     journal = JournalFile(folder)
     take_refused(folder)
     backlog = journal.backlog()
     if not backlog.entries:
-        journal.rewrite([])  # one from before a power cut would count again once the folder is noted as in use
+        # Delete a journal from before a power cut, or it would look valid again once power.json is updated.
+        journal.rewrite([])
     if backlog.entries:
         if client is None or not belongs_to(backlog.entries[0].member.lease, client.index):
             raise LocalError(
@@ -379,7 +402,8 @@ async def writing_back(
         return
     client.delegate(mode, tag, backlog)
     write_back, storing = WriteBack(client, mode, outbox), trio.CancelScope()
-    if outbox is not None:  # in no nursery: it outlasts the block's cancellation, whose errors stay as they are
+    # Use a system task: it must survive the block's cancellation, and a nursery would wrap the block's errors.
+    if outbox is not None:
         trio.lowlevel.spawn_system_task(outbox.run, storing, TOGETHER_S if mode is Mode.ASYNC else 0.0)
     try:
         yield write_back

@@ -1,21 +1,21 @@
-"""The one record of bytes that were lost after their writers had been told success.
+"""Track writes that were acknowledged and then lost, and report each loss to the programs that it affects.
 
-Each observer gets an error for a loss:
+A loss is reported through:
 
-==================  ==========================================================================================
-a handle's fsync    once, if the handle was open at the time or nobody has heard of the loss
-a handle's close    in the same cases, but each time: a child that closes its copy must not use the error up
-a directory's sync  once for all directories, if the file is below the one that is synced
-an unlock           until somebody has heard of the loss
-an NFS client       by the write verifier, which follows :attr:`WriteErrors.count`
-``qunfs umount``    if nobody has heard of the loss, and no directory's sync has failed for it
-==================  ==========================================================================================
+* fsync on a handle: once, if the handle was open at the time or the loss is still unreported.
+* close on a handle: in the same cases, but every time, so that a child process that closes its copy of the descriptor
+  does not consume the error.
+* fsync on a directory above the file: once for all directories.
+* unlock: as long as the loss is unreported.
+* the NFS write verifier, which changes with :attr:`WriteErrors.count`.
+* ``qunfs umount``: if the loss is unreported and has failed no directory's fsync.
 
-A loss has been *heard* once a writer's fsync has failed for it, or a handle on which a call has failed has ended.
+A loss counts as reported (*heard*, in the code) once a writer's fsync has failed for it, or a handle that got the error
+has been released.
 
-Shells do not hear what close(2) says, and go on to put such a file in the place of a good one.  So the file gets no new
-name until the lost ranges are written again or cut off.  A note in its attributes tells the replicas, which then refuse
-that to other clients too.
+Shells ignore errors from close(2), and go on to rename such a file over a good one.  So the file cannot be linked or
+renamed until the lost ranges are rewritten or truncated away.  A *loss note* in its attributes makes the replicas
+enforce this for other clients too.
 """
 
 import contextlib
@@ -52,18 +52,18 @@ log = logging.getLogger(__name__)
 
 FILES_MAX: Final = 65_536
 _RANGES_MAX: Final = 256
-"""A file with more lost ranges has one, from the first to the last."""
+"""Maximum number of lost ranges per file.  Beyond it they are merged into one range that spans them all."""
 
 Range = tuple[float, float]
 ALL: Final = ((0, math.inf),)
-"""No write makes up for this loss, but emptying the file does."""
+"""The range for the loss of a whole file.  No write can repair it, but truncating the file to zero does."""
 
 _PASSED_ON: Final = (nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_STALE)
-"""Observers get these statuses as they are, and EIO for any other cause."""
+"""Statuses that are reported to programs unchanged.  Any other cause of a loss is reported as EIO."""
 _DISK_FAILED: Final = "the disk has lost earlier writes; write the file anew"
 
 RECOVER_S: Final = 30.0
-"""A new mount waits so long to send what the last one has left.  Then it begins to serve."""
+"""Seconds that a new mount spends sending what the previous mount left, before it starts serving."""
 _RETRY_S: Final = 1.0
 _STATUS_OF: Final = {
     errno.ENOSPC: nfsstat3.NFS3ERR_NOSPC.value,
@@ -71,54 +71,54 @@ _STATUS_OF: Final = {
     errno.EIO: nfsstat3.NFS3ERR_IO.value,
 }
 _OVERTAKEN: Final = GONE | {nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_NOT_SYNC}
-"""After these errors the file has another writer's bytes, and those are whole."""
+"""Statuses that mean that another client has removed or rewritten the file, so it needs no loss note."""
 
 UNSAVED: Final = "unsaved"
 _HEAD_BYTES: Final = 64
 _PLACE: Final = struct.Struct(">QII")
 _FREE: Final = bytes(_PLACE.size)
 _RESERVED: Final = 1024
-"""So many places are written at the start, so that a disk which fills up later still has them."""
+"""Number of slots to preallocate in the ``unsaved`` file, so that they remain usable if the disk fills up."""
 
 
 class Gap(Enum):
-    """A gap is a loss of local contents that is not a range of bytes."""
+    """A kind of loss of local contents that cannot be described as a byte range."""
 
     UNCOMMITTED = auto()
-    """The bytes are in the contents folder, but the replicas do not know of them until the next open."""
+    """The data is in the contents folder, but stays uncommitted until the next open."""
     ON_DISK = auto()
-    """The folder's disk has lost writes.  Its kernel says so once, and then takes them for written."""
+    """The contents folder's disk has lost writes.  The kernel reports that once, then treats the pages as clean."""
 
 
 @dataclass(slots=True)
 class _Loss:
-    """What one file has lost."""
+    """The lost writes of one file, and how far the loss has been reported."""
 
     reason: OSError
-    """Renames and links fail with this."""
+    """The error with which renames and links of the file fail."""
     status: nfsstat3
-    """Observers get this."""
+    """The status with which fsync, close and unlock fail."""
     ranges: list[Range]
     gaps: set[Gap]
     number: int = 0
-    """This was :attr:`WriteErrors.count` when writers last had to be told."""
+    """Value of :attr:`WriteErrors.count` at the latest loss that had to be reported to writers."""
     is_heard: bool = True
     has_failed_a_directory: bool = False
     is_noted: bool = False
-    """This says whether the replicas know of it."""
+    """True if the loss is recorded in the file's attributes on the replicas."""
 
 
 class WriteErrors:
-    """The losses of one mount or NFS server.  They outlast the last close of their files."""
+    """The record of lost writes for one mount or NFS server.  An entry remains after its file is closed."""
 
     def __init__(self, failed_syncs: set[int]) -> None:
-        """Threads that sync the contents folder put objects into ``failed_syncs``, and this takes them out."""
+        """Create an empty record that drains ``failed_syncs``, where sync threads put objects whose fsync failed."""
         self._failed_syncs = failed_syncs
         self._losses: OrderedDict[int, _Loss] = OrderedDict()
         self._count = 0
 
     def _all(self) -> OrderedDict[int, _Loss]:
-        """Return the losses, with those that threads have found meanwhile."""
+        """Return all losses by object id, after recording any new failures from the sync threads."""
         while self._failed_syncs:
             self._add(self._failed_syncs.pop(), OSError(errno.EIO, _DISK_FAILED), Gap.ON_DISK, False)
         return self._losses
@@ -128,7 +128,7 @@ class WriteErrors:
     def add(
         self, obj: int, error: Exception, lost: Iterable[Range] | Gap = ALL, *, is_told_otherwise: bool = False
     ) -> None:
-        """Record a loss.  If the writer ``is_told_otherwise``, it counts as heard, and no handle fails for it."""
+        """Record a loss.  With ``is_told_otherwise`` it counts as already reported, and fails no fsync or close."""
         self._all()
         self._add(obj, error, lost, is_told_otherwise)
 
@@ -147,7 +147,7 @@ class WriteErrors:
             remember(self._losses, obj, loss, FILES_MAX)
 
     def make_up(self, obj: int, lost: Range | Gap) -> None:
-        """A range was written again or cut off, or a gap is closed."""
+        """Clear part of a recorded loss: a range that was rewritten or truncated away, or a resolved ``Gap``."""
         if loss := self._all().get(obj):
             if isinstance(lost, Gap):
                 loss.gaps.discard(lost)
@@ -159,11 +159,11 @@ class WriteErrors:
                 del self._losses[obj]
 
     def forget(self, obj: int) -> None:
-        """The file is empty, or is no more."""
+        """Clear the file's recorded loss, because the file was truncated to zero or removed."""
         self._all().pop(obj, None)
 
     def noted(self, obj: int) -> None:
-        """The replicas have taken a note of the file's loss."""
+        """Record that the replicas have stored a loss note for the file."""
         if loss := self._all().get(obj):
             loss.is_noted = True
 
@@ -174,63 +174,66 @@ class WriteErrors:
         return obj in self._all()
 
     def is_on_disk(self, obj: int) -> bool:
-        """Return whether the folder's disk has lost writes of a file."""
+        """Return whether the disk of the contents folder has lost writes to the file."""
         return obj in self._all() and Gap.ON_DISK in self._losses[obj].gaps
 
     def on_disk(self) -> list[int]:
-        """Return the files of which the folder's disk has lost writes."""
+        """Return the ids of the files whose writes the disk of the contents folder has lost."""
         return [obj for obj, loss in self._all().items() if Gap.ON_DISK in loss.gaps]
 
-    # --- observing ----------------------------------------------------------------------------------------------------
+    # --- reporting ----------------------------------------------------------------------------------------------------
 
     @property
     def count(self) -> int:
-        """This grows with each loss that writers have to hear of.  A handle remembers the count that it last saw."""
+        """Number of losses so far that must be reported to writers.  Each handle stores the value that it last saw."""
         self._all()
         return self._count
 
     def error_since(self, obj: int, seen: int | None = None) -> nfsstat3 | None:
-        """Return the error of a file's loss if nobody has heard of it, or if it is newer than the count ``seen``."""
+        """Return the status of a file's loss if it is unreported or newer than the count ``seen``, or else None."""
         loss = self._all().get(obj)
         if loss is None or (loss.is_heard and (seen is None or loss.number <= seen)):
             return None
         return loss.status
 
     def mark_heard(self, obj: int, count: int) -> None:
-        """A program has got an error for a file when the count stood here."""
+        """Mark the file's loss as reported, unless it is newer than ``count``."""
         if (loss := self._all().get(obj)) and loss.number <= count:
             loss.is_heard = True
 
     def take_for_directory(self, covers: Callable[[int], bool]) -> nfsstat3 | None:
-        """Return the error for the sync of a directory that ``covers`` some files.  The caller has to pass it on."""
+        """Return the error for a directory's fsync if a file that it ``covers`` has a loss, or else None.
+
+        Each loss is returned only once, so the caller must report it.
+        """
         losses = [loss for obj, loss in self._all().items() if not loss.has_failed_a_directory and covers(obj)]
         for loss in losses:
             loss.has_failed_a_directory = True
         return losses[0].status if losses else None
 
     def count_for_umount(self) -> int:
-        """Return how many files have a loss that no program knows of."""
+        """Return the number of files whose loss has not been reported to any program."""
         return sum(not (loss.is_heard or loss.has_failed_a_directory) for loss in self._all().values())
 
     def require_saved(self, obj: int) -> None:
-        """Raise EIO if the folder's disk has lost writes of a file, however well it syncs now."""
+        """Raise EIO if the disk has lost earlier writes to the file, even if syncs succeed now."""
         if self.is_on_disk(obj):
             raise OSError(errno.EIO, _DISK_FAILED)
 
     def require_whole(self, obj: int) -> None:
-        """Raise the reason of a file's loss before it gets a new name."""
+        """Raise the cause of the file's loss, if it has one.  Call this before a link or rename."""
         if loss := self._all().get(obj):
             tell_refusal(obj, loss.reason)
             raise _bare(loss.reason)
 
 
 def tell_refusal(obj: int, reason: object) -> None:
-    """Log why a rename or link of such a file fails."""
+    """Log that a rename or link is refused because the file has lost writes."""
     log.warning("object %x has lost bytes (%s) and cannot get that name: write it anew, or copy it", obj, reason)
 
 
 def joined(ranges: Iterable[Range]) -> list[Range]:
-    """Return the ranges in order, without empty ones, and with those that touch made one."""
+    """Sort ranges, drop empty ones, and merge those that touch.  Too many are collapsed into a single range."""
     result: list[Range] = []
     for start, end in sorted(ranges):
         if result and start <= result[-1][1]:
@@ -241,28 +244,28 @@ def joined(ranges: Iterable[Range]) -> list[Range]:
 
 
 def errno_for(error: Exception) -> int:
-    """Return ENOSPC, EDQUOT or EIO.  After other errors, mv(1) may fall back to copying."""
+    """Map an error to ENOSPC, EDQUOT or EIO.  Any other errno could make mv(1) fall back to copying."""
     number = error.errno if isinstance(error, OSError) else None
     return number if number is not None and number in (errno.ENOSPC, errno.EDQUOT) else errno.EIO
 
 
 def _bare(error: Exception) -> OSError:
-    """Copy an error without its traceback, which holds the lost bytes."""
+    """Return the error as a new OSError without a traceback, which would keep the lost data in memory."""
     return OSError(errno_for(error), str(error))
 
 
 def leave_refused(folder: Path, count: int) -> None:
-    """Tell ``qunfs umount`` of acknowledged updates that were not made, by an empty file ``FOLDER/refused.N``.
+    """Add to the count of lost updates that ``qunfs umount`` reads from the empty file ``FOLDER/refused.N``.
 
-    The number is in the name because an empty file can be made on a full disk.
+    The number is in the file's name because an empty file can be created even on a full disk.
     """
     if count:
-        with suppress(OSError):  # The log has a line for each.
+        with suppress(OSError):  # Each loss is also in the log.
             (folder / f"refused.{count + take_refused(folder)}").touch()
 
 
 def take_refused(folder: Path) -> int:
-    """Return that number and remove it, so that it is told only once."""
+    """Return the count saved by :func:`leave_refused` and delete it, so that it is reported only once."""
     count = 0
     with suppress(OSError):
         for path in folder.glob("refused.*"):
@@ -273,7 +276,7 @@ def take_refused(folder: Path) -> int:
 
 
 class LossNotes:
-    """The notes that one mount or NFS server leaves and takes back."""
+    """A front end's loss notes: flags in a file's attributes that show all clients that the file has lost writes."""
 
     def __init__(
         self,
@@ -284,21 +287,21 @@ class LossNotes:
         nursery: trio.Nursery | None,
         unsaved: "Unsaved | None",
     ) -> None:
-        """``learn`` gets the attributes of each answer.  Notes wait in the ``nursery`` for replicas that are away."""
+        """Start with no notes.  ``learn`` gets the attributes of each reply, and ``nursery`` runs the retries."""
         self._service, self._errors, self._inodes, self._learn = service, errors, inodes, learn
         self._nursery, self._unsaved = nursery, unsaved
         self.own: Final[OrderedDict[int, Credentials]] = OrderedDict()
-        """These files were given a note here, each in this user's name."""
+        """Map from each file on which this front end has set a loss note to the credentials that it used."""
         self._author = 1 + secrets.randbelow((1 << AUTHOR_BITS) - 1)
         self._waiting: set[int] = set()
         self._in_order = CheapLock()
 
     async def leave(self, obj: int, who: Credentials, error: Exception) -> None:
-        """Tell the replicas that bytes of a file could not be stored."""
+        """Set a loss note on a file whose writes could not be stored, retrying in the background if necessary."""
         if isinstance(error, LockLost) or (isinstance(error, StatusError) and error.status in _OVERTAKEN):
             return
         loss = _STATUS_OF[errno_for(error)]
-        are_replicas_away = isinstance(error, QunfsError)  # Then an attempt would only hold up the caller again.
+        are_replicas_away = isinstance(error, QunfsError)  # Another attempt now would only block the caller again.
         if not are_replicas_away and await self._set(obj, who, loss, self._author):
             return
         if self._nursery is not None and self._errors.has(obj) and obj not in self._waiting:
@@ -313,34 +316,36 @@ class LossNotes:
         self._waiting.discard(obj)
 
     async def take_over(self) -> None:
-        """Note what the last mount has lost.  Where that fails, this mount refuses new names by itself.
+        """Set loss notes on the files that the previous mount left unsaved.
 
-        Others may have written such a file anew, but nothing tells that from an append to what is cut short.
+        Where that fails, this mount itself refuses to link or rename the file.  Another client may have rewritten such
+        a file since, but that cannot be distinguished from an append to the incomplete data.
         """
         left = {} if self._unsaved is None else self._unsaved.left
         with trio.move_on_after(RECOVER_S):
             for obj, writer in list(left.items()):
                 log.warning("object %x: the last mount ended before it had stored the file's last writes", obj)
                 await self._set(obj, writer, CUT_SHORT, 0)
-        for obj in left:  # Those that have got their note are off the list by now.
+        for obj in left:  # Files whose note was set have been removed from the list by now.
             self._errors.add(obj, StatusError(nfsstat3.NFS3ERR_IO), is_told_otherwise=True)
 
     async def take_back(self, obj: int) -> None:
-        """Remove the note of a clean file if it was left here, and all the bytes have arrived after all."""
+        """Clear this front end's own loss note from a clean file, if all its writes have been stored after all."""
         if obj in self.own and not self._errors.has(obj):
             await self._set(obj, self.own[obj], 0, self._author)
 
     async def emptied(self, obj: int, who: Credentials) -> None:
-        """Remove anybody's note from a file that was truncated to zero."""
+        """Clear the loss note, whichever client set it, from a file that was truncated to zero."""
         await self._set(obj, who, 0, 0)
 
     async def _set(self, obj: int, who: Credentials, loss: int, author: int) -> bool:
-        """Set or remove a note.  Return whether that is settled, by success or by a refusal that would only recur."""
+        """Set a loss note, or clear it if ``loss`` is 0.  Return True on success or a final refusal, False to retry."""
         try:
             async with self._in_order:
                 asked = self._inodes.now()
                 status, attributes = await self._service.note(who, obj, loss=loss, author=author)
-                if status is nfsstat3.NFS3ERR_ACCES and attributes is not None:  # a descriptor outlasts a chmod
+                # Retry as the owner, because an open descriptor stays valid after a chmod.
+                if status is nfsstat3.NFS3ERR_ACCES and attributes is not None:
                     who = Credentials(attributes.uid, attributes.gid)
                     status, attributes = await self._service.note(who, obj, loss=loss, author=author)
         except (OperationRefused, LockLost) as error:
@@ -359,25 +364,28 @@ class LossNotes:
         return status is not nfsstat3.NFS3ERR_NOSPC
 
     async def require_whole(self, obj: int, who: Credentials, replaces: bool) -> None:
-        """Raise the reason of a loss that is recorded here.  The replicas refuse by themselves for those of others."""
+        """Raise the cause of a locally recorded loss.  The replicas themselves enforce other clients' loss notes."""
         errors = self._errors
         if errors.is_noted(obj):
             attributes = (await self._service.getattr(who, obj)).obj_attributes
-            if attributes is not None and not attributes.loss and errors.is_noted(obj):  # another mount has emptied it
+            # Another mount has truncated the file to zero and cleared the note.
+            if attributes is not None and not attributes.loss and errors.is_noted(obj):
                 errors.forget(obj)
         errors.require_whole(obj)
         if (cached := self._inodes.fresh(obj)) is not None and (status := refusal_for(cached[0].loss, replaces)):
-            tell_refusal(obj, status.name)  # The replicas are going to refuse, and only this says why.
+            tell_refusal(obj, status.name)  # The replicas will refuse, and only this log line explains why.
 
 
 class Unsaved:
-    """``FOLDER/unsaved`` lists the replicated files with writes that are only in a mount's memory::
+    """The file ``FOLDER/unsaved``, which lists the replicated files whose writes are only in a mount's memory.
 
-        qunfs unsaved 1 BOOT        a line, filled up to 64 bytes: the format and the machine's boot id
-        object, user, group         again and again; object 0 is a free place
+    ::
 
-    If the mount is killed, a shell that has not heard close(2) fail may go on through the next one.  That mount learns
-    here what was lost.  The file is never synced, because no such shell outlives a restart of the machine.
+        qunfs unsaved 1 BOOT        header line, padded to 64 bytes: the format and the machine's boot id
+        object, user, group         one slot per file; object 0 marks a free slot
+
+    If the mount is killed, a shell that ignored the failed close(2) may continue on the next mount, which reads here
+    what was lost.  The file is never synced, because no such shell survives a restart of the machine.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -386,7 +394,7 @@ class Unsaved:
         self._free: list[int] = []
         self._has_failed = False
         self.left: Final[dict[int, Credentials]] = {}
-        """The last mount has left these files, each with its writer.  They stay until they are dropped."""
+        """Map from each file that the previous mount left unsaved to its writer.  :meth:`drop` removes entries."""
         try:
             self._fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
             give_to_owner(self._path)
@@ -409,7 +417,7 @@ class Unsaved:
                 self._free.append(place)
 
     def add(self, obj: int, writer: Credentials) -> None:
-        """List a file.  This must come before its write is acknowledged."""
+        """Add a file to the list.  Call this before its write is acknowledged."""
         if obj not in self._places:
             if len(self._places) >= FILES_MAX:
                 self.drop(next(iter(self._places)))
@@ -417,7 +425,7 @@ class Unsaved:
             self._write(self._places[obj], _PLACE.pack(obj, writer.uid, writer.gid))
 
     def drop(self, obj: int) -> None:
-        """Take a file off the list: its writes are committed, the replicas know of their loss, or it is removed."""
+        """Remove a file from the list, once its writes are committed, their loss is noted, or it is removed."""
         if (place := self._places.pop(obj, None)) is not None:
             self.left.pop(obj, None)
             self._free.append(place)
@@ -430,13 +438,13 @@ class Unsaved:
             self._warn(error)
 
     def _warn(self, error: OSError) -> None:
-        """Replicated files must stay writable when this machine's disk fails."""
+        """Log the first disk error instead of raising, since replicated files must stay writable without this disk."""
         if not self._has_failed:
             log.warning("%s: %s; after a kill, the next mount will not know what was lost", self._path, error.strerror)
         self._has_failed = True
 
     def close(self) -> None:
-        """A clean end leaves no file."""
+        """Close the file, and delete it if it lists no unsaved files."""
         if self._fd >= 0:
             os.close(self._fd)
             if not self._places:
