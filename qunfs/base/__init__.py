@@ -1,1 +1,10 @@
-"""Helpers that know nothing of clusters: files, errors of the system, bounded tables, wording, the version."""
+"""General-purpose helpers that do not depend on clusters.  The modules can be read in any order.
+
+* ``paths.py``: atomic and durable file creation, and file ownership when running as root.
+* ``quantities.py``, ``time_parser.py``, ``calendar_names.py``: parsers for sizes, durations and times.
+* ``words.py``: formatting of counts, sizes, times and errors for messages.
+* ``system_errors.py``, ``exception_groups.py``: choosing which error to report, and suggesting a remedy.
+* ``garbage_collection.py``: tuning of Python's cyclic garbage collector.
+* ``recent.py``: size-limited dictionaries.
+* ``release.py``: the version of qunfs.
+"""

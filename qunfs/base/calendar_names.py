@@ -42,17 +42,20 @@ _BUILT_IN: Final = (
         "пн вт ср чт пт сб вс",
     ),
 )
-"""These work without an installed locale, since a time is often pasted from another machine."""
+"""Month and weekday names that work without an installed locale, since times are often pasted from other machines."""
 
 
 class Language(NamedTuple):
-    """Lower-case names from January and from Monday on.  A slash separates the spellings of one name."""
+    """One language's lower-case month and weekday names, starting with January and Monday.
+
+    A slash separates alternative spellings of a name.
+    """
 
     months: Sequence[str]
     weekdays: Sequence[str]
 
     def month(self, word: str) -> int | None:
-        """Return the month, from 1, that a word names or abbreviates."""
+        """Return the number (1 to 12) of the month that a word names or abbreviates, or None."""
         return _find(word, self.months, 3)
 
     def weekday(self, word: str) -> int | None:
@@ -89,7 +92,7 @@ def _locale_names(item: str, numbers: Sequence[int]) -> list[str]:
 
 @cache
 def zone_offsets(year: int) -> dict[str, set[timedelta]]:
-    """Return the offsets from UTC that each upper-case abbreviation had anywhere in a year."""
+    """Map each upper-case time zone abbreviation to the UTC offsets that it had in January or July of ``year``."""
     offsets: dict[str, set[timedelta]] = {}
     for zone in map(ZoneInfo, available_timezones()):
         for month in (1, 7):

@@ -1,16 +1,19 @@
-"""Errors of tasks arrive in nested groups, and a user is told of one."""
+"""Flatten nested exception groups, and choose the one error to show to the user."""
 
 from qunfs.base.system_errors import is_expected
 
 
 def leaves(error: BaseException) -> list[BaseException]:
-    """All errors in a group, or the error itself."""
+    """Return all exceptions in a nested group, or a list of just ``error`` if it is not a group."""
     if isinstance(error, BaseExceptionGroup):
         return [leaf for inner in error.exceptions for leaf in leaves(inner)]
     return [error]
 
 
 def main_error(error: BaseException) -> BaseException:
-    """Tasks that fail together mostly have one reason, so the first will do.  But it must not hide a bug or Ctrl-C."""
+    """Return the error to report from a group: the first unexpected one (a bug or Ctrl-C), or else the first.
+
+    Tasks that fail together usually have the same cause.
+    """
     errors = leaves(error)
     return next((one for one in errors if not is_expected(one)), errors[0])

@@ -1,19 +1,19 @@
-"""How often a process of ours looks for cyclic garbage, of which serving a request leaves next to none."""
+"""Make Python's cyclic garbage collector run rarely, since serving a request creates almost no cycles."""
 
 import atexit
 import gc
 from typing import Final
 
 _OBJECTS: Final = 50_000
-"""More live ones than before call for a look: what is found then is of ended connections and errors, some megabytes."""
+"""Net number of new objects that triggers a collection, which then frees a few MB of closed connections and errors."""
 YOUNG_EVERY_S: Final = 0.05
 ALL_EVERY_S: Final = 3600.0
 _NEVER: Final = (1 << 31) - 1
 
 
 def collect_rarely() -> None:
-    """From now on.  What is there already is code and tables, and is left out."""
-    if gc.get_freeze_count():  # a replica begins again in the same process, and the one before is garbage
+    """Raise the collection threshold, and exempt the existing objects (code and tables) from collection."""
+    if gc.get_freeze_count():  # A replica has restarted within this process, so free the previous instance.
         gc.unfreeze()
         gc.collect()
     gc.freeze()
@@ -22,19 +22,21 @@ def collect_rarely() -> None:
 
 
 class Collector:
-    """For a process with a large cache, where a look at everything takes a quarter of a second.
+    """A garbage collection schedule for a process with a large cache, where a full collection takes about 0.25 s.
 
-    Python counts new objects less the freed ones.  A cache that turns over calls for no look, and the next one has all
-    of it before it.  This looks often at what is new, so that each object is looked at once, and rarely at the rest.
+    Python triggers a collection by allocations minus deallocations.  A cache that only replaces its entries triggers
+    none, so the next collection has to scan the whole cache.  This schedule collects the youngest generation often, so
+    that each object is scanned once, and the older generations rarely.
     """
 
     def __init__(self, now: float) -> None:
-        gc.set_threshold(gc.get_threshold()[0], _NEVER, _NEVER)  # or a burst of new objects calls for a look at all
+        # Otherwise a burst of allocations would trigger a full collection.
+        gc.set_threshold(gc.get_threshold()[0], _NEVER, _NEVER)
         self.due = now + YOUNG_EVERY_S
         self._all_due = now + ALL_EVERY_S
 
     def step(self, now: float) -> None:
-        """To be called between requests, when it is ``due``."""
+        """Run the next collection.  Call this between requests, once the time ``due`` has been reached."""
         self.due = now + YOUNG_EVERY_S
         if now < self._all_due:
             gc.collect(0)
@@ -44,9 +46,9 @@ class Collector:
 
 
 def skip_at_exit() -> None:
-    """Leave what there is at the end to the system.
+    """Skip garbage collection at exit, and let the operating system reclaim the memory.
 
-    To take a large cache apart takes seconds in which the process seems to be stuck, and the modules alone take a
-    fifth of the time of a short command.
+    Tearing down a large cache takes seconds, during which the process seems to hang.  The modules alone take a fifth of
+    the run time of a short command.
     """
     atexit.register(gc.freeze)

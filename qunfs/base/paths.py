@@ -1,4 +1,4 @@
-"""Paths as users give them, names that are to last, and what root makes in another user's directory."""
+"""File helpers: bounded reads, atomic and durable writes, and ownership of files that root creates for other users."""
 
 import contextlib
 import errno
@@ -11,11 +11,11 @@ from typing import BinaryIO, Final
 from qunfs.protocol.model.errors import LocalError
 
 SMALL_BYTES_MAX: Final = 1 << 20
-"""Of keys and of notes that processes leave: a thousand times what they have."""
+"""Default size limit for key files and status files, about a thousand times their usual size."""
 
 
 def read_small(path: Path, bytes_max: int = SMALL_BYTES_MAX) -> bytes:
-    """A whole file.  Raises OSError, also for a larger one, and for a pipe or a device, which may never end."""
+    """Read a whole regular file.  Raises OSError, also if it exceeds ``bytes_max`` or is a pipe or device."""
     with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
         status = os.fstat(file.fileno())
         if not stat.S_ISREG(status.st_mode):
@@ -26,7 +26,7 @@ def read_small(path: Path, bytes_max: int = SMALL_BYTES_MAX) -> bytes:
 
 
 def absolute(path: Path) -> Path:
-    """A path that no longer depends on the current directory.  Raises LocalError when there is none any more."""
+    """Return the absolute form of a path.  Raises LocalError if the current directory has been removed."""
     try:
         return path.absolute()
     except FileNotFoundError as error:
@@ -34,9 +34,9 @@ def absolute(path: Path) -> Path:
 
 
 def sync_directory(directory: Path, *, names_only: bool = False) -> None:
-    """Have the names in a directory survive a power cut.  Raises OSError.
+    """Sync a directory, so that its entries survive a power cut.  Raises OSError.
 
-    A mount of ours also syncs all files below it, unless ``names_only``.
+    On a qunfs mount this also syncs all files below the directory, unless ``names_only`` is true.
     """
     opened = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
@@ -46,19 +46,19 @@ def sync_directory(directory: Path, *, names_only: bool = False) -> None:
 
 
 def give_to_owner(path: Path) -> None:
-    """Have what root has made belong to the owner of the directory that it is in, whose processes are to use it."""
+    """If running as root, chown a path to the owner of its parent directory, whose processes need to use it."""
     if os.geteuid() == 0:
         owner = path.parent.stat()
         os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
 def is_root_visiting(directory: Path) -> bool:
-    """Whether this is root, and the directory another user's.  Raises OSError."""
+    """Return whether this process runs as root and the directory belongs to another user.  Raises OSError."""
     return os.geteuid() == 0 and directory.stat().st_uid != 0
 
 
 def make_folder(path: Path) -> None:
-    """Unless it is there; for the owner of its parent, where the file system has owners.  Raises OSError."""
+    """Create a directory if it is missing.  As root, try to chown it to its parent's owner.  Raises OSError."""
     if not path.is_dir():
         path.mkdir(parents=True, exist_ok=True)
         with contextlib.suppress(OSError):
@@ -67,9 +67,9 @@ def make_folder(path: Path) -> None:
 
 @contextlib.contextmanager
 def replacing(path: Path, writer: str | None = None) -> Iterator[Path]:
-    """The name for a draft, which takes the place of a file in one step when the block ends, or is removed if it fails.
+    """Yield a temporary path that atomically replaces ``path`` when the block ends, or is deleted on error.
 
-    ``writer`` tells apart those who may do so at the same time; by default it is the process id.
+    ``writer`` makes the temporary name unique among concurrent writers.  It defaults to the process id.
     """
     draft = path.with_name(f".{path.name[:200]}.{writer or os.getpid()}.part")
     try:
@@ -83,7 +83,7 @@ def replacing(path: Path, writer: str | None = None) -> Iterator[Path]:
 
 @contextlib.contextmanager
 def creating(path: Path, mode: int = 0o600) -> Iterator[BinaryIO]:
-    """A new file, whose contents are on the disk when the block ends.  Raises OSError, also if the name is taken."""
+    """Create and yield a new file, and fsync it when the block ends.  Raises OSError, also if the path exists."""
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
         yield file
         file.flush()
@@ -91,16 +91,16 @@ def creating(path: Path, mode: int = 0o600) -> Iterator[BinaryIO]:
 
 
 def write_draft(path: Path, text: str) -> None:
-    """A new file, in place of whatever has the name: that may be another user's link.  Raises OSError."""
+    """Write text to a new file, first unlinking the path, which may be another user's link.  Raises OSError."""
     path.unlink(missing_ok=True)
     with path.open("x", encoding="utf-8") as file:
         file.write(text)
 
 
 def open_log(path: Path) -> BinaryIO:
-    """For appending.  Root follows no link of another user's, and leaves a new log to that user.
+    """Open a log file for appending.  Raises OSError or LocalError.
 
-    Raises OSError or LocalError.
+    In another user's directory, root refuses to follow a symbolic link, and gives a new log file to that user.
     """
     make_folder(path.parent)
     if not is_root_visiting(path.parent):

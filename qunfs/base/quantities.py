@@ -14,7 +14,7 @@ from typing import Final
 from qunfs.protocol.model.errors import LocalError
 
 Warn = Callable[[str], None]
-"""Receives a warning about input that is accepted, but may have been meant differently."""
+"""A callback for warnings about input that is accepted but may not mean what the user intended."""
 
 MIB: Final = 1 << 20
 PERIOD_MAX_S: Final = 3650 * 86400
@@ -83,7 +83,7 @@ def _terms(text: str) -> list[tuple[str, str]]:
 
 
 def parse_period(text: str, warn: Warn = warn_on_stderr) -> float:
-    """Return the seconds of a duration that a cluster can store: whole, and from 1s to 3650d.  Raises LocalError."""
+    """Parse a duration for a cluster setting, which must be whole seconds from 1s to 3650d.  Raises LocalError."""
     seconds = parse_duration(text, warn=warn)
     if not 1 <= seconds <= PERIOD_MAX_S or seconds != math.floor(seconds):
         raise LocalError(f"{text!r} is out of range; give whole seconds, from 1s to 3650d")
@@ -96,7 +96,7 @@ def parse_size(text: str, unit: int = 1, *, warn: Warn = warn_on_stderr) -> int:
     A plain number counts ``unit`` bytes.  All prefixes are binary, even in ``GB``, because earlier releases read it so.
     """
     words = " ".join(text.split())
-    if re.fullmatch(r"[1-9][0-9]{0,2}(,[0-9]{3})+ bytes", words):  # as our own messages print it
+    if re.fullmatch(r"[1-9][0-9]{0,2}(,[0-9]{3})+ bytes", words):  # Accept the form that qunfs's own messages print.
         words = words.replace(",", "")
     try:
         _check_number(words)
@@ -129,7 +129,7 @@ def parse_mebibytes(text: str) -> int:
 
 
 def _check_number(text: str) -> None:
-    """Raise ValueError for the mistakes that durations and sizes share."""
+    """Raise ValueError if the number is missing, negative or too long, or contains a comma."""
     if not re.search("[0-9]", text):
         raise ValueError("it has no number")
     if text.startswith(("-", "−")):

@@ -1,4 +1,4 @@
-"""Tables that keep only their latest entries."""
+"""Size-limited dictionaries that evict their oldest entry."""
 
 from collections import OrderedDict
 from typing import Final, TypeVar
@@ -10,7 +10,7 @@ VALUES_MAX: Final = 16_384
 
 
 def remember(values: OrderedDict[K, V], key: K, value: V, values_max: int = VALUES_MAX) -> None:
-    """Keep a value, and forget the oldest if there are too many."""
+    """Store a value as the newest entry, and evict the oldest if there are more than ``values_max``."""
     values[key] = value
     values.move_to_end(key)
     if len(values) > values_max:

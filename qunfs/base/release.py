@@ -1,17 +1,17 @@
-"""What this code is called.  scripts/write-version asks git, at each install and set-up, so that no program has to."""
+"""The version of qunfs. scripts/write-version gets it from git at install or setup, so programs never run git."""
 
 from pathlib import Path
 from typing import Final
 
 FILE: Final = Path(__file__).parent.with_name("version.txt")
 UNTAGGED: Final = "0.1.1"
-"""What commits are counted from until one has a tag: above 0.1.0, as which the first two releases are installed."""
+"""Base version until a commit has a release tag.  It is above 0.1.0, the version of the first two releases."""
 UNKNOWN: Final = "+unknown"
-"""Marks a version whose place in the history is not known."""
+"""Suffix for a version whose position in the git history is unknown."""
 
 
 def version() -> str:
-    """The version that was written last."""
+    """Return the version from ``version.txt``, or a placeholder if that file is missing."""
     try:
         return FILE.read_text("utf-8").strip()
     except FileNotFoundError:

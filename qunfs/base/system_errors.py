@@ -1,6 +1,7 @@
-"""What the system has run out of, and what helps.
+"""Recognize errors caused by exhausted system resources, and suggest a remedy.
 
-Whoever catches an error knows what it was doing and advises by that, which is wrong when any call would have failed.
+The code that catches an error gives advice about the operation it was attempting.  That advice is misleading when
+memory, descriptors or disk space have run out, because any call would have failed.
 """
 
 import errno
@@ -21,17 +22,17 @@ _OF_DISKS: Final = {
 }
 _NO_THREAD: Final = "can't start new thread"
 _NOT_MAPPED: Final = re.compile("failed to map segment|cannot map zero-fill|cannot allocate memory", re.IGNORECASE)
-"""As the loader of libraries says it."""
+"""Pattern for the dynamic loader's messages when it cannot map a library into memory."""
 _CAUSES_MAX: Final = 16
 
 
 def is_expected(error: BaseException) -> bool:
-    """Whether qunfs or the system has refused something.  Anything else is a bug."""
+    """Return whether an error is an ordinary qunfs, operating system or out-of-memory error, and not a bug."""
     return isinstance(error, QunfsError | OSError) or _lacks_memory(error)
 
 
 def explained(error: BaseException) -> str | None:
-    """An error in words that name the shortage behind it and what helps; None if there is none."""
+    """Return a message with a remedy if the error comes from a resource shortage or a disk problem, or else None."""
     if _lacks_memory(error):
         if str(error) == _NO_THREAD and _limit(resource.RLIMIT_AS) is None:
             return "no thread can be started; allow more processes (ulimit -u, TasksMax=), or free memory"
@@ -48,19 +49,19 @@ def explained(error: BaseException) -> str | None:
 
 
 def process_remedy(error: BaseException) -> str | None:
-    """What helps if an error is for want of descriptors, address space or memory."""
+    """Return advice if the error is due to a lack of descriptors, address space or memory, or else None."""
     if isinstance(error, MemoryError):
         return _memory_remedy()
     return next((r for code, r in _process_remedies().items() if os.strerror(code) in str(error)), None)
 
 
 def _remedies(error: BaseException) -> dict[int, str]:
-    """Our own errors may quote another process or a server, whose limits are not those of this one."""
+    """Return the remedies by errno, or none for a QunfsError, which may quote a process with other limits."""
     return {} if isinstance(error, QunfsError) else _process_remedies() | _OF_DISKS
 
 
 def _process_remedies() -> dict[int, str]:
-    """The text of ENFILE begins with that of EMFILE, so it comes first."""
+    """Return the remedies for process limits by errno.  ENFILE comes first, since its text starts with EMFILE's."""
     return {
         errno.ENFILE: "the whole machine has no descriptors left: end programs, or raise fs.file-max",
         errno.EMFILE: "allow more (ulimit -n)",
@@ -74,11 +75,12 @@ def _causes(error: BaseException) -> Iterator[BaseException]:
         if cause is None:
             return
         yield cause
-        cause = cause.__cause__ or cause.__context__  # mypyc drops the "from" of a raise
+        cause = cause.__cause__ or cause.__context__  # mypyc drops the "from" clause of a raise.
 
 
 def _lacks_memory(error: BaseException) -> bool:
-    if isinstance(error, ImportError):  # a library on a noexec mount cannot be mapped either
+    # Require a memory limit, because a library on a noexec mount fails with the same message.
+    if isinstance(error, ImportError):
         is_limited = _limit(resource.RLIMIT_AS) or _limit(resource.RLIMIT_DATA)
         return bool(is_limited and _NOT_MAPPED.search(str(error)))
     return isinstance(error, MemoryError) or (isinstance(error, RuntimeError) and str(error) == _NO_THREAD)

@@ -22,13 +22,13 @@ _DAYS_BACK: Final = {"today": 0, "yesterday": 1}
 _UTC_NAMES: Final = ("UTC", "GMT", "UT", "Z")
 _FILLERS: Final = ("at", "of", "de", "um", "uhr", "à", "kl")
 _NEAR_FUTURE: Final = timedelta(days=2)
-"""A time without a year that is so little ahead is more likely from another zone than from last year."""
+"""Tolerance for a future date without a year, which is more likely from another time zone than from last year."""
 
 _REWRITES: Final = (
     (r"[\u2010-\u2013\u2212]", "-"),
-    (r"(?<=[+-]\d{4}) \([^()]*\)$", ""),  # mail and JavaScript name the zone after its offset
-    (r"(?<=:\d\d) (\d{4}) ([+-]\d{4})$", r" \2 \1"),  # git puts the year before the offset
-    (r"\b(\d\d?)[-/]([a-z]{3,})[-/](\d{4}):?", r"\1 \2 \3 "),  # web server logs
+    (r"(?<=[+-]\d{4}) \([^()]*\)$", ""),  # Mail and JavaScript name the zone after its offset.
+    (r"(?<=:\d\d) (\d{4}) ([+-]\d{4})$", r" \2 \1"),  # Git puts the year before the offset.
+    (r"\b(\d\d?)[-/]([a-z]{3,})[-/](\d{4}):?", r"\1 \2 \3 "),  # Web server logs use this date format.
     (r"(\d{4}) ?[年년] ?(\d\d?) ?[月월] ?(\d\d?) ?[日일]", r"\1-\2-\3 "),
     (r"(\d\d?)[時时시] ?(\d\d)[分분] ?(\d\d)[秒초]", r"\1:\2:\3"),
     (r"西元|\w曜日|\w요일|(?:星期|週|周)\w|\([월화수목금토일]\)", " "),
@@ -81,7 +81,7 @@ def _age(words: str, warn: Warn) -> float | None:
 
 
 class _CalendarTime:
-    """The fields of a time that is given by date and clock.  Every method raises ValueError with a reason."""
+    """A parser for an absolute date and time of day.  Every method raises ValueError with the reason for a failure."""
 
     def __init__(self, text: str, warn: Warn) -> None:
         self._text, self._rest, self._warn = text, text, warn
@@ -101,6 +101,7 @@ class _CalendarTime:
         self._abbreviation = self._take_abbreviation()
 
     def _take(self, pattern: str) -> re.Match[str] | None:
+        """Remove the first match of a pattern from the unparsed text, and return the match."""
         if found := re.search(pattern, self._rest, re.IGNORECASE):
             self._cut(found)
         return found
@@ -117,7 +118,7 @@ class _CalendarTime:
             raise ValueError(f"this machine knows no time zone {found[0]}") from None
 
     def _take_date(self) -> date | None:
-        """Cut out a date that is all numbers."""
+        """Remove an all-numeric date from the unparsed text and return it, or None."""
         if found := self._take(rf"(?<![^ ,])(\d{{4}})([-/._]|\. )(\d\d?)\2(\d\d?){_DATE_END}"):
             return date(int(found[1]), int(found[3]), int(found[4]))
         if found := self._take(rf"^(\d{{8}}|\d{{4}}-?W\d\d(?:-?\d)?)(?:{_DATE_END}|(?=(?:\d\d){{2,3}}Z?$))"):
@@ -132,7 +133,10 @@ class _CalendarTime:
         return None
 
     def _take_clock(self, has_day: bool) -> timedelta | None:
-        """Cut out the time of day with its offset.  Until the day is known, plain numbers belong to the date."""
+        """Remove the time of day and its UTC offset from the unparsed text, and return the time since midnight.
+
+        Unless ``has_day`` is true, plain numbers are left for the date.
+        """
         for found in re.finditer(_CLOCK, self._rest, re.IGNORECASE):
             if found["half"] or found["mark"] or (has_day and len(found["hour"]) == 2):
                 break
@@ -161,7 +165,7 @@ class _CalendarTime:
         self._zone = timezone(timedelta(hours=hours, minutes=minutes) * (1 if text[0] == "+" else -1))
 
     def _take_abbreviation(self) -> str | None:
-        """Remove the zone's abbreviation from the names, so that only months and weekdays remain."""
+        """Remove and return the time zone abbreviation, so that only months and weekdays remain in ``_names``."""
         unknown = [name for name in self._names if not any(one.month(name) or one.weekday(name) for one in languages())]
         if not unknown:
             return None
@@ -173,7 +177,7 @@ class _CalendarTime:
         return name.upper()
 
     def timestamp(self, now: float) -> float:
-        """Return the seconds since the epoch, taking from ``now`` what the text leaves out."""
+        """Return the time in seconds since the epoch, using ``now`` to fill in a missing day or year."""
         if self._date is None and self._days_back is None and self._names:
             day, weekdays = self._named_date(now)
         elif self._numbers or len(self._names) > 1:
@@ -190,7 +194,8 @@ class _CalendarTime:
             what = "occurs twice" if other > seconds else "is skipped"
             self._warn(f"{self._text!r} {what} when the clocks change, and is read as {shown}; add an offset to choose")
         local = time.localtime(seconds)
-        if local.tm_gmtoff and local.tm_zone == self._abbreviation and local.tm_zone in _UTC_NAMES:  # as with TZ=UTC+3
+        # This happens with a setting such as TZ=UTC+3.
+        if local.tm_gmtoff and local.tm_zone == self._abbreviation and local.tm_zone in _UTC_NAMES:
             self._warn(f"{self._text!r} is read as true UTC, although TZ gives that name to another zone")
         return seconds
 
@@ -202,7 +207,7 @@ class _CalendarTime:
         return today - timedelta(1 if is_ahead else self._days_back or 0)
 
     def _named_date(self, now: float) -> tuple[date, set[int | None]]:
-        """Return a date whose month is a word, and the weekdays that the word beside it can mean."""
+        """Parse a date with a month name.  Return it with the weekdays that an accompanying word could mean."""
         days = [int(number) for number in self._numbers if len(number) <= 2]
         years = [int(number) for number in self._numbers if len(number) == 4]
         if len(days) != 1 or len(years) > 1 or len(self._numbers) > 1 + len(years) or len(self._names) > 2:
@@ -223,7 +228,7 @@ class _CalendarTime:
         return day, {weekday for other, weekday in readings if weekday and other == month}
 
     def _latest(self, month: int, day: int, now: float) -> date:
-        """Return the last date with this month and day."""
+        """Return the most recent past date with this month and day."""
         horizon, dates = date.fromtimestamp(now) + _NEAR_FUTURE, []
         for year in (horizon.year - 1, horizon.year):
             with contextlib.suppress(ValueError):
@@ -235,7 +240,7 @@ class _CalendarTime:
         return latest
 
     def _on(self, day: date) -> datetime:
-        """Return the time of day on a date.  The result is naive if no zone is given."""
+        """Combine ``day`` with the parsed time of day and zone.  The result is naive if no zone was given."""
         moment = datetime(day.year, day.month, day.day, tzinfo=self._zone) + (self._clock or timedelta())
         if (name := self._abbreviation) is None:
             return moment
@@ -254,7 +259,7 @@ def _offsets_of(name: str, moment: datetime) -> set[timedelta]:
     """Return the offsets that a zone's abbreviation can mean.  This machine's own zone takes precedence."""
     if name in _UTC_NAMES:
         return {timedelta()}
-    for days in (0, -1, 1):  # both names are in use around a change of the clocks
+    for days in (0, -1, 1):  # Accept both abbreviations around a daylight saving change.
         local = time.localtime((moment + timedelta(days)).timestamp())
         if local.tm_zone.upper() == name:
             return {timedelta(seconds=local.tm_gmtoff)}

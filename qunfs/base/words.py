@@ -1,4 +1,4 @@
-"""Numbers, lists and errors as messages word them."""
+"""Format numbers, lists, times and errors for messages to the user."""
 
 import errno
 import shlex
@@ -19,7 +19,7 @@ _REMEDIES: Final = {
 
 
 def in_words(error: BaseException) -> str:
-    """An error for the user; one of the system gets its remedy, if we know one."""
+    """Return an error's message for the user, with a remedy appended for well-known system errors."""
     if shortage := explained(error):
         return shortage
     if not isinstance(error, OSError) or error.errno not in _REMEDIES:
@@ -29,32 +29,32 @@ def in_words(error: BaseException) -> str:
 
 
 def counted(number: int, noun: str) -> str:
-    """``1 replica``, ``6 replicas``."""
+    """Return a count with its noun in the singular or plural, such as ``1 replica`` or ``6 replicas``."""
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
 def ways_out(directory: Path) -> str:
-    """What to do when too few replicas of a cluster answer."""
+    """Return advice, with the commands to run, for when too few replicas of a cluster reply."""
     where = shlex.quote(str(directory))
     return f"start what does not run: qunfs up {where}, or see: qunfs status {where}"
 
 
 def named(noun: str, numbers: Sequence[int]) -> str:
-    """``replica 1``, ``replicas 1, 4``."""
+    """Return a noun followed by a list of numbers, such as ``replica 1`` or ``replicas 1, 4``."""
     return f"{noun}{'s' if len(numbers) > 1 else ''} {', '.join(map(str, numbers))}"
 
 
 def size(count: int) -> str:
-    """``512 bytes``, ``1.5 MB``."""
+    """Format a byte count in decimal units, such as ``512 bytes`` or ``1.5 MB``."""
     power = min((len(str(count)) - 1) // 3, 8)
     return f"{count / 1000**power:,.1f} {' kMGTPEZY'[power]}B" if power else counted(count, "byte")
 
 
 def moment_text(nanoseconds: int) -> str:
-    """Return a time in this machine's zone."""
+    """Format nanoseconds since the epoch as a date and time in the local time zone."""
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(nanoseconds // 10**9))
 
 
 def plain(text: str) -> str:
-    """Somebody else's text, with what a terminal would act on spelled out."""
+    """Escape the unprintable characters in untrusted text, so that it is safe to print on a terminal."""
     return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
