@@ -33,7 +33,7 @@ def open_folder(cluster: Cluster, folder: Path) -> ContentStore:
 
 def is_own(cluster: Cluster, folder: Path) -> bool:
     """Return whether the folder's ``cluster.id`` file names this cluster.  Raises LocalError."""
-    return (folder / NAME).exists() and _objection(cluster, folder) is None
+    return (folder / NAME).exists() and _refusal_reason(cluster, folder) is None
 
 
 def shares_files(folder: Path) -> bool:
@@ -82,9 +82,9 @@ def _may_list_hosts(path: Path) -> bool:
 
 def _admit(cluster: Cluster, folder: Path) -> None:
     """Raise LocalError unless this cluster may use the folder.  Take ownership of a new folder or an unused copy."""
-    if objection := _objection(cluster, folder):
+    if reason := _refusal_reason(cluster, folder):
         try:
-            if _is_spare_copy(cluster, folder):
+            if _is_unused_copy(cluster, folder):
                 require_no_ties(folder)
                 assign(cluster, folder)
                 log.warning("%s is a copy of another cluster's folder, and belongs to this cluster now", folder)
@@ -93,7 +93,7 @@ def _admit(cluster: Cluster, folder: Path) -> None:
             raise LocalError(f"contents folder {folder} cannot be given to this cluster: {error.strerror}") from error
         command = shlex.join(["qunfs", "handover", str(folder.resolve()), str(cluster.directory)])
         raise LocalError(
-            f"contents folder {folder} {objection}: if it is a copy (cp -aL, see docs/guides/backup.md), "
+            f"contents folder {folder} {reason}: if it is a copy (cp -aL, see docs/guides/backup.md), "
             f"or if no other cluster needs it any more: {command}"
         )
     if not (folder / NAME).exists():
@@ -103,12 +103,12 @@ def _admit(cluster: Cluster, folder: Path) -> None:
             log.warning("%s cannot be written (%s): the next start tries again", folder / NAME, error.strerror)
 
 
-def _objection(cluster: Cluster, folder: Path) -> str | None:
+def _refusal_reason(cluster: Cluster, folder: Path) -> str | None:
     """Return the reason why this cluster may not use the folder, or None if it may."""
     try:
         text = read_small(folder / NAME).strip()
     except FileNotFoundError:
-        return _objection_to_unnamed(cluster, folder)
+        return _refusal_reason_without_id(cluster, folder)
     except OSError as error:
         raise LocalError(f"{folder / NAME} cannot be read: {error.strerror}; repair it, or move it away") from error
     if not re.fullmatch(rb"[0-9a-f]{32}", text):
@@ -118,7 +118,7 @@ def _objection(cluster: Cluster, folder: Path) -> str | None:
     return None
 
 
-def _objection_to_unnamed(cluster: Cluster, folder: Path) -> str | None:
+def _refusal_reason_without_id(cluster: Cluster, folder: Path) -> str | None:
     """Check a folder without ``cluster.id``, as earlier releases left it, by its location or else by its age."""
     store = (folder / "store").stat()  # This file is written only once, when the folder is first used.
     if not store.st_size:
@@ -126,18 +126,22 @@ def _objection_to_unnamed(cluster: Cluster, folder: Path) -> str | None:
     is_older = store.st_mtime_ns < cluster.genesis.time_ns
     if is_older and shares_files(folder):
         return "is older than this cluster, and shares its files with another folder"
-    if home := _cluster_around(folder):
-        return None if _is_home_of(cluster, home) else f"belongs to another cluster ({home})"
+    if enclosing := _enclosing_cluster(folder):
+        return None if _is_directory_of(cluster, enclosing) else f"belongs to another cluster ({enclosing})"
     return "is older than this cluster" if is_older else None
 
 
-def _is_spare_copy(cluster: Cluster, folder: Path) -> bool:
+def _is_unused_copy(cluster: Cluster, folder: Path) -> bool:
     """Return whether a folder is a never-mounted copy that is not at another cluster's default contents path."""
-    home = _cluster_around(folder)
-    return power_cuts.is_copy(folder) and not folder.is_symlink() and (home is None or _is_home_of(cluster, home))
+    enclosing = _enclosing_cluster(folder)
+    return (
+        power_cuts.is_copy(folder)
+        and not folder.is_symlink()
+        and (enclosing is None or _is_directory_of(cluster, enclosing))
+    )
 
 
-def _cluster_around(folder: Path) -> Path | None:
+def _enclosing_cluster(folder: Path) -> Path | None:
     """Return the enclosing cluster directory if the folder is at ``CLUSTER/clients/NAME/contents``, or None."""
     match folder.resolve().parts:
         case (*above, "clients", _, "contents") if Path(*above, FILE_NAME).exists():
@@ -145,7 +149,7 @@ def _cluster_around(folder: Path) -> Path | None:
     return None
 
 
-def _is_home_of(cluster: Cluster, directory: Path) -> bool:
+def _is_directory_of(cluster: Cluster, directory: Path) -> bool:
     with contextlib.suppress(LocalError):
         return load(directory).identity == cluster.identity
     return False

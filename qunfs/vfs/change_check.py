@@ -17,11 +17,11 @@ class ChangeCheck:
 
     def __init__(self, service: MetadataService) -> None:
         self._service = service
-        self._kept: dict[int, KeptAnswer] = {}
+        self._last_replies: dict[int, KeptAnswer] = {}
 
     def keep_only(self, objects: Collection[int]) -> None:
         """Discard the cached replies for all objects except ``objects``."""
-        self._kept = {obj: answer for obj, answer in self._kept.items() if obj in objects}
+        self._last_replies = {obj: answer for obj, answer in self._last_replies.items() if obj in objects}
 
     async def attributes(self, files: list[OpenFile]) -> dict[int, fattr3 | None]:
         """Return the attributes of a batch of files by object id, with None for removed files.
@@ -31,13 +31,17 @@ class ChangeCheck:
         """
         if recheck := getattr(self._service.core, "recheck", None):
             kept = [
-                self._kept.get(file.object) or KeptAnswer(query_call(file.opener, "attr.getattr", file.object))
+                self._last_replies.get(file.object) or KeptAnswer(query_call(file.opener, "attr.getattr", file.object))
                 for file in files
             ]
             with contextlib.suppress(QunfsError):
                 kept, doubtful = await recheck(kept)
-                self._kept |= {one.obj: one for one in kept}
-                return {one.obj: parse_answer(one.value).attributes(one.obj) for one in kept if one.obj not in doubtful}
+                self._last_replies |= {reply.obj: reply for reply in kept}
+                return {
+                    reply.obj: parse_answer(reply.value).attributes(reply.obj)
+                    for reply in kept
+                    if reply.obj not in doubtful
+                }
         return {}
 
 

@@ -22,7 +22,7 @@ from qunfs.vfs.folder import ContentStore, read_all
 from qunfs.vfs.open_file import NEXT_PART_S, Handle, OpenFile
 from qunfs.vfs.write_errors import Gap, LossNotes
 
-_LOOK_S: Final = 0.002
+_POLL_S: Final = 0.002
 _PARTS_MAX: Final = 64
 """Maximum number of append parts that a commit waits for, because a stream of appends may never end."""
 _COPIED_BYTES: Final = 1024 * 1024
@@ -184,7 +184,7 @@ class Contents(ABC):
                     return
             with may_give_up(), trio.move_on_after(NEXT_PART_S):
                 while file.awaited_part() is part:
-                    with trio.move_on_after(_LOOK_S):
+                    with trio.move_on_after(_POLL_S):
                         await part.wait()
             if not part.is_set():
                 file.note_append(False)

@@ -56,7 +56,7 @@ _READ_FLAGS: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
 
 _STAMP_NAME: Final = "user.sync"
 _STAMP: Final = struct.Struct(">QQq")
-"""Layout of a stamp: the object id, because a reused spare file keeps its old stamp, then the :class:`Stamp` fields."""
+"""Layout of a stamp: the object id (a reused spare file keeps its old stamp), then the :class:`Stamp` fields."""
 
 SPARES_MAX: Final = 1024
 """Maximum number of spare files.  Each takes an inode but no blocks.
@@ -65,7 +65,7 @@ Alternating creations and removals need a few hundred at most.  After the remova
 be used.
 """
 
-_TICK_NS: Final = 10_000_000
+_TIMESTAMP_SLACK_NS: Final = 10_000_000
 """Maximum amount by which a write's timestamp on the disk may be later than the time in its commit."""
 
 
@@ -95,7 +95,7 @@ class ContentStore:
             self._data = os.fspath(folder / "data")
             self._spare = os.fspath(folder / "spare")
             self._spares = self._count_spares()
-            self._counting = threading.Lock()
+            self._spares_lock = threading.Lock()
             """Lock for the set of spare files, which the freeing thread also adds to."""
             self._aside: dict[int, str] = {}
             self._numbers = count()
@@ -193,7 +193,7 @@ class ContentStore:
             return self._create_in_folder(path, is_new)
 
     def _create_in_folder(self, path: str, is_new: bool) -> int:
-        with self._counting:
+        with self._spares_lock:
             fd = self._reuse(path) if self._spares and (is_new or not os.access(path, os.F_OK)) else None
         return os.open(path, _OPEN_FLAGS | os.O_CREAT, _PLAIN_MODE) if fd is None else fd
 
@@ -252,7 +252,7 @@ class ContentStore:
         return spares
 
     def _drop_spares(self) -> None:
-        with self._counting:
+        with self._spares_lock:
             while self._spares:
                 self._spares -= 1
                 _unlink(f"{self._spare}/{self._spares}")
@@ -271,7 +271,7 @@ class ContentStore:
                 return False
             if status.st_size or status.st_blocks:  # An empty file may still have preallocated blocks.
                 os.ftruncate(fd, 0)
-            with self._counting:
+            with self._spares_lock:
                 os.rename(path, f"{self._spare}/{self._spares}")
                 self._spares += 1
         except OSError:  # The file is gone, or descriptors or space have run out.  Unlinking it may still work.
@@ -455,30 +455,34 @@ def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[Found, i
         if told.size == 0:
             return Found.AS_TOLD, 0
         # If the file's creation had reached the disk, it was deleted later and the replicas have lost that update.
-        is_unsaved = any(span.saved <= told.ctime + _TICK_NS for span in store.cuts.striking(told))
+        is_unsaved = any(span.saved <= told.ctime + _TIMESTAMP_SLACK_NS for span in store.cuts.striking(told))
         return Found.SHORTENED if is_unsaved else Found.DAMAGED, 0
     status = os.fstat(fd)
-    size, is_struck = status.st_size, bool(store.cuts.striking(told, status))
-    if is_cut(status) and size >= told.size and not (is_struck and 0 < told.size < size):
+    size, is_affected = status.st_size, bool(store.cuts.striking(told, status))
+    if is_cut(status) and size >= told.size and not (is_affected and 0 < told.size < size):
         return Found.BEHIND, told.size
-    if size == told.size and not (is_marked(status) or is_struck):
+    if size == told.size and not (is_marked(status) or is_affected):
         return Found.AS_TOLD, size
     stamp = read_stamp(fd, told.fileid)
     if size < min(stamp.synced, told.size):
         return Found.DAMAGED, size
-    if is_struck and size > stamp.synced:
+    if is_affected and size > stamp.synced:
         size = max(stamp.synced, true_size(fd, told.fileid, size, store.cuts))
     if size == told.size and not is_marked(status):
         return Found.AS_TOLD if size == status.st_size else Found.BEHIND, size
     if stamp.ctime > told.ctime:
         return Found.AHEAD, size
     if size < told.size:
-        return Found.SHORTENED if is_struck else Found.AHEAD if is_marked(status) else Found.DAMAGED, size
+        return Found.SHORTENED if is_affected else Found.AHEAD if is_marked(status) else Found.DAMAGED, size
     # After a kill the content file is up to date.  After a power cut it may be older than the last commit.
-    if is_struck and told.store and stamp.ctime < told.ctime:
-        if size == told.size and status.st_mtime_ns <= told.ctime + _TICK_NS:  # The cut undid the clearing of the mark.
+    if is_affected and told.store and stamp.ctime < told.ctime:
+        if (
+            size == told.size and status.st_mtime_ns <= told.ctime + _TIMESTAMP_SLACK_NS
+        ):  # The cut undid the clearing of the mark.
             return Found.BEHIND, size
-        if told.size == 0 and status.st_mtime_ns <= told.mtime + _TICK_NS:  # Truncations to other sizes are synced.
+        if (
+            told.size == 0 and status.st_mtime_ns <= told.mtime + _TIMESTAMP_SLACK_NS
+        ):  # Truncations to other sizes are synced.
             return Found.BEHIND, 0
     return Found.AHEAD, size
 

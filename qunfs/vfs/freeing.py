@@ -54,7 +54,7 @@ class Freeing:
             return
         if len(self._last) == self._last.maxlen:
             self._last[0].result()
-        self._last.append(self._thread.submit(_attempt, job, *arguments))
+        self._last.append(self._thread.submit(_run_logging_errors, job, *arguments))
 
     async def now(self, job: Callable[..., None], fd: int, *arguments: object) -> None:
         """Run a job such as a truncation in a worker thread, and wait for it.
@@ -91,7 +91,7 @@ class Freeing:
         return job(*arguments, **options)
 
 
-def _attempt(job: Callable[..., None], *arguments: object) -> None:
+def _run_logging_errors(job: Callable[..., None], *arguments: object) -> None:
     try:
         job(*arguments)
     except OSError as error:

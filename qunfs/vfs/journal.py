@@ -32,13 +32,13 @@ log = logging.getLogger(__name__)
 NAME: Final = "journal"
 _KIND: Final = b"qunfs mount journal "
 FORMAT: Final = _KIND + b"3 "
-_EARLIER: Final = re.compile(_KIND + b"[12] ")
+_EARLIER_FORMATS: Final = re.compile(_KIND + b"[12] ")
 """Header of the earlier formats, which only have fewer record types and fewer fields."""
 _SEALED: Final = b"sealed"
 _UNSYNCED: Final = re.compile(FORMAT + rb"[0-9a-f-]{36}|\0\0.*|")
 """Pattern for the header of an unsynced journal after a restart.  A power cut may also leave zeros, or nothing."""
 _HEAD: Final = struct.Struct(">II")
-_NEW: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW
+_CREATE_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW
 
 
 class JournalFile:
@@ -57,7 +57,7 @@ class JournalFile:
             return Backlog(self)
         except OSError as error:
             raise LocalError(f"{self._path} cannot be read: {error.strerror}") from error
-        line = _EARLIER.sub(FORMAT, line)
+        line = _EARLIER_FORMATS.sub(FORMAT, line)
         if line.startswith(_KIND) and not line.startswith(FORMAT):
             raise LocalError(f"{self._path} was made by another release of qunfs: mount with that one once more")
         self._is_sealed = line == FORMAT + _SEALED
@@ -124,7 +124,7 @@ class JournalFile:
 
     def _replace(self, line: bytes, records: Sequence[bytes], sync: bool) -> int:
         new = self._path.with_suffix(".new")
-        fd = os.open(new, _NEW, 0o600)
+        fd = os.open(new, _CREATE_FLAGS, 0o600)
         try:
             data = line + b"".join(map(_framed, records))
             while data:

@@ -94,9 +94,9 @@ class LocalContents(Contents):
                 file.local.marked = found is not Found.AS_TOLD and is_marked(os.fstat(fd))
                 file.local.cut, file.local.reads_only = found is Found.BEHIND, self._store.reads_only(fd)
             if found is Found.SHORTENED:
-                await self._accept_loss(file)
+                await self._commit_surviving_size(file)
             elif fd is not None and found in (Found.AHEAD, Found.DAMAGED):
-                await self._mend(file, os.fstat(fd))
+                await self._commit_recovered_writes(file, os.fstat(fd))
 
     def _open_contents(self, file: OpenFile) -> tuple[int | None, Found]:
         """Open the content file and compare it with the replicas' attributes.
@@ -128,7 +128,7 @@ class LocalContents(Contents):
             raise
         return fd, found
 
-    async def _accept_loss(self, file: OpenFile) -> None:
+    async def _commit_surviving_size(self, file: OpenFile) -> None:
         """Commit the smaller size that a power cut has left, keeping the file's mode and mtime."""
         known, size = file.known, size_of(file.local.fd)
         log.warning(
@@ -142,7 +142,7 @@ class LocalContents(Contents):
             await self.send(file, new, file.owner, known.ctime)
             file.settle(file.changes)
 
-    async def _mend(self, file: OpenFile, status: os.stat_result) -> None:
+    async def _commit_recovered_writes(self, file: OpenFile, status: os.stat_result) -> None:
         """Commit the writes that an earlier mount left uncommitted in the content file."""
         log.warning("object %x: a mount ended before it had recorded its last write; recording it", file.object)
         file.note_change(file.owner, max(status.st_mtime_ns, file.known.mtime))
@@ -326,7 +326,7 @@ class LocalContents(Contents):
                 fd = self._descriptor(file, kept=size)
                 before = end_of(fd)
             if size < before:
-                await self._commit_before_cut(file, before)
+                await self._commit_before_shrinking(file, before)
                 fd = file.local.fd
             changes = file.changes
             if fd is not None and size > before:
@@ -355,7 +355,7 @@ class LocalContents(Contents):
                 with suppress(OSError):  # The truncation has succeeded, and the next fsync reports the error.
                     await self.sync(file)
 
-    async def _commit_before_cut(self, file: OpenFile, size: int) -> None:
+    async def _commit_before_shrinking(self, file: OpenFile, size: int) -> None:
         """Commit pending writes before shrinking, since recovery could not tell them from the truncated tail."""
         if not (file.dirty or file.removed or file.local.cut) and (file.local.marked or size > file.known.size):
             file.note_change(file.owner, self._files.now_ns())

@@ -152,7 +152,7 @@ class FileLocks:
         if file is None or file.removed:
             return
         with self._files.using(obj):
-            await self._know(file)
+            await self._fetch_attributes(file)
             if file.replicated is not None or file.may_have_old_pages:
                 await self.pages.refresh(file)
 
@@ -185,14 +185,14 @@ class FileLocks:
         with self._files.using(file.object), contextlib.suppress(*FAILURES):  # The next read will report the error.
             if has_changed:
                 with contextlib.suppress(*FAILURES):
-                    await self._know(file)
+                    await self._fetch_attributes(file)
                     has_changed = False
             if has_changed or file.may_have_old_pages:
                 rebases = file.rebases
                 await self.pages.refresh(file)
                 file.note_fresh_pages(rebases)
 
-    async def _know(self, file: OpenFile) -> None:
+    async def _fetch_attributes(self, file: OpenFile) -> None:
         try:
             await self._layer.contents.know(file, file.opener)
         except StatusError as error:

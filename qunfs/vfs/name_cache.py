@@ -201,7 +201,7 @@ class NameCache:
         del self._updating[directory]
         known = self._directories.get(directory)
         if known is not None and known.early:  # No reply can fill the gap now, so another client made that change.
-            self._give_up(known)
+            self._stop_waiting(known)
 
     def changed(self, directory: int, wcc: wcc_data, names: Mapping[bytes, int], asked: float) -> None:
         """Apply the reply to this mount's update of a directory.  ``names`` holds the bindings that it changed."""
@@ -215,12 +215,12 @@ class NameCache:
         elif known.ctime < wcc.before.ctime and directory in self._updating:
             known.early[wcc.before.ctime] = _Update(wcc.after, asked, names)
             if len(known.early) > EARLY_MAX:
-                self._give_up(known)
+                self._stop_waiting(known)
         elif known.ctime == wcc.before.ctime:
             self._follow(known, _Update(wcc.after, asked, names))
             return
         elif known.ctime < wcc.after.ctime:
-            self._start_over(known, _Update(wcc.after, asked, names))
+            self._start_epoch(known, _Update(wcc.after, asked, names))
             return
         else:  # A newer state of the directory was seen before this reply arrived.
             self.found(wcc.after, names.items(), asked)
@@ -266,18 +266,18 @@ class NameCache:
     def _confirm(self, known: _Directory, attributes: fattr3, asked: float) -> bool:
         """Process a directory's attributes, and return whether their ctime then matches the cached state."""
         if attributes.ctime > known.ctime and attributes.fileid not in self._updating:
-            self._start_over(known, _Update(attributes, asked, {}))
+            self._start_epoch(known, _Update(attributes, asked, {}))
         if attributes.ctime != known.ctime:
             return False
         if asked > known.asked:
             known.asked = asked
         return True
 
-    def _give_up(self, known: _Directory) -> None:
+    def _stop_waiting(self, known: _Directory) -> None:
         """Stop waiting for a missing update, which must be another client's, and start a new epoch."""
-        self._start_over(known, max(known.early.values(), key=lambda update: update.after.ctime))
+        self._start_epoch(known, max(known.early.values(), key=lambda update: update.after.ctime))
 
-    def _start_over(self, known: _Directory, update: _Update) -> None:
+    def _start_epoch(self, known: _Directory, update: _Update) -> None:
         known.epoch, known.whole, known.losses = next(self._epochs), False, 0
         known.early.clear()
         known.asked = update.asked
@@ -307,8 +307,8 @@ class NameCache:
             if len(self._removed) > REMOVED_MAX and self.hint(*(oldest := self._removed.popleft())) == ABSENT:
                 del bound[oldest]
         if len(bound) > self._capacity:
-            loser, (lost, its_epoch) = bound.popitem(last=False)
-            known = self._directories.get(loser[0])
+            evicted, (lost, its_epoch) = bound.popitem(last=False)
+            known = self._directories.get(evicted[0])
             if lost != ABSENT and known is not None and known.epoch == its_epoch:
                 known.whole = False
                 known.losses += 1

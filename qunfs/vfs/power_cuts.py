@@ -47,7 +47,7 @@ _WITNESS: Final = struct.Struct(">IqQH")
 The fields are the low bits of the object id, the time, the start of the unsynced tail, and the position of a nonzero
 byte relative to that start.
 """
-_LOW: Final = 0xFFFFFFFF
+_OBJECT_MASK: Final = 0xFFFFFFFF
 _BLOCK: Final = 4096
 
 CHECKPOINT_S: Final = 30.0
@@ -57,9 +57,9 @@ _ONE_BY_ONE_MAX: Final = 32
 
 Beyond it the whole file system is synced, which also waits for other programs' writes.
 """
-_CHOSEN_MAX: Final = 1024
+_FILTERED_MAX: Final = 1024
 """Maximum number of unsynced paths to filter.  Beyond it all are synced, since filtering would slow every call."""
-_REST_S: Final = 0.02
+_EARLY_SYNC_PAUSE_S: Final = 0.02
 """Pause between two rounds of early syncs, so that a loop of rewrites does not keep the disk busy."""
 
 Part = int | str
@@ -114,7 +114,7 @@ class PowerCuts:
     """The power cuts recorded in a contents folder's ``power.json``.  The caller must hold the folder's lock."""
 
     def __init__(self, folder: Path) -> None:
-        self._path, self._inodes = folder / NAME, _cache_id(folder)
+        self._path, self._cache = folder / NAME, _cache_id(folder)
         self.spans: list[Span] = []
         self.was_left_synced = False
         """True if the previous mount is known to have shut down cleanly."""
@@ -136,7 +136,7 @@ class PowerCuts:
             return  # The folder was copied or restored, so a power cut does not explain missing writes.
         spans = [Span(*map(int, each)) for each in note["cuts"]]
         self.was_left_synced = note["since"] is None
-        if not self.was_left_synced and note["cache"] != self._inodes:
+        if not self.was_left_synced and note["cache"] != self._cache:
             saved = max((each.stat().st_mtime_ns for each in self._path.parent.glob("data/??")), default=0)
             spans.append(Span(int(note["since"]), _OPEN_END, saved).ended())
             self.is_new = True
@@ -150,7 +150,7 @@ class PowerCuts:
             with draft.open("x") as file:
                 give_to_owner(draft)
                 inode = os.fstat(file.fileno()).st_ino
-                note = {"format": _FORMAT, "inode": inode, "cache": self._inodes, "since": since, "cuts": self.spans}
+                note = {"format": _FORMAT, "inode": inode, "cache": self._cache, "since": since, "cuts": self.spans}
                 print(json.dumps(note), file=file, flush=True)
                 os.fsync(file.fileno())
         sync_directory(self._path.parent)
@@ -179,10 +179,12 @@ def note_overwrite(fd: int, end: int, offset: int, data: bytes) -> None:
 
 def note_append(fd: int, obj: int, start: int, offset: int, data: bytes) -> None:
     """Record a witness for data appended within the last synced block.  ``start`` is the size at the last sync."""
-    room = start + -start % _BLOCK - offset
-    if room > 0 and offset >= start and (length := len(bytes(data[:room]).rstrip(b"\0"))):
+    left_in_block = start + -start % _BLOCK - offset
+    if left_in_block > 0 and offset >= start and (length := len(bytes(data[:left_in_block]).rstrip(b"\0"))):
         with suppress(OSError):
-            os.setxattr(fd, _WITNESS_NAME, _WITNESS.pack(obj & _LOW, WALL.now(), start, offset + length - 1 - start))
+            os.setxattr(
+                fd, _WITNESS_NAME, _WITNESS.pack(obj & _OBJECT_MASK, WALL.now(), start, offset + length - 1 - start)
+            )
 
 
 def forget_appends(fd: int) -> None:
@@ -197,7 +199,7 @@ def true_size(fd: int, obj: int, size: int, cuts: PowerCuts) -> int:
         owner, when, start, place = _WITNESS.unpack(os.getxattr(fd, _WITNESS_NAME))
     except (OSError, struct.error):
         return size
-    is_in_last_block = owner == obj & _LOW and place < size - start < _BLOCK
+    is_in_last_block = owner == obj & _OBJECT_MASK and place < size - start < _BLOCK
     if not (is_in_last_block and any(span.since <= when < span.until for span in cuts.spans)):
         return size
     length = len(os.pread(fd, size - start, start).rstrip(b"\0"))
@@ -247,22 +249,22 @@ class Syncing:
             self._fsync(obj, fd)
             self._sync_each(folders)
 
-        await self._covering([obj, *folders], work)
+        await self._run_sync_round([obj, *folders], work)
 
     async def sync_all(self, covers: Callable[[int], bool] = lambda _: True) -> None:
         """Sync the content files for which ``covers`` is true.  Add those that fail to :attr:`failed`."""
         parts = list(self._unsynced)
-        if len(parts) <= _CHOSEN_MAX:
+        if len(parts) <= _FILTERED_MAX:
             objects = [part for part in parts if isinstance(part, int) and covers(part)]
             parts = list({part for obj in objects for part in (obj, *self._folders_of(obj))})
         if parts:
-            await self._covering(parts, partial(self._sync_many, parts))
+            await self._run_sync_round(parts, partial(self._sync_many, parts))
 
     def _folders_of(self, obj: int) -> list[Part]:
         folder = os.path.dirname(self._path_of(obj))
         return [each for each in (folder, os.path.dirname(folder)) if each in self._unsynced]
 
-    async def _covering(self, parts: Collection[Part], work: Callable[[], None]) -> None:
+    async def _run_sync_round(self, parts: Collection[Part], work: Callable[[], None]) -> None:
         """Run the sync ``work`` in a thread, then mark as synced those ``parts`` that did not change meanwhile."""
         covered = self._round
         self._round += 1
@@ -340,7 +342,7 @@ class Syncing:
         now, parts = WALL.now(), list(self._unsynced)
         if parts or is_last:
             with self._logging_failure():
-                await self._covering(parts, partial(self._sync_many, parts))
+                await self._run_sync_round(parts, partial(self._sync_many, parts))
                 await trio.to_thread.run_sync(self._cuts.note, None if is_last else now)
 
     async def _sync_soon(self) -> None:
@@ -349,8 +351,8 @@ class Syncing:
             objects, self._soon, self._woken = self._soon, set(), trio.Event()
             parts = {part for obj in objects for part in (obj, *self._folders_of(obj))}
             with self._logging_failure():
-                await self._covering(parts, partial(self._sync_each, parts))
-            await trio.sleep(_REST_S)
+                await self._run_sync_round(parts, partial(self._sync_each, parts))
+            await trio.sleep(_EARLY_SYNC_PAUSE_S)
 
     @contextlib.contextmanager
     def _logging_failure(self) -> Iterator[None]:

@@ -71,11 +71,11 @@ class Ranges:
             await self._contents.prepare_write(file, needed)
         is_on_disk = False
 
-        def ask_disk() -> None:
+        def allocate_on_disk() -> None:
             nonlocal is_on_disk
             is_on_disk = self._contents.allocate(handle, action | Mode.KEEP_SIZE, offset, length)
 
-        await self._layer.write(handle, 0, b"", ask_disk, appends=False)
+        await self._layer.write(handle, 0, b"", allocate_on_disk, appends=False)
         if action and not is_on_disk:
             await self._write_zeros(handle, offset, end)
         if not mode & Mode.KEEP_SIZE:

@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 
 FILE_HELD_MAX: Final = 16 * 1024 * 1024
 """Amount of uncommitted data in one file at which the next write first commits the file."""
-_HALVED_FACTOR: Final = 4
+_SPLIT_APPEND_FACTOR: Final = 4
 """Multiplier for FILE_HELD_MAX while a split append is incomplete, so that the append is committed whole."""
 HELD_MAX: Final = 128 * 1024 * 1024
 """Limit on the uncommitted bytes of all files together."""
@@ -118,17 +118,17 @@ class ReplicatedContents(Contents):
         """Create the backend.  A commit is never queued if ``is_locking(uid, obj)`` says that a lock may guard it."""
         super().__init__(store, files, notes)
         self._local, self._is_locking = local, is_locking
-        self._room, self._unsaved = replication.room, replication.unsaved
+        self._capacity, self._unsaved = replication.room, replication.unsaved
         self._roots = Roots(service, store, files, replication.vault, replication.nursery)
         self._ahead = ReadAhead(replication.nursery)
         self._space = None if replication.gauge is None else Space(replication.gauge, files, self._spill)
         self._held = 0
         """Upper bound on the uncommitted bytes in all drafts.  It is recomputed when it reaches HELD_MAX."""
         replication.nursery.start_soon(self._commit_regularly)
-        replication.nursery.start_soon(self._keep_removed, replication)
+        replication.nursery.start_soon(self._renew_removed_files, replication)
 
     def statvfs(self) -> os.statvfs_result:
-        local, room = self._store.statvfs(), self._room()
+        local, room = self._store.statvfs(), self._capacity()
         if room is None:
             return local
         total, free = (size // local.f_frsize for size in room)
@@ -259,7 +259,7 @@ class ReplicatedContents(Contents):
         """Commit files as needed to keep uncommitted data within the per-file and total memory limits."""
         state = file.replicated
         if state is not None and state.draft.weight >= FILE_HELD_MAX * (
-            1 if state.next_part is None else _HALVED_FACTOR
+            1 if state.next_part is None else _SPLIT_APPEND_FACTOR
         ):
             await self._spill(file)
         if self._held < HELD_MAX:
@@ -292,7 +292,7 @@ class ReplicatedContents(Contents):
                     with contextlib.suppress(*FAILURES):  # The next fsync or close retries and reports the error.
                         await self.commit(file)
 
-    async def _keep_removed(self, replication: Replication) -> None:
+    async def _renew_removed_files(self, replication: Replication) -> None:
         """Periodically store the blocks of removed but open files again, so that gc does not delete them."""
         began = trio.current_time()
         while True:

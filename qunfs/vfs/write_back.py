@@ -53,7 +53,7 @@ _UNLINKING: Final = ("dir.remove", "dir.rename")
 
 CARRIED_MAX: Final = 4 << 20
 """Maximum bytes of blocks in the queue.  This is less than the overdraft that the block servers allow a client."""
-_CARRIED_MIN: Final = 256 << 10
+_QUEUED_BYTES_MIN: Final = 256 << 10
 """Bytes of blocks that the queue may always hold, however slow the block servers have been."""
 _SPACE_MIN: Final = 16 * CARRIED_MAX
 """Minimum free space for queuing commits.
@@ -62,7 +62,7 @@ With less, or if too few servers report their space, commits are synchronous so 
 """
 TOGETHER_S: Final = 0.01
 """Time for which queued blocks wait for more blocks, so that the batch shares one sync."""
-_LOOK_S: Final = 1.0
+_POLL_S: Final = 1.0
 
 
 class NotQueued(Exception):
@@ -70,7 +70,7 @@ class NotQueued(Exception):
 
 
 class Outbox:
-    """The uploader for the blocks of queued commits.  :meth:`run` must be running for as long as the queue is being sent."""
+    """The uploader for the blocks of queued commits.  :meth:`run` must be active while the queue is being sent."""
 
     def __init__(
         self,
@@ -83,7 +83,7 @@ class Outbox:
         """Create an outbox.  ``repeat`` rebuilds a queued append commit after a conflict with another client."""
         self._client, self._holder = client, client.holder
         self._servers, self._space, self._grace_s, self._repeat_at = servers, space, grace_s, repeat
-        self._allowed: float = _CARRIED_MIN
+        self._limit_bytes: float = _QUEUED_BYTES_MIN
         """Limit on queued block bytes: what the block servers can store well within a recall, at the last speed."""
         self.unstored: Final[dict[int, tuple[Credentials, Exception]]] = {}
         """Map from each file whose upload failed to its writer and the error, for the file layer to report."""
@@ -92,12 +92,12 @@ class Outbox:
 
     def has_room(self, size: int) -> bool:
         """Return whether a commit with about ``size`` bytes of blocks may be queued."""
-        return self._holder.backlog.carried + size <= self._allowed and _SPACE_MIN <= self._space() < math.inf
+        return self._holder.backlog.carried + size <= self._limit_bytes and _SPACE_MIN <= self._space() < math.inf
 
     def is_crowded(self, size: int) -> bool:
         """Return whether a commit of ``size`` bytes must wait for the queue to drain, and the queue can drain."""
         holder = self._holder
-        is_full = holder.is_full() or size <= self._allowed < holder.backlog.carried + size
+        is_full = holder.is_full() or size <= self._limit_bytes < holder.backlog.carried + size
         return is_full and bool(holder.backlog.entries) and holder.sender.obstacle is None
 
     def queue(self, commit: Call, blocks: dict[bytes, bytes], appended: bytes) -> bytes:
@@ -141,7 +141,7 @@ class Outbox:
                 commits = [entry for entry in self._holder.backlog.entries if entry.blocks is not None]
                 if due := self._hold_stale(commits):
                     await self._store(due)
-                with trio.move_on_after(_LOOK_S if commits else math.inf):
+                with trio.move_on_after(_POLL_S if commits else math.inf):
                     await self._has_work.wait()
                 if delay_s:
                     with trio.move_on_after(delay_s):
@@ -152,7 +152,7 @@ class Outbox:
             await self._repeat_at(entry, WALL.now())
         except FAILURES as error:
             entry.is_overtaken = False
-            self._give_up(entry, error)
+            self._fail(entry, error)
 
     def _hold_stale(self, commits: list[Entry]) -> list[Entry]:
         """Hold back commits whose blocks were stored too long ago, and return all commits that need an upload."""
@@ -172,31 +172,31 @@ class Outbox:
                 for entry in commits:
                     await self._store([entry])
             else:
-                self._give_up(commits[0], error)
+                self._fail(commits[0], error)
         else:
-            self._note_pace(sum(map(len, blocks.values())), trio.current_time() - began)
-            self._let_go(commits, stored)
+            self._adjust_limit(sum(map(len, blocks.values())), trio.current_time() - began)
+            self._release(commits, stored)
 
-    def _give_up(self, entry: Entry, error: Exception) -> None:
+    def _fail(self, entry: Entry, error: Exception) -> None:
         commit = entry.member
         log.error("object %x: what was written to it cannot be stored: %s", commit.home, error)
         self.unstored[commit.home] = commit.credentials, error.with_traceback(None)
-        self._let_go([entry], NEVER)  # This storage time makes the replicas refuse the commit.
+        self._release([entry], NEVER)  # This storage time makes the replicas refuse the commit.
 
-    def _let_go(self, commits: list[Entry], stored: int) -> None:
+    def _release(self, commits: list[Entry], stored: int) -> None:
         """Stamp commits with the time at which their blocks were stored, and release them for sending."""
         for entry in commits:
             entry.member, entry.is_held = stamped(entry.member, stored), entry.is_overtaken
         self._client.wake()
 
-    def _note_pace(self, size: int, taken_s: float) -> None:
+    def _adjust_limit(self, size: int, taken_s: float) -> None:
         """Adjust the queue limit to the upload speed.
 
         A quick upload never lowers the limit, because the time for a few bytes measures only the round trip.
         """
         fitting = size * DRAIN_S / 2 / max(taken_s, 1e-6)
-        allowed = fitting if taken_s > DRAIN_S / 2 else max(fitting, self._allowed)
-        self._allowed = min(max(allowed, _CARRIED_MIN), CARRIED_MAX)
+        allowed = fitting if taken_s > DRAIN_S / 2 else max(fitting, self._limit_bytes)
+        self._limit_bytes = min(max(allowed, _QUEUED_BYTES_MIN), CARRIED_MAX)
 
 
 class Queuing:

@@ -58,7 +58,7 @@ Range = tuple[float, float]
 ALL: Final = ((0, math.inf),)
 """The range for the loss of a whole file.  No write can repair it, but truncating the file to zero does."""
 
-_PASSED_ON: Final = (nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_STALE)
+_REPORTED_UNCHANGED: Final = (nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_STALE)
 """Statuses that are reported to programs unchanged.  Any other cause of a loss is reported as EIO."""
 _DISK_FAILED: Final = "the disk has lost earlier writes; write the file anew"
 
@@ -70,13 +70,13 @@ _STATUS_OF: Final = {
     errno.EDQUOT: nfsstat3.NFS3ERR_DQUOT.value,
     errno.EIO: nfsstat3.NFS3ERR_IO.value,
 }
-_OVERTAKEN: Final = GONE | {nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_NOT_SYNC}
+_SUPERSEDED: Final = GONE | {nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_NOT_SYNC}
 """Statuses that mean that another client has removed or rewritten the file, so it needs no loss note."""
 
 UNSAVED: Final = "unsaved"
 _HEAD_BYTES: Final = 64
-_PLACE: Final = struct.Struct(">QII")
-_FREE: Final = bytes(_PLACE.size)
+_SLOT: Final = struct.Struct(">QII")
+_FREE: Final = bytes(_SLOT.size)
 _RESERVED: Final = 1024
 """Number of slots to preallocate in the ``unsaved`` file, so that they remain usable if the disk fills up."""
 
@@ -133,9 +133,18 @@ class WriteErrors:
         self._add(obj, error, lost, is_told_otherwise)
 
     def _add(self, obj: int, error: Exception, lost: Iterable[Range] | Gap, is_heard: bool) -> None:
-        status = error.status if isinstance(error, StatusError) and error.status in _PASSED_ON else nfsstat3.NFS3ERR_IO
-        loss = self._losses.get(obj) or _Loss(_bare(error), status, [], set())
-        loss.reason, loss.status, loss.has_failed_a_directory, loss.is_noted = _bare(error), status, False, False
+        status = (
+            error.status
+            if isinstance(error, StatusError) and error.status in _REPORTED_UNCHANGED
+            else nfsstat3.NFS3ERR_IO
+        )
+        loss = self._losses.get(obj) or _Loss(_without_traceback(error), status, [], set())
+        loss.reason, loss.status, loss.has_failed_a_directory, loss.is_noted = (
+            _without_traceback(error),
+            status,
+            False,
+            False,
+        )
         if isinstance(lost, Gap):
             loss.gaps.add(lost)
         else:
@@ -224,7 +233,7 @@ class WriteErrors:
         """Raise the cause of the file's loss, if it has one.  Call this before a link or rename."""
         if loss := self._all().get(obj):
             tell_refusal(obj, loss.reason)
-            raise _bare(loss.reason)
+            raise _without_traceback(loss.reason)
 
 
 def tell_refusal(obj: int, reason: object) -> None:
@@ -249,7 +258,7 @@ def errno_for(error: Exception) -> int:
     return number if number is not None and number in (errno.ENOSPC, errno.EDQUOT) else errno.EIO
 
 
-def _bare(error: Exception) -> OSError:
+def _without_traceback(error: Exception) -> OSError:
     """Return the error as a new OSError without a traceback, which would keep the lost data in memory."""
     return OSError(errno_for(error), str(error))
 
@@ -298,11 +307,13 @@ class LossNotes:
 
     async def leave(self, obj: int, who: Credentials, error: Exception) -> None:
         """Set a loss note on a file whose writes could not be stored, retrying in the background if necessary."""
-        if isinstance(error, LockLost) or (isinstance(error, StatusError) and error.status in _OVERTAKEN):
+        if isinstance(error, LockLost) or (isinstance(error, StatusError) and error.status in _SUPERSEDED):
             return
         loss = _STATUS_OF[errno_for(error)]
-        are_replicas_away = isinstance(error, QunfsError)  # Another attempt now would only block the caller again.
-        if not are_replicas_away and await self._set(obj, who, loss, self._author):
+        are_replicas_unreachable = isinstance(
+            error, QunfsError
+        )  # Another attempt now would only block the caller again.
+        if not are_replicas_unreachable and await self._set(obj, who, loss, self._author):
             return
         if self._nursery is not None and self._errors.has(obj) and obj not in self._waiting:
             self._waiting.add(obj)
@@ -390,7 +401,7 @@ class Unsaved:
 
     def __init__(self, folder: Path) -> None:
         self._path, self._fd = folder / UNSAVED, -1
-        self._places: dict[int, int] = {}
+        self._slots: dict[int, int] = {}
         self._free: list[int] = []
         self._has_failed = False
         self.left: Final[dict[int, Credentials]] = {}
@@ -408,32 +419,32 @@ class Unsaved:
             old = b""
             os.ftruncate(self._fd, 0)
             os.pwrite(self._fd, head + _FREE * _RESERVED, 0)
-        for place in reversed(range((len(old) - _HEAD_BYTES) // _PLACE.size)):
-            obj, uid, gid = _PLACE.unpack_from(old, _offset(place))
-            if obj and obj not in self._places:
-                self._places[obj] = place
+        for slot in reversed(range((len(old) - _HEAD_BYTES) // _SLOT.size)):
+            obj, uid, gid = _SLOT.unpack_from(old, _offset(slot))
+            if obj and obj not in self._slots:
+                self._slots[obj] = slot
                 self.left[obj] = Credentials(uid, gid)
             else:
-                self._free.append(place)
+                self._free.append(slot)
 
     def add(self, obj: int, writer: Credentials) -> None:
         """Add a file to the list.  Call this before its write is acknowledged."""
-        if obj not in self._places:
-            if len(self._places) >= FILES_MAX:
-                self.drop(next(iter(self._places)))
-            self._places[obj] = self._free.pop() if self._free else len(self._places)
-            self._write(self._places[obj], _PLACE.pack(obj, writer.uid, writer.gid))
+        if obj not in self._slots:
+            if len(self._slots) >= FILES_MAX:
+                self.drop(next(iter(self._slots)))
+            self._slots[obj] = self._free.pop() if self._free else len(self._slots)
+            self._write(self._slots[obj], _SLOT.pack(obj, writer.uid, writer.gid))
 
     def drop(self, obj: int) -> None:
         """Remove a file from the list, once its writes are committed, their loss is noted, or it is removed."""
-        if (place := self._places.pop(obj, None)) is not None:
+        if (slot := self._slots.pop(obj, None)) is not None:
             self.left.pop(obj, None)
-            self._free.append(place)
-            self._write(place, _FREE)
+            self._free.append(slot)
+            self._write(slot, _FREE)
 
-    def _write(self, place: int, record: bytes) -> None:
+    def _write(self, slot: int, record: bytes) -> None:
         try:
-            os.pwrite(self._fd, record, _offset(place))
+            os.pwrite(self._fd, record, _offset(slot))
         except OSError as error:
             self._warn(error)
 
@@ -447,10 +458,10 @@ class Unsaved:
         """Close the file, and delete it if it lists no unsaved files."""
         if self._fd >= 0:
             os.close(self._fd)
-            if not self._places:
+            if not self._slots:
                 with contextlib.suppress(OSError):
                     self._path.unlink()
 
 
-def _offset(place: int) -> int:
-    return _HEAD_BYTES + place * _PLACE.size
+def _offset(slot: int) -> int:
+    return _HEAD_BYTES + slot * _SLOT.size
