@@ -236,7 +236,7 @@ class _CalendarTime:
         if not (latest := max((one for one in dates if one <= horizon), default=None)):
             raise ValueError("the last twelve months had no such day")
         if self._on(latest).timestamp() > now:
-            raise ValueError("it is just ahead or a year ago, so add the year or the time zone")
+            raise ValueError("it could be in the near future or a year ago, so add the year or the time zone")
         return latest
 
     def _on(self, day: date) -> datetime:

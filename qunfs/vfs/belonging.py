@@ -60,7 +60,7 @@ def require_no_ties(folder: Path) -> None:
     if journal.JournalFile(folder).backlog().entries:
         raise LocalError(
             f"{folder} holds unsent updates of its cluster: mount it there once and take a new dump, "
-            f"or remove {folder / journal.NAME} to do without them"
+            f"or remove {folder / journal.NAME} to discard them"
         )
     if _may_list_hosts(folder / LOCK_CLIENTS):
         raise LocalError(
@@ -112,7 +112,7 @@ def _refusal_reason(cluster: Cluster, folder: Path) -> str | None:
     except OSError as error:
         raise LocalError(f"{folder / NAME} cannot be read: {error.strerror}; repair it, or move it away") from error
     if not re.fullmatch(rb"[0-9a-f]{32}", text):
-        return f"does not say whose it is, for its file {NAME!r} is damaged"
+        return f"has no known owner, because its file {NAME!r} is damaged"
     if text.decode() != cluster.identity.hex():
         return f"belongs to another cluster (identity {text.decode()})"
     return None

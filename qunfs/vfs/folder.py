@@ -120,8 +120,7 @@ class ContentStore:
         except OSError as error:
             raise FolderInUse(
                 f"contents folder {folder} is in use by another mount, or by a detached one that programs still use: "
-                "unmount that, end those programs, or be another client (--client), or give this one a folder of its "
-                "own (--contents)"
+                "unmount it and end those programs, or use another client (--client) or another folder (--contents)"
             ) from error
 
     def _read_identity(self, folder: Path) -> bytes:

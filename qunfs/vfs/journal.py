@@ -59,7 +59,7 @@ class JournalFile:
             raise LocalError(f"{self._path} cannot be read: {error.strerror}") from error
         line = _EARLIER_FORMATS.sub(FORMAT, line)
         if line.startswith(_KIND) and not line.startswith(FORMAT):
-            raise LocalError(f"{self._path} was made by another release of qunfs: mount with that one once more")
+            raise LocalError(f"{self._path} was made by another release of qunfs: mount once with that release")
         self._is_sealed = line == FORMAT + _SEALED
         if not self._is_sealed and (line != FORMAT + boot_id().encode() or PowerCuts(self._path.parent).is_new):
             if not _UNSYNCED.fullmatch(line):

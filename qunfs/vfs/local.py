@@ -118,7 +118,7 @@ class LocalContents(Contents):
             else:
                 self._syncing.changed(file.object)
                 if size < status.st_size:
-                    log.warning("object %x: a mount ended before it had truncated the contents; doing it", file.object)
+                    log.warning("object %x: an earlier mount ended during a truncation; finishing it now", file.object)
                     shorten(fd, file.object, size, known.ctime)
                 unmark(fd)
                 found = Found.AS_TOLD
@@ -144,7 +144,7 @@ class LocalContents(Contents):
 
     async def _commit_recovered_writes(self, file: OpenFile, status: os.stat_result) -> None:
         """Commit the writes that an earlier mount left uncommitted in the content file."""
-        log.warning("object %x: a mount ended before it had recorded its last write; recording it", file.object)
+        log.warning("object %x: an earlier mount ended before recording its last write; recording it now", file.object)
         file.note_change(file.owner, max(status.st_mtime_ns, file.known.mtime))
         file.local.mended_from = file.known.size
         with self._mending(file, "last write"):

@@ -236,7 +236,9 @@ class FileLocks:
                     async with file.lock:
                         file.fence()
                         if file.dirty and not file.removed:
-                            self._files.drop_writes(file, "what was written to it under a lost lock is dropped")
+                            self._files.drop_writes(
+                                file, "a lock was lost, so the uncommitted writes made under it are discarded"
+                            )
                     await self.pages.refresh(file)
 
     def _guarded(self, obj: int, users: Collection[int]) -> list[OpenFile]:

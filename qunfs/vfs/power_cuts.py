@@ -125,12 +125,14 @@ class PowerCuts:
         except FileNotFoundError:
             pass
         except (OSError, ValueError, TypeError, LookupError) as error:
-            log.warning("%s cannot be read (%s): what a power cut has shortened counts as damaged", self._path, error)
+            log.warning(
+                "%s cannot be read (%s): files cut short by a power cut will count as damaged", self._path, error
+            )
 
     def _read(self) -> None:
         note = json.loads(read_small(self._path))
         if note["format"] != _FORMAT:
-            raise ValueError("another release has made it")
+            raise ValueError("it was written by another release")
         status = self._path.stat()
         if note["inode"] != status.st_ino or status.st_ctime_ns > status.st_mtime_ns + _RENAMING_NS:
             return  # The folder was copied or restored, so a power cut does not explain missing writes.

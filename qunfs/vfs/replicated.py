@@ -307,7 +307,9 @@ class ReplicatedContents(Contents):
                         await self._renew_if_removed(file, replication.vault)
                     except FAILURES as error:
                         log.warning(
-                            "object %x is open, and loses its contents if it is removed: %s", file.object, error
+                            "object %x is open, but its blocks cannot be kept from gc if it is removed: %s",
+                            file.object,
+                            error,
                         )
 
     async def _renew_if_removed(self, file: OpenFile, vault: Vault) -> None:

@@ -179,7 +179,7 @@ class Outbox:
 
     def _fail(self, entry: Entry, error: Exception) -> None:
         commit = entry.member
-        log.error("object %x: what was written to it cannot be stored: %s", commit.home, error)
+        log.error("object %x: its queued writes cannot be stored: %s", commit.home, error)
         self.unstored[commit.home] = commit.credentials, error.with_traceback(None)
         self._release([entry], NEVER)  # This storage time makes the replicas refuse the commit.
 
@@ -394,7 +394,7 @@ async def writing_back(
         if client is None or not belongs_to(backlog.entries[0].member.lease, client.index):
             raise LocalError(
                 f"contents folder {folder} holds unsent updates: mount it once as the client that used it, "
-                f"or remove {folder / NAME} to do without them"
+                f"or remove {folder / NAME} to discard them"
             )
         log.warning("sending %d update(s) that the last mount had acknowledged", len(backlog.entries))
     if client is None:

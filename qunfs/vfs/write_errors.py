@@ -60,7 +60,7 @@ ALL: Final = ((0, math.inf),)
 
 _REPORTED_UNCHANGED: Final = (nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_STALE)
 """Statuses that are reported to programs unchanged.  Any other cause of a loss is reported as EIO."""
-_DISK_FAILED: Final = "the disk has lost earlier writes; write the file anew"
+_DISK_FAILED: Final = "the disk has lost earlier writes; rewrite the file"
 
 RECOVER_S: Final = 30.0
 """Seconds that a new mount spends sending what the previous mount left, before it starts serving."""
@@ -238,7 +238,7 @@ class WriteErrors:
 
 def tell_refusal(obj: int, reason: object) -> None:
     """Log that a rename or link is refused because the file has lost writes."""
-    log.warning("object %x has lost bytes (%s) and cannot get that name: write it anew, or copy it", obj, reason)
+    log.warning("object %x has lost bytes (%s) and cannot be renamed or linked: rewrite it, or copy it", obj, reason)
 
 
 def joined(ranges: Iterable[Range]) -> list[Range]:
@@ -360,7 +360,7 @@ class LossNotes:
                     who = Credentials(attributes.uid, attributes.gid)
                     status, attributes = await self._service.note(who, obj, loss=loss, author=author)
         except (OperationRefused, LockLost) as error:
-            log.warning("object %x: the replicas are not told whether it has lost bytes: %s", obj, error)
+            log.warning("object %x: cannot record on the replicas whether it has lost bytes: %s", obj, error)
             return True
         except QunfsError:
             return False
