@@ -1,6 +1,6 @@
-"""The requests that read and change attributes, of open, closed and removed objects.
+"""Handle the requests that read and change the attributes of open, closed and removed objects.
 
-``asked`` is always the time at which a request was sent to the service.  Time-outs count from then.
+``asked`` is always the time at which a request was sent to the metadata service.  Cache timeouts count from then.
 """
 
 import errno
@@ -28,24 +28,24 @@ _ATTEMPTS: Final = 256
 _DIRECTORY: Final = ftype3.NF3DIR
 
 _XATTR_SPACES: Final = (b"user.", b"trusted.")
-"""Only these namespaces reach the service.  The kernel asks for security.capability at every write(2)."""
+"""The supported xattr namespaces.  Others fail locally: the kernel reads security.capability at every write(2)."""
 
 
 class AttributeReader:
-    """This class finds attributes for every request that answers with them."""
+    """The source of attributes for FUSE replies: the attribute cache if it is fresh, otherwise the replicas."""
 
     def __init__(self, service: MetadataService, files: Files) -> None:
         self._service, self._files, self._inodes = service, files, files.inodes
 
     async def get(self, inode: int, credentials: Credentials) -> tuple[fattr3, float]:
-        """Return attributes that are not older than the attribute time-out, and when they were asked for."""
+        """Return attributes that are no older than the attribute timeout, and the time at which they were requested."""
         file = self._files.find(inode)
         if file is not None and file.removed:
             return file.known, self._inodes.now()
         return self._inodes.fresh(inode) or await self.fetch(inode, credentials)
 
     async def fetch(self, inode: int, credentials: Credentials) -> tuple[fattr3, float]:
-        """Ask the replicas for attributes.  Return them, and when they were asked for."""
+        """Fetch attributes from the replicas.  Return them and the time at which they were requested."""
         file, asked = self._files.find(inode), self._inodes.now()
         result = await self._service.getattr(credentials, inode)
         if file is not None and (self._files.outlives(file, result.status) or file.removed):
@@ -54,7 +54,7 @@ class AttributeReader:
         return self.learn(result.obj_attributes, asked), asked
 
     def entry(self, attributes: fattr3, asked: float, entry_timeout: float = 0.0) -> pyfuse3.EntryAttributes:
-        """Return the kernel's entry for an object, with local changes and what is left of the attribute time-out."""
+        """Build the kernel's entry for an object, with uncommitted changes and the remaining attribute timeout."""
         seen, may_keep = self._files.seen_here(attributes), True
         if seen.type is not _DIRECTORY:
             seen = self._files.with_true_use(seen)
@@ -72,14 +72,14 @@ class AttributeReader:
 
 
 def required(attributes: fattr3 | None) -> fattr3:
-    """Raise ESTALE if a reply has come without attributes."""
+    """Return the attributes from a reply, or raise ESTALE if it had none."""
     if attributes is None:
         raise pyfuse3.FUSEError(errno.ESTALE)
     return attributes
 
 
 class AttributeWriter:
-    """This class serves chmod(2), chown(2), truncate(2), utimensat(2) and changes of extended attributes."""
+    """The handler of chmod(2), chown(2), truncate(2), utimensat(2) and changes to extended attributes."""
 
     def __init__(
         self,
@@ -103,16 +103,21 @@ class AttributeWriter:
         ctx: pyfuse3.RequestContext,
         guard: int | None = None,
     ) -> pyfuse3.EntryAttributes:
-        """``guard`` is the ctime that a file must still have to be truncated by its name."""
+        """Handle a SETATTR and return the new attributes.
+
+        If ``guard`` is given, a truncation by path succeeds only if the file still has that ctime.
+        """
         who, file = self._credentials.of(ctx), self._files.find(inode)
         if fh is not None and fields.update_size:
-            who = self._handles[fh].credentials  # ftruncate(2) may do what the open was allowed to.
+            who = self._handles[fh].credentials  # ftruncate(2) uses the credentials of the open.
         known = file.known if file is not None else (self._inodes.fresh(inode) or [None])[0]
         owned = known is None or who.uid in (SUPERUSER.uid, known.uid)
         if known is not None and not owned and fields.update_mode and not fields.update_size:
             owned = owns_by_capability(ctx, known)
         new = changes_of(attr, fields, None if owned else known)
-        if new == sattr3() and fields.update_mode:  # The kernel clears set-id bits for a write, as its commit will.
+        # The kernel is only clearing set-id bits for a write.  The commit of that write will clear them on the
+        # replicas.
+        if new == sattr3() and fields.update_mode:
             shown = self._attributes.entry(*await self._attributes.get(inode, who))
             shown.st_mode = stat.S_IFMT(shown.st_mode) | stat.S_IMODE(attr.st_mode)
             return shown
@@ -127,7 +132,7 @@ class AttributeWriter:
         self, inode: int, new: sattr3, who: Credentials, guard: int | None, *, opened: bool
     ) -> pyfuse3.EntryAttributes:
         with self._files.using(inode) as file:
-            if not opened and (new.size or not file.handles):  # An open file is known well enough to be emptied.
+            if not opened and (new.size or not file.handles):  # Emptying an open file needs no fresh state.
                 await self._layer.contents.know(file, who)
             await self._layer.truncate(file, new, who, granted=opened, guard=guard)
             if file.removed:
@@ -151,7 +156,7 @@ class AttributeWriter:
     async def change_xattr(
         self, procedure: Callable[..., Awaitable[SETXATTRres]], who: Credentials, inode: int, name: bytes, *more: object
     ) -> None:
-        """Run SETXATTR or REMOVEXATTR.  Extended attributes are not cached, but they move the ctime."""
+        """Run SETXATTR or REMOVEXATTR.  Extended attributes are not cached, but changing one updates the ctime."""
         require_served(name)
         with self._namespace.changing(objects=(inode,)) as asked:
             status, wcc = await procedure(who, inode, name, *more)
@@ -159,9 +164,10 @@ class AttributeWriter:
         self._namespace.attributes_changed(inode, wcc, asked)
 
     async def clear_set_id(self, handle: Handle, request: Change) -> None:
-        """Clear the set-id bits that a request's user may not keep, if user 0 has opened the descriptor.
+        """Clear the set-id bits that the writing user may not keep, if the descriptor was opened by user 0.
 
-        Replicas clear them at a commit, but not at one of user 0.  A commit goes in the name of whoever has opened.
+        Replicas normally clear these bits when a write is committed.  But a commit uses the credentials of the open,
+        and a commit by user 0 keeps the bits.
         """
         file = handle.file
         if handle.credentials.uid or not file.known.mode & SET_ID:
@@ -181,7 +187,7 @@ class AttributeWriter:
                     handle.credentials, file.object, sattr3(mode=mode), known.ctime
                 )
                 self._files.learn(wcc.after, asked)
-                if status is nfsstat3.NFS3ERR_PERM:  # user 0 is squashed, so its writes clear them too
+                if status is nfsstat3.NFS3ERR_PERM:  # User 0 is squashed, so its commits clear the bits too.
                     return
                 if status is not nfsstat3.NFS3ERR_NOT_SYNC and not self._files.outlives(file, status):
                     self._files.check(status, file.object)
@@ -198,19 +204,19 @@ def require_served(name: bytes) -> None:
 
 
 def changes_of(attr: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields, others: fattr3 | None = None) -> sattr3:
-    """Return the sattr3 of a FUSE SETATTR.  ``others`` are the object's attributes if the caller is not its owner.
+    """Convert a FUSE SETATTR into a sattr3.  Pass the object's attributes as ``others`` if the caller is not the owner.
 
-    Only an owner may choose times and mode.  Anybody else may set times to "now", and may lose set-id bits to a write,
-    which is left to its commit.  Everything else is sent for the replicas to judge, even if the kernel
-    allowed it because of a capability or an outdated owner.
+    Only the owner may set a specific time or mode.  Other users may set times to "now".  Their writes may also clear
+    set-id bits; that mode change is omitted here, because the write's commit makes it.  Everything else is sent for the
+    replicas to check, even if the kernel allowed it because of a capability or a stale owner.
 
-    A time that is out of range becomes the nearest one in range, as on local file systems.
+    Times that are out of range are clamped, as on local file systems.
     """
 
     def time(wanted: bool, value: int, is_now: bool) -> int | time_how | None:
         if not wanted:
             return None
-        if is_now:  # The kernel's "now" may be older than the mount's time of the last write.
+        if is_now:  # Use the mount's clock: the kernel's "now" may be earlier than the mtime of the last write.
             return SET_TO_CLIENT_TIME
         return min(max(value, TIME_MIN), TIME_MAX)
 
@@ -229,7 +235,11 @@ def changes_of(attr: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields, oth
 
 
 def set_removed(file: OpenFile, new: sattr3, credentials: Credentials, now_ns: int) -> None:
-    """Apply a SETATTR without a size to a removed file that is still open.  No other mount sees it: nothing is sent."""
+    """Apply a SETATTR without a size to a file that is unlinked but still open.
+
+    No other mount can see the file, so nothing is sent to the replicas.  Raises EPERM if the caller may not make the
+    change.
+    """
     old = file.known
     superuser = credentials.uid == SUPERUSER.uid
     owner = superuser or credentials.uid == old.uid

@@ -1,7 +1,7 @@
-"""Read the path of an open from its caller's memory.
+"""Read the path argument of an open(2) from the calling process's memory.
 
-That memory may be a mapping of a file which this very mount has to supply.  So a worker thread reads it, and the
-mount goes on serving requests if that takes long.
+That memory may be a mapping of a file on this mount, so reading it can cause a FUSE request.  A worker thread therefore
+does the read, and the mount continues to serve requests if it is slow.
 """
 
 import mmap
@@ -17,12 +17,12 @@ from qunfs.fuse_client.purposes import path_address
 
 _PATH_MAX: Final = 4096
 _BLOCKING_S: Final = 0.002
-"""How long the mount blocks for the worker.  Usually that is enough, and it costs far less than a wait in trio."""
+"""Time for which the event loop blocks on the worker.  This usually suffices, and is far cheaper than a trio wait."""
 _TIMEOUT_S: Final = 1.0
 
 
 async def path_of_open(thread: int, call: bytes) -> bytes:
-    """Return the path that a thread passed to open or openat, or nothing if it cannot be read."""
+    """Return the path that a thread passed to open or openat, or ``b""`` if it cannot be read."""
     if not (address := path_address(call)):
         return b""
     path: Future[bytes] = Future()
@@ -43,7 +43,8 @@ def _read_string(thread: int, address: int) -> bytes:
     try:
         fd = os.open(f"/proc/{thread}/mem", os.O_RDONLY)
         try:
-            data = os.pread(fd, mmap.PAGESIZE - address % mmap.PAGESIZE, address)  # Touch no page needlessly.
+            # Stop at the page boundary, so as not to fault in the next page unnecessarily.
+            data = os.pread(fd, mmap.PAGESIZE - address % mmap.PAGESIZE, address)
             if b"\0" not in data:
                 data += os.pread(fd, _PATH_MAX, address + len(data))
         finally:

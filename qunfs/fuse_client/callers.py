@@ -1,13 +1,14 @@
-"""In whose name a request reaches the replicas.
+"""Determine the credentials with which a FUSE request is sent to the replicas.
 
-Replicas know only users and groups.  The kernel names a caller's user and group, but neither its supplementary groups
-nor its capabilities.  It has checked the request with all of them, though.  So each handler declares what that check
-*needs*, and a caller counts as having what it must have had to pass.
+Replicas know only users and groups.  The kernel passes a caller's uid and gid, but not its supplementary groups or
+capabilities, although it used all of them in its own permission check.  So each handler declares what that check
+required (its *needs*), and the mount infers what the caller must have had to pass.
 
-/proc shows most callers, which saves guessing.  For a *hidden* one the mount adds the groups without which the kernel
-would have refused.  If no group explains why the kernel has allowed what the replicas refuse, a capability does, and
-the request is made again as user 0.  The cluster's file says whether this client may do so (``uids`` and ``squash``).
-Nothing is inferred from a check that may have gone by other permissions or another object than the present ones.
+For most callers, /proc shows the groups and capabilities.  For a *hidden* caller, which /proc does not show, the mount
+adds the groups without which the kernel would have refused the request.  If the replicas refuse a request and no group
+explains why the kernel allowed it, a capability must have, so the request is retried as user 0.  ``uids`` and
+``squash`` in cluster.toml control whether this client may do that.  Nothing is inferred from a check that may have used
+outdated permissions or a different object.
 """
 
 import errno
@@ -40,24 +41,24 @@ from qunfs.vfs.files import Files
 from qunfs.vfs.open_file import SUPERUSER as SUPERUSER
 
 GROUPS_LIFETIME_S: Final = 1.0
-"""This is how long the groups of a process are believed.  Reading them costs more than the rest of a cached request."""
+"""Time for which a thread's groups are cached.  Reading them costs more than the rest of a cached request."""
 
 PROCESSES_MAX: Final = 1024
-"""The mount remembers the groups of so many processes."""
+"""Maximum number of threads whose groups are cached."""
 
 _OWNERSHIP: Final = Capability.CHOWN | Capability.FOWNER
 _FMODE_EXEC: Final = 0x20
-"""The kernel adds this to the flags when it opens a program to run it."""
+"""The open flag that the kernel sets when it opens a program to execute it."""
 _ACCESS_BITS: Final = 0o777 | stat.S_ISVTX
 _ITS_GROUP: Final = -1
 
 
-# --- what handlers get in place of pyfuse3's context ------------------------------------------------------------------
+# --- replacements for pyfuse3's request context -----------------------------------------------------------------------
 
 
 @dataclass(slots=True)
 class Caller:
-    """Somebody other than user 0, with the credentials that hold for one request."""
+    """The request context of a non-root caller, with the credentials to use for this request."""
 
     pid: int
     uid: int
@@ -67,11 +68,11 @@ class Caller:
 
 @dataclass(frozen=True, slots=True)
 class AsSuperuser:
-    """A caller whose request is made again as user 0, because a capability allows it."""
+    """The context of a request that is retried as user 0, because the caller has a capability that allows it."""
 
     original: pyfuse3.RequestContext
     caller: Credentials
-    """This user owns what the request makes, and writes what it opens."""
+    """The real caller, who becomes the owner of new objects and counts as the writer of opened files."""
     uid: int = 0
 
     @property
@@ -84,20 +85,20 @@ class AsSuperuser:
 
 
 def caller_of(context: pyfuse3.RequestContext | AsSuperuser, credentials: Credentials) -> Credentials:
-    """Return who is really behind a request that has these credentials."""
+    """Return the real caller's credentials, even if the request is being retried as user 0."""
     return context.caller if isinstance(context, AsSuperuser) else credentials
 
 
 def owner_of_new(context: pyfuse3.RequestContext | AsSuperuser) -> int | None:
-    """Return the user to name as the owner of what a request makes, or None if the credentials say it."""
+    """Return the explicit owner for a new object, or None if the request's credentials determine the owner."""
     return context.caller.uid if isinstance(context, AsSuperuser) else None
 
 
-# --- what /proc shows -------------------------------------------------------------------------------------------------
+# --- credentials from /proc -------------------------------------------------------------------------------------------
 
 
 class CredentialCache:
-    """This class remembers the supplementary groups of the threads that have lately made requests."""
+    """A cache of the supplementary groups of threads that recently made requests."""
 
     def __init__(
         self, proc: Path = PROC, now: Callable[[], float] = time.monotonic, capacity: int = PROCESSES_MAX
@@ -106,14 +107,14 @@ class CredentialCache:
         self._known: OrderedDict[tuple[int, int, int], tuple[float, Credentials | None]] = OrderedDict()
 
     def of(self, context: pyfuse3.RequestContext | Caller) -> Credentials:
-        """Return the credentials with which a request goes to the replicas."""
+        """Return the credentials with which to send a request to the replicas."""
         uid, gid = context.uid, context.gid
         if uid == 0 == gid:
             return SUPERUSER
         return context.credentials if isinstance(context, Caller) else self.of_process(context.pid, uid, gid)
 
     def of_process(self, pid: int, uid: int, gid: int) -> Credentials:
-        """Return the credentials of a thread.  The superuser's groups decide nothing, and are not read."""
+        """Return the credentials of a thread.  The superuser's groups do not matter, so they are not read."""
         return (self.shown(pid, uid, gid) if uid else None) or Credentials(uid, gid)
 
     def shown(self, pid: int, uid: int, gid: int) -> Credentials | None:
@@ -126,13 +127,16 @@ class CredentialCache:
         return held[1]
 
     def renew(self, context: pyfuse3.RequestContext | Caller) -> bool:
-        """Read the groups of a thread again, and return whether they have changed."""
+        """Reread a thread's groups from /proc, and return whether they differ from the cached ones."""
         key = context.pid, context.uid, context.gid
         held = self._known.pop(key, None)
         return held is not None and self.shown(*key) != held[1]
 
     def _read(self, pid: int, uid: int, gid: int) -> Credentials | None:
-        """A thread also counts as hidden while it acts for somebody else, as it does beneath overlayfs."""
+        """Read a thread's credentials from /proc, or return None if the thread is hidden.
+
+        A thread also counts as hidden while it acts as another user, as it does below overlayfs.
+        """
         status = status_of(pid, self._proc)
         ids = [int(status.get(name, [own])[-1]) for name, own in ((b"Uid", uid), (b"Gid", gid))]
         if b"Groups" not in status or ids != [uid, gid]:
@@ -141,44 +145,44 @@ class CredentialCache:
 
 
 def owns_by_capability(context: pyfuse3.RequestContext | AsSuperuser, attributes: fattr3) -> bool:
-    """Return whether a caller may be able to change an object's mode as its owner can.  A hidden one may."""
+    """Return whether the caller has CAP_FOWNER over an object.  A hidden caller is assumed to have it."""
     held = held_by(context.pid)
     return not status_of(context.pid, PROC) if held is None else held.over(attributes, Capability.FOWNER)
 
 
-# --- what the kernel has checked --------------------------------------------------------------------------------------
+# --- the kernel's permission checks -----------------------------------------------------------------------------------
 
 
 class Need(NamedTuple):
-    """One thing that the kernel has required of the caller."""
+    """One permission check on an object that the caller must have passed in the kernel."""
 
     obj: int
     wanted: int = 0
-    """The mode grants these rights, if any are named."""
+    """The permission bits that the mode must grant, or 0 if the mode cannot satisfy the check."""
     by_owner: bool = False
-    """Owning the object is enough."""
+    """True if owning the object satisfies the check."""
     capabilities: Capability = Capability(0)
-    """Each of these is enough, besides those that stand in for ``wanted``."""
+    """Capabilities that each satisfy the check, in addition to those that override ``wanted``."""
     group: int | None = None
-    """The caller is also in this group, or in the object's own for ``_ITS_GROUP``."""
+    """A group to which the caller must also belong, or ``_ITS_GROUP`` for the object's group."""
     by_name: bool = False
-    """The request names no object, and another mount may have put this one in the place of that which was checked."""
+    """True if the object was found by name, so another mount may have replaced the one that the kernel checked."""
 
     def is_met(self, mode: int, uid: int, gid: int, who: Credentials) -> bool:
-        """Return whether these credentials pass without a capability."""
+        """Return whether the credentials pass this check without a capability."""
         if self.group is not None and not in_group(who, self._group(gid)):
             return False
         return (self.by_owner and who.uid == uid) or 0 < self.wanted == granted(mode, uid, gid, who) & self.wanted
 
     def explained(self, mode: int, uid: int, gid: int, who: Credentials) -> Credentials:
-        """Return the credentials with one more group, if that makes them pass."""
+        """Return the credentials, with one group added if that is what they need to pass this check."""
         if self.is_met(mode, uid, gid, who):
             return who
         member = who._replace(groups=tuple(sorted({*who.groups, self._group(gid)})))
         return member if self.is_met(mode, uid, gid, member) else who
 
     def overridden_by(self) -> Capability:
-        """Return the capabilities of which each is enough."""
+        """Return the capabilities of which any one overrides this check."""
         if not self.wanted:
             return self.capabilities
         reads = Capability(0) if self.wanted & WRITE else Capability.DAC_READ_SEARCH
@@ -189,35 +193,39 @@ class Need(NamedTuple):
 
 
 class Unbinding(NamedTuple):
-    """A name is to go.  What that needs of its object is known only once the name is looked up."""
+    """The removal of a directory entry.  The checks on its object are known only after the name is looked up."""
 
     directory: int
     name: bytes
     moves: bool = False
-    """This says whether the object gets another parent."""
+    """True if the object moves to another directory."""
 
 
 Needs = Iterable[Need | Unbinding]
 
 
 def to_have(wanted: int) -> Callable[..., Needs]:
-    """Return the needs of requests for which the mode of their first argument must grant these rights."""
+    """Return a ``needs`` function which requires these permission bits on the handler's first argument."""
     return lambda obj, *_: [Need(obj, wanted)]
 
 
 def to_open(obj: int, flags: int) -> Needs:
-    """Return the needs of an open."""
+    """Return the kernel's permission checks for an open."""
     return [Need(obj, EXECUTE if flags & _FMODE_EXEC else needed_to_open(flags))]
 
 
 def needed_to_open(flags: int) -> int:
-    """Return what a file's mode must grant to an open with these flags."""
+    """Return the permission bits that an open with these flags requires."""
     wanted = {os.O_RDONLY: READ, os.O_WRONLY: WRITE}.get(flags & os.O_ACCMODE, READ | WRITE)
     return wanted | WRITE if flags & os.O_TRUNC else wanted
 
 
 def to_create(directory: int, _name: bytes, mode: int, _flags: int) -> Needs:
-    """Return the needs of a new file.  Linux 6.0 and later pass on a set-gid bit only for members of its group."""
+    """Return the kernel's permission checks for creating a file.
+
+    In a set-gid directory, Linux 6.0 and later keep a new executable's set-gid bit only if the caller is in the
+    directory's group.  So that bit is evidence of membership.
+    """
     inherits = in_kernel.of.get(directory, (0,))[0] & mode & stat.S_ISGID
     is_member = inherits and mode & stat.S_IXGRP and KERNEL_RELEASE >= (6, 0)
     needs = [Need(directory, WRITE | SEARCH)]
@@ -225,23 +233,26 @@ def to_create(directory: int, _name: bytes, mode: int, _flags: int) -> Needs:
 
 
 def to_link(_obj: int, directory: int, _name: bytes) -> Needs:
-    """Return the needs of a link."""
+    """Return the kernel's permission checks for creating a hard link."""
     return [Need(directory, WRITE | SEARCH)]
 
 
 def to_remove(directory: int, name: bytes, moves: bool = False) -> Needs:
-    """Return the needs of an unlink or an rmdir."""
+    """Return the kernel's permission checks for an unlink or rmdir."""
     return [Need(directory, WRITE | SEARCH), Unbinding(directory, name, moves)]
 
 
 def to_rename(source: int, name: bytes, target: int, new_name: bytes, flags: int) -> Needs:
-    """Return the needs of a rename."""
+    """Return the kernel's permission checks for a rename."""
     moves, swaps = source != target, bool(flags & pyfuse3.RENAME_EXCHANGE)
     return [*to_remove(source, name, moves), *to_remove(target, new_name, moves and swaps)]
 
 
 def to_set(obj: int, new: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields, fh: int | None) -> Needs:
-    """Return the needs of a SETATTR.  A mode that comes with a size or an owner only clears set-id bits."""
+    """Return the kernel's permission checks for a SETATTR.
+
+    A mode that comes together with a size or an owner only clears set-id bits, so it adds no check.
+    """
     if fields.update_size:
         return [Need(obj, WRITE)] if fh is None else []
     if fields.update_uid or fields.update_gid:
@@ -255,14 +266,17 @@ def to_set(obj: int, new: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields
 
 
 def require_listable(context: object, directory: int) -> None:
-    """Refuse at an opendir what the replicas would at the readdir, whose request does not say who makes it."""
+    """Raise EACCES at opendir if the replicas would refuse the readdir, whose request does not identify the caller."""
     known = in_kernel.of.get(directory)
     if isinstance(context, Caller) and known and not Need(directory, READ).is_met(*known, context.credentials):
         raise StatusError(nfsstat3.NFS3ERR_ACCES)
 
 
 def checked(needs: Callable[..., Needs]) -> Callable[[Callable[P, Answer[T]]], Callable[P, Answer[T]]]:
-    """Declare what the kernel has checked for a handler.  ``needs`` takes the handler's arguments but the context."""
+    """Declare the kernel's permission checks for a handler, and run non-root requests through :class:`Callers`.
+
+    ``needs`` is called with the handler's arguments, without ``self`` and the request context.
+    """
 
     def decorate(body: Callable[P, Answer[T]]) -> Callable[P, Answer[T]]:
         unchecked: Callable[..., Answer[T]] = body
@@ -280,7 +294,7 @@ def checked(needs: Callable[..., Needs]) -> Callable[[Callable[P, Answer[T]]], C
 
 
 class Callers:
-    """This class runs the requests of users other than 0 with their groups and capabilities."""
+    """The runner of requests from non-root users, which accounts for their supplementary groups and capabilities."""
 
     def __init__(self, service: MetadataService, files: Files, credentials: CredentialCache) -> None:
         self._service, self._files, self._credentials = service, files, credentials
@@ -292,7 +306,7 @@ class Callers:
         context: pyfuse3.RequestContext,
         needs: Callable[..., Needs],
     ) -> T:
-        """Run a handler, and once more if it is refused to somebody who may do more than it seemed."""
+        """Run a handler.  If it is denied, retry once if the caller turns out to have other groups or a capability."""
         pid, uid, gid = context.pid, context.uid, context.gid
         who = self._credentials.shown(pid, uid, gid) or _with_groups(Credentials(uid, gid), needs(*arguments[1:]))
         try:
@@ -307,16 +321,16 @@ class Callers:
             raise refused
         try:
             return await body(*arguments, AsSuperuser(context, member) if is_capable else Caller(pid, uid, gid, member))
-        except OperationRefused:  # cluster.toml does not let this client act for user 0
+        except OperationRefused:  # cluster.toml does not allow this client to act as user 0.
             raise refused from None
 
     async def _reconsider(self, thread: int, who: Credentials, needs: Needs) -> tuple[Credentials, bool]:
-        """Return a refused caller's present credentials, and whether it has capabilities for all that they lack."""
+        """Return a denied caller's current credentials, and whether capabilities cover every check that they fail."""
         shown = self._credentials.shown(thread, who.uid, who.gid)
         who, asked = shown or who, self._files.inodes.now()
         try:
             present = [found for need in needs for found in await self._with_attributes(need, who)]
-        except OperationRefused:  # this client may not look as user 0
+        except OperationRefused:  # This client may not look up names as user 0.
             return who, False
         if shown is None:
             self._require_known_to_kernel([attributes for _, attributes in present], asked)
@@ -328,7 +342,7 @@ class Callers:
         return who, held is not None and all(held.over(now, need.overridden_by()) for need, now in lacking)
 
     async def _with_attributes(self, need: Need | Unbinding, who: Credentials) -> list[tuple[Need, fattr3]]:
-        """Ask the replicas for the objects of a need, since the kernel may have gone by old attributes."""
+        """Fetch current attributes for a check, since the kernel's may be stale.  Return (check, attributes) pairs."""
         if isinstance(need, Need):
             attributes = (await self._service.getattr(who, need.obj)).obj_attributes
             return [] if attributes is None else [(need, attributes)]
@@ -345,7 +359,7 @@ class Callers:
         return [(each, there) for each in needs]
 
     def _require_known_to_kernel(self, objects: list[fattr3], asked: float) -> None:
-        """A check by other permissions proves nothing.  ESTALE makes the kernel check again, by the present ones."""
+        """Raise ESTALE if the kernel checked outdated permissions, so that it checks again with the current ones."""
         is_outdated = False
         for now in objects:
             mode, *owners = in_kernel.of.get(now.fileid, (0,))
@@ -366,7 +380,7 @@ def _with_groups(who: Credentials, needs: Needs) -> Credentials:
 
 
 def _proves_nothing(need: Need, who: Credentials) -> bool:
-    """Return whether a hidden caller may have passed by another object, or by an earlier version of this one."""
+    """Return whether the kernel may have checked a hidden caller against another object or outdated permissions."""
     if need.by_name:
         return True
     earlier = in_kernel.former_owners.get(need.obj, set())
@@ -389,5 +403,5 @@ def _proves_nothing(need: Need, who: Credentials) -> bool:
 
 
 def _loses_set_id(obj: int, mode: int) -> bool:
-    """Return whether a write makes the kernel send this mode without its set-id bits, for whoever writes."""
+    """Return whether any user's write makes the kernel send a SETATTR that clears set-id bits from this mode."""
     return not is_directory(obj) and bool(mode & (stat.S_ISUID | stat.S_ISGID))

@@ -1,8 +1,9 @@
-"""Undo the kernel's side effects of writes that fail or are short.
+"""Undo the kernel's side effects of failed and short writes.
 
-The kernel copies a buffered write into its pages before it sends it, and may keep those bytes whatever the reply is.
-After a failed direct write, it truncates the file to the size that it knows, which would cut off what other mounts have
-added.  That SETATTR looks like one from ftruncate(2), so the mount goes by the caller's system call or the last write.
+The kernel copies a buffered write into the page cache before sending it, and may keep those bytes whatever the reply.
+After a failed direct write, it truncates the file to its cached size, which would cut off data that other mounts have
+appended.  That SETATTR looks like one from ftruncate(2), so the mount tells them apart by the caller's system call or
+by the result of the last write.
 """
 
 import errno
@@ -20,24 +21,24 @@ from qunfs.vfs.open_file import Handle, OpenFile
 
 
 class FailedWrites:
-    """The guard around every request that changes contents."""
+    """A wrapper for requests that change file contents, which cleans up the kernel's caches if they fail."""
 
     def __init__(self, files: Files, kernel: KernelCaches, pages: KernelPages) -> None:
         self._files, self._kernel, self._pages = files, kernel, pages
         self._failed: set[Handle] = set()
-        """The handles whose last write was direct and has failed."""
+        """The handles whose last write was a direct write that failed."""
         self._mapped_errors: dict[OpenFile, Exception] = {}
-        """The errors of mapped writes that no fsync or close has reported yet."""
+        """Errors from writing back mmap pages that no fsync or close has reported yet."""
 
     async def write(self, handle: Handle, request: Write, is_direct: bool, writing: Answer[int]) -> int:
-        """Await a write, and drop the pages with bytes that it has not stored."""
+        """Await a write, and drop the kernel's cached pages for any bytes that were not written."""
         file, end = handle.file, request.offset + len(request.data)
         try:
             written = await writing
         except Exception as error:
             if request.mapped:
-                # These pages can be dropped only after the reply.  An error would end msync at once, whereas
-                # success is followed by an FSYNC, which drops them and fails.
+                # Mapped pages can be dropped only after the reply.  An error would end msync at once, so report
+                # success.  The FSYNC that follows drops the pages and fails.
                 self._mapped_errors[file] = error
                 self._kernel.misplaced(file)
             elif is_direct or request.flags & os.O_DIRECT:
@@ -53,7 +54,7 @@ class FailedWrites:
         return written
 
     def sync(self, handle: Handle, syncing: Answer[None]) -> Answer[None]:
-        """Return an fsync or close that also reports a failed mapped write, as the kernel would."""
+        """Wrap an fsync or close so that it also reports an earlier failed mmap write, as the kernel would."""
         error = self._mapped_errors.pop(handle.file, None) if handle.writes else None
         return syncing if error is None else self._sync_and_fail(handle.file, syncing, error)
 
@@ -64,7 +65,10 @@ class FailedWrites:
         raise error
 
     async def change_range(self, file: OpenFile, changing: Answer[T], *, keeps_size: bool = False) -> T:
-        """Await an fallocate or a copy.  If it fails, the kernel keeps its pages and size, although a part is done."""
+        """Await an fallocate or a copy, and drop the file's cached pages if it fails.
+
+        After a failure the kernel keeps its pages and size, although part of the range may have changed.
+        """
         had = self._kernel.size_of(file.object)
         least, own = had.least, had.own
         try:
@@ -74,13 +78,14 @@ class FailedWrites:
             await self._pages.drop_all(file)
             raise
         finally:
-            if keeps_size:  # The writes that have served the request were not the kernel's.
+            if keeps_size:  # The mount made these writes internally, so the kernel's size has not grown.
                 had.least, had.own = min(had.least, least), min(had.own, own)
 
     async def refuse_rollback(self, handle: Handle, size: int, thread: int) -> bool:
-        """Raise EIO for a truncation that may be the kernel's rollback of a write.  The kernel ignores that error.
+        """Raise EIO if a truncation may be the kernel's rollback of a failed write.  The kernel ignores that error.
 
-        Return True instead if the file has this size already, so that there is nothing to do in either case.
+        Return True if the caller's intent is unknown but the file already has this size, so there is nothing to do.
+        Return False if the truncation should proceed.
         """
         file, has_failed = handle.file, handle in self._failed
         self._failed.discard(handle)

@@ -1,4 +1,4 @@
-"""This module turns the kernel's requests for flock(2) and fcntl(2) locks into requests to the locker."""
+"""Translate the kernel's flock(2) and fcntl(2) lock requests into calls to the lock manager (``Locker``)."""
 
 import errno
 import fcntl
@@ -22,31 +22,30 @@ from qunfs.vfs.open_file import Handle
 
 _WAL_RANGE: Final = (128, 129)
 _WAL_SUFFIX: Final = b"-shm"
-"""Each user of a database in SQLite's WAL mode holds a shared lock on that range of such a file, and shares the file
-through a mapping.
+"""The byte range and file name suffix that identify the index of an SQLite database in WAL mode.
+
+Each user of the database holds a shared lock on that range, and shares the file through mmap.
 """
 
 _LOOKS_MAX: Final = 10
 _LOOK_S: Final = 0.01
-"""/proc shows a thread's system call only once it sleeps."""
+"""Interval for polling /proc, which shows a thread's system call only once the thread sleeps."""
 
 _Owner = tuple[int, Kind]
 
 
 class MountLocks:
-    """This answers the kernel's requests about locks."""
+    """The handler of a mount's file lock requests."""
 
     def __init__(self, locks: FileLocks, handles: Mapping[int, Handle], dentries: Dentries) -> None:
         self._locks, self._locker, self._handles, self._dentries = locks, locks.locker, handles, dentries
         self.owners: Final[dict[int, dict[_Owner, int]]] = {}
-        """For each file, this maps the owners that may have locks on it to the handle that each has last locked
-        through.
-        """
+        """For each file, a map from each possible lock owner to the handle that the owner last locked through."""
 
     def at_once(self, request: LockRequest) -> bool:
-        """Serve the commonest request, which is for a record lock and has nothing to wait for or to report.
+        """Try the fast path for a record lock or unlock that needs no wait and has no error to report.
 
-        Return False for any other.
+        Return whether the request was handled.
         """
         start, kind, handle = request.start, request.kind, self._handles.get(request.fh)
         if handle is None or start == _WAL_RANGE[0]:
@@ -78,7 +77,8 @@ class MountLocks:
             await self._locks.unlock(lock)
             return
         if request.is_flock and lock.exclusive and self._shares(lock):
-            self._locker.unlock(lock)  # as Linux does: two who both convert must not wait for each other
+            # Release the shared lock first, as Linux does, so that two processes that both upgrade do not deadlock.
+            self._locker.unlock(lock)
         who = self._handles[request.fh].credentials
         asked = self._locker.request(lock, who, wait=request.waits)
         if isinstance(asked.error, Deadlock) and await _is_of_open_file(request.context.pid):
@@ -102,11 +102,12 @@ class MountLocks:
         return not names or any(each.name.endswith(_WAL_SUFFIX) for each in names)
 
     async def _outcome(self, asked: Request, request: LockRequest) -> Lock | None:
+        """Wait for a lock request to finish.  Return the conflicting lock, or None if there is no conflict."""
         if not asked.is_done:
             try:
                 await (_until_signal(asked, request.interrupted) if request.waits else _until_done(asked))
             except OperationGivenUp:
-                if not asked.is_done:  # a lock that was granted at that moment must be known to have an owner
+                if not asked.is_done:  # If the lock was granted just now, continue so that its owner is recorded.
                     raise
             finally:
                 was_done = asked.is_done
@@ -114,14 +115,15 @@ class MountLocks:
                     self._locker.cancel(asked)
             if not was_done:
                 raise pyfuse3.FUSEError(errno.EINTR)
-        if isinstance(asked.error, Deadlock):  # nothing for the log
+        # A deadlock is the program's problem, so raise an error that is not logged.
+        if isinstance(asked.error, Deadlock):
             raise pyfuse3.FUSEError(errno.EDEADLK)
         return await asked.outcome()
 
     async def before_unlink(self, directory: int, name: bytes) -> None:
-        """Commit what the holders of a lock file have written.
+        """Before a locked file is unlinked, commit all writes by the users who hold locks on it.
 
-        Removing it hands the lock over, since the next holder locks a new file.
+        Removing a lock file in effect releases the lock, since the next process locks a new file.
         """
         dentry = self._dentries.at(directory, name)
         if dentry and dentry.object in self.owners and (users := {it.uid for it in self._locker.held(dentry.object)}):
@@ -130,7 +132,7 @@ class MountLocks:
     # --- closing: the kernel sends no unlock --------------------------------------------------------------------------
 
     async def flush(self, obj: int, owner: int, flushing: Coroutine[Any, Any, None]) -> None:
-        """Commit the file and end a process's record locks on it, as any close by that process does."""
+        """Commit the file and release a process's record locks on it, as any close by that process does."""
         try:
             await flushing
         finally:
@@ -138,14 +140,14 @@ class MountLocks:
                 await self._locker.recover(obj)
 
     def release(self, obj: int, fh: int) -> None:
-        """End the locks of an open file.
+        """Release the locks that were taken through a file handle.
 
-        This must not wait, because neither the kernel nor the program waits for it.
+        This must not block, because neither the kernel nor the program waits for a RELEASE.
         """
         self._end(obj, [owner for owner, last in self.owners[obj].items() if last == fh])
 
     def _end(self, obj: int, owners: list[_Owner]) -> bool:
-        """End the locks of some owners, and return whether one of those had been lost."""
+        """Release these owners' locks on a file, and return whether any of the locks had been lost."""
         known, was_lost = self.owners.get(obj, {}), False
         for owner in owners:
             if known.pop(owner, None) is not None:
@@ -156,9 +158,9 @@ class MountLocks:
 
 
 async def _is_of_open_file(thread: int) -> bool:
-    """Return whether a thread waits for an OFD lock, which FUSE does not tell.
+    """Return whether a thread is waiting for an open file description (OFD) lock, which FUSE does not report.
 
-    Any thread can release such a lock, so the wait is no deadlock.
+    Any thread can release such a lock, so a cycle of waiters is not a deadlock.
     """
     for _ in range(_LOOKS_MAX):
         if call := call_of(thread).split():
@@ -168,9 +170,9 @@ async def _is_of_open_file(thread: int) -> bool:
 
 
 async def _until_done(asked: Request) -> None:
-    """Wait for a request that does not block.
+    """Wait for a non-blocking lock request, ignoring signals that the program survives.
 
-    That takes only the servers' and a holder's answers, so programs expect no EINTR.
+    Such a request waits only for replies from the servers and the current holder, so programs do not expect EINTR.
     """
     with may_give_up():
         await asked.wait(math.inf)

@@ -1,4 +1,4 @@
-"""The life of a mount: checks, the kernel's session, and an end that neither hangs nor leaves a mount behind."""
+"""Run a mount: check the mount point, serve the FUSE session, and shut down without hanging or leaving it mounted."""
 
 import errno
 import logging
@@ -39,16 +39,16 @@ from qunfs.vfs.write_back import writing_back
 log = logging.getLogger(__name__)
 
 LOOK_S: Final = 5.0
-"""This is how long a mount point may take to be looked at before it counts as dead."""
+"""Timeout for the stat of a mount point, after which the file system mounted there counts as unresponsive."""
 
 DISCONNECT_CHECK_S: Final = 0.5
-"""This is how often a mount looks whether the kernel has let go of it while requests still wait for replicas."""
+"""Interval for checking whether the kernel has disconnected the mount while requests still wait for replicas."""
 
 FINISH_S: Final = 2.0
-"""This is how long requests under way may take to finish once the mount is to end."""
+"""Time that requests in progress are given to finish at shutdown."""
 
 FINAL_REPORT_S: Final = 5.0
-"""This is how long the files that are still open at the end may take to be committed."""
+"""Timeout for committing the files that are still open at shutdown."""
 
 _REASONS: Final = {
     nfsstat3.NFS3ERR_NOENT: "does not exist; make it on a mount of the whole tree",
@@ -56,36 +56,37 @@ _REASONS: Final = {
     nfsstat3.NFS3ERR_NAMETOOLONG: "has a name of more than 255 bytes; correct the path",
 }
 
-_one_session: Final = threading.Lock()  # pyfuse3 keeps its session in global variables
+_one_session: Final = threading.Lock()  # pyfuse3 keeps its session in global variables.
 
 
 @dataclass(frozen=True, slots=True)
 class MountOptions:
-    """How to mount; time-outs in seconds."""
+    """The options of a mount.  Timeouts are in seconds."""
 
     attr_timeout: float = 1.0
-    """This is how long attributes may be believed without asking the replicas again; 0: always ask."""
+    """Time for which attributes are cached.  With 0, every use queries the replicas."""
     entry_timeout: float = 1.0
-    """This is how long it may be believed that a name is bound to an object, or to nothing."""
+    """Time for which the result of a name lookup is cached, whether positive or negative."""
     allow_other: bool | None = None
-    """This says whether other users may use the mount; None: if the superuser mounts."""
+    """Whether other users may access the mount.  None allows it only if the superuser mounts."""
     revalidate: bool = True
-    """If this is set, each open asks for attributes (close-to-open), and absent names are looked up again.
+    """Whether each open refetches attributes (close-to-open consistency) and missing names are looked up again.
 
-    Without, cached attributes serve files whose contents are here, and what was listed is all there is: what another
-    mount did is then seen after the time-outs (the ``nocto`` of nfs(5))."""
+    If False, files whose contents are on this machine are opened with cached attributes, and a cached listing counts as
+    complete.  Other mounts' changes then become visible only after the timeouts (``nocto`` in nfs(5)).
+    """
     fsname: str = "qunfs"
-    """This is what the mount table shows as the device."""
+    """The device name shown in the mount table."""
     delegations: Mode = Mode.WRITE_THROUGH
-    """Delegations need a :class:`HoldingClient`.  A time-out of 0 means to ask always, and so turns them off."""
+    """The delegation mode.  Delegations need a :class:`HoldingClient`, and are off if either cache timeout is 0."""
     flags: frozenset[str] = frozenset()
-    """These options go to the kernel, such as ``ro``."""
+    """Mount options that are passed to the kernel, such as ``ro``."""
     patience: float = math.inf
-    """This is how long a request may wait before it fails with EIO (the ``soft`` of nfs(5))."""
+    """Time after which a waiting request fails with EIO (``soft`` in nfs(5))."""
     subdir: str = ""
-    """This is the path of the directory to mount."""
+    """The path, within the file system, of the directory to mount."""
     local_locks: bool = False
-    """This says whether locks hold only within this mount, as they do without a :class:`HoldingClient`."""
+    """Whether file locks apply only within this mount.  Without a :class:`HoldingClient`, they always do."""
 
     def fuse_options(self) -> set[str]:
         """Return the options for libfuse."""
@@ -95,7 +96,7 @@ class MountOptions:
 
 
 def _escaped(value: str) -> str:
-    """Escape an option's value: a comma would end it, and pyfuse3 passes on nothing but ASCII."""
+    """Escape the value of a mount option, because a comma would end it and pyfuse3 accepts only ASCII."""
     return re.sub(rb"[^ -~]|[,\\]", lambda found: b"\\%03o" % ord(found[0]), os.fsencode(value)).decode()
 
 
@@ -110,12 +111,15 @@ async def serve(
     blocks: BlockAccess | None = None,
     gauges: dict[str, Callable[[], int]] | None = None,
 ) -> None:
-    """Mount, and serve until unmounted from outside or cancelled.  The mount is always gone when this returns.
+    """Mount the file system and serve it until it is unmounted or this task is cancelled.
 
-    ``on_ready`` is called once the kernel talks to the mount, ``give_up`` with a task that waits for the service on
-    behalf of a program that is being killed.  ``client`` is the one beneath the service, for delegations.
-    With ``blocks``, contents are replicated.  ``gauges`` gets what reads the mount's own figures.
-    Raises LocalError when it cannot be mounted.
+    The file system is always unmounted when this returns.  Raises LocalError if it cannot be mounted.
+
+    * ``on_ready`` is called once the kernel has initialized the session.
+    * ``give_up`` is called to abort a task that waits for the service on behalf of a program that is being killed.
+    * ``client`` is the client that ``service`` uses.  It is needed for delegations.
+    * ``blocks`` gives access to the block servers.  With it, contents are replicated.
+    * ``gauges`` is filled with functions that read the mount's own metrics.
     """
     if not _one_session.acquire(blocking=False):
         raise LocalError("this process serves a mount already; a second one needs a process of its own")
@@ -163,7 +167,7 @@ async def serve(
 
 
 async def find_top(service: MetadataService, subdir: str) -> int:
-    """Return the directory that ``-o subdir`` names.  Raises LocalError."""
+    """Return the object id of the directory that ``-o subdir`` names.  Raises LocalError."""
     obj, path, own = ROOT, "", CredentialCache().of_process(os.getpid(), os.getuid(), os.getgid())
     for name in (part for part in subdir.split("/") if part not in ("", ".")):
         found, path = await service.lookup(own, obj, os.fsencode(name)), f"{path}/{name}"
@@ -181,7 +185,7 @@ async def find_top(service: MetadataService, subdir: str) -> int:
 
 
 async def _check(mountpoint: Path, contents: Path) -> None:
-    """Refuse what cannot work, also a mount point that a dead mount left behind.  Raises LocalError."""
+    """Raise LocalError if the mount point is unusable, for example because a dead mount is still attached to it."""
     if followed(contents).is_relative_to(followed(mountpoint)):
         raise LocalError(f"{contents}: contents below the mount point would be covered by it; choose another folder")
     kind = mounts.filesystem_at(mountpoint)
@@ -205,7 +209,7 @@ async def _check(mountpoint: Path, contents: Path) -> None:
 
 
 class _Session:
-    """One mount, from the mount call to the end."""
+    """One FUSE session, from mounting to unmounting."""
 
     def __init__(
         self, operations: QunfsOperations, mountpoint: Path, give_up: Callable[[trio.lowlevel.Task], bool]
@@ -218,7 +222,7 @@ class _Session:
         self._device: str | None = None
 
     async def run(self, options: MountOptions, on_ready: Callable[[], None]) -> None:
-        """Mount, serve, unmount."""
+        """Mount, serve requests until the session ends, and unmount."""
         has_locks = self._operations.locks is not None
         device_fd = session.start(self._operations, self._mountpoint, options.fuse_options(), locks=has_locks)
         self._device = mounts.device_at(self._mountpoint)
@@ -245,18 +249,19 @@ class _Session:
         on_ready()
 
     async def _finish_when_cancelled(self, serving: trio.CancelScope) -> None:
-        """Detach the mount, let requests under way and files that are closed now finish, then end."""
+        """Wait for cancellation, then detach the mount and give pending requests and closes ``FINISH_S`` to end."""
         try:
             await trio.sleep_forever()
         finally:
             if not self._ended.is_set():
                 with trio.move_on_after(FINISH_S, shield=True):
                     await self._detach()
-                    await self._ended.wait()  # as soon as the last file is closed
+                    await self._ended.wait()  # The session ends as soon as the last file is closed.
                 serving.cancel()
 
     async def _detach(self) -> None:
-        if mounts.device_at(self._mountpoint) != self._device:  # detached already; another mount may be there by now
+        # If this mount is already detached, do not detach another one that may have taken its place.
+        if mounts.device_at(self._mountpoint) != self._device:
             self._detached = True
             return
         try:
@@ -267,10 +272,10 @@ class _Session:
 
 
 async def _finish_when_disconnected(device_fd: int, serving: trio.CancelScope) -> None:
-    """End the requests that still run when the kernel has dropped the mount, since nobody waits for them."""
+    """Cancel the remaining requests after the kernel has disconnected the mount, since nobody waits for them."""
     poll = select.poll()
     poll.register(device_fd, 0)
-    while not any(events & select.POLLERR for _, events in poll.poll(0)):  # noqa: ASYNC110 - it tells nobody
+    while not any(events & select.POLLERR for _, events in poll.poll(0)):  # noqa: ASYNC110 - no event to await
         await trio.sleep(DISCONNECT_CHECK_S)
     await trio.sleep(FINISH_S)
     log.warning("unmounted while requests were waiting for replicas: they are given up")

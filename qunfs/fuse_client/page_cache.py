@@ -1,14 +1,16 @@
-"""Keeps the kernel's pages and sizes in step with the files, so that no program reads zeros that are not there.
+"""Keep the kernel's page cache and file sizes coherent with the files, so that no program reads spurious zeros.
 
-The kernel fills a file's last page with zeros.  When an answer shows a greater size, it takes the size first and drops
-the page afterwards, and a reader in between gets the zeros.  So the mount makes it ignore such an answer for an open
-file, has it drop the pages, and only then raises the size, by storing the file's last byte.  That also serves an open,
-whose answer cannot carry the size that sendfile(2) and appends go by.
+The kernel pads a file's last page with zeros.  When a reply shows a larger size, it applies the size first and drops
+the page afterwards, so a read in between returns the zeros.  For an open file, the mount therefore makes the kernel
+ignore such a reply, drops the pages, and only then raises the size by storing the file's last byte in the page cache.
+An open does the same, because its reply cannot carry the size that sendfile(2) and appends use.
 
-Only an answer lowers the size, and the kernel ignores an answer if it has heard of the file since it asked.  It then
-shows zeros up to its old size.  So it is told nothing needlessly, and a short read that it may ignore is refused.
+Only a reply can lower the kernel's size.  The kernel ignores a reply if the file was *disturbed*, that is, written or
+invalidated, after it sent the request, and then shows zeros up to its old size.  So the mount sends no unnecessary
+invalidations, and fails a short read whose reply the kernel might ignore.
 
-The kernel drops pages only after the reads under way, and writes dirty ones first.  So no file's lock may be held then.
+The kernel drops pages only after the reads in progress finish, and writes back dirty pages first.  So no file's lock
+may be held during a drop.
 """
 
 import errno
@@ -41,7 +43,7 @@ from qunfs.vfs.roots import is_replicated, root_ctime
 _DROPS_BEFORE_DIRECT_WRITES: Final = KERNEL_RELEASE >= (6, 6)
 _FIRST_POLL_S: Final = 0.6
 _DROP_S: Final = 0.2
-"""How long a short read waits for a drop, which may itself be waiting for that read."""
+"""Maximum time that a short read waits for a page drop, which may itself be waiting for that read."""
 
 
 @dataclass(slots=True)
@@ -49,52 +51,56 @@ class Watch:
     """The state of an open file whose cached pages the mount has to revalidate."""
 
     confirmed: float
-    """When the last request was sent that found the contents unchanged."""
+    """Time at which the last query that found the contents unchanged was sent."""
     used: float
-    """When the kernel last sent a request for the file."""
+    """Time of the kernel's last request for the file."""
     lease: bytes = b""
     """The lease under which the file was delegated to this mount when it was last confirmed."""
 
 
 class KernelCaches(Kernel):
-    """This class records what the kernel has of a mount's files.  The file layer calls it, and it never waits."""
+    """The mount's model of the file sizes and pages that the kernel caches.
+
+    The file layer calls its methods, which never block.
+    """
 
     orders_writes = True
 
     def __init__(
         self, void: Callable[[int], object], inodes: Inodes, *, shared: bool = False, watches: bool = False
     ) -> None:
-        """``void`` invalidates the kernel's attributes.  ``shared`` says whether other mounts can change open files.
+        """Create the model.  ``void`` is the function that invalidates an inode's attributes in the kernel.
 
-        With ``watches``, the kernel serves cached pages without checking attributes (see ``revalidation``).
+        ``shared`` is true if other mounts can change open files.  With ``watches``, the kernel serves cached pages
+        without checking attributes, and the mount polls for changes (see ``revalidation``).
         """
         self._void, self._inodes, self._shared, self.watches = void, inodes, shared, watches
         self.watched: dict[OpenFile, Watch] = {}
         self._idle = trio.lowlevel.ParkingLot()
         self.bypassing: list[tuple[int, int, bytes]] = []
-        """These writes, each with file and offset, have bypassed pages that the kernel is still to drop."""
+        """Direct writes, as (file, offset, data), whose stale pages the kernel has not dropped yet."""
         self.generation = 0
-        """This counts all that the kernel has heard of any file."""
+        """A counter of the writes and invalidations that the kernel has seen, over all files."""
 
     # --- attributes and sizes -----------------------------------------------------------------------------------------
 
     def size_of(self, obj: int) -> Size:
-        """Return what the kernel has of a replicated file."""
+        """Return the record of the kernel's cached size for a replicated file, creating it if necessary."""
         inode = self._inodes.use(obj)
         if inode.size is None:
             inode.size = Size(0, 0)
         return inode.size
 
     def disturbed(self, had: Size) -> None:
-        """Note that the kernel hears of a file, and so ignores the answers that it is waiting for."""
+        """Record a write or invalidation of a file, which makes the kernel ignore attribute replies in flight."""
         had.generation = self.generation = self.generation + 1
 
     def is_longer(self, obj: int) -> bool:
-        """Return whether local contents have grown without the kernel."""
+        """Return whether a file's local contents have grown since the kernel last got its attributes."""
         return (inode := self._inodes.get(obj)) is not None and inode.is_longer
 
     def lags(self, file: OpenFile) -> bool:
-        """Return whether an open file may be longer than the kernel knows."""
+        """Return whether an open replicated file may be longer than the kernel's cached size."""
         if file.replicated is None or self.size_of(file.object).least >= file.size:
             return False
         return file.handles > 0 and is_replicated(file) and root_ctime(file) is not None
@@ -108,9 +114,11 @@ class KernelCaches(Kernel):
             return True
         file = find(obj)
         may_keep = not self._shared or self._note_size(obj, inode, size, file)
-        return may_keep and not (file is not None and self.is_outdated(file))  # A GETATTR then drops the pages.
+        # Expired attributes force a GETATTR, which drops the pages.
+        return may_keep and not (file is not None and self.is_outdated(file))
 
     def _note_size(self, obj: int, inode: Inode, size: int, file: OpenFile | None) -> bool:
+        """Record a size that is being sent to the kernel.  Return whether the kernel may cache the attributes."""
         if inode.size is None and (file is None or not file.handles or not size):
             inode.size = Size(size, size, size)
             return True
@@ -119,14 +127,15 @@ class KernelCaches(Kernel):
         had.most = max(had.most, size)
         lags = size > had.least and file is not None and self.lags(file)
         if had.most > size and not lags and file is not None and file.handles and file.replicated is not None:
-            return False  # Without attributes the kernel need not be disturbed while it takes the smaller size.
+            # Uncached attributes need no invalidation, which could make the kernel ignore the smaller size.
+            return False
         had.given += 1
         if lags:
-            self.invalidate(obj)  # This makes the kernel ignore the answer.
+            self.invalidate(obj)  # This makes the kernel ignore the reply.
         return True
 
     def is_bypassed(self, obj: int) -> bool:
-        """Return whether the kernel still has pages of a local file that lack a write."""
+        """Return whether the kernel may still cache pages of a local file that predate a direct write."""
         return any(other == obj for other, _, _ in self.bypassing)
 
     def invalidate(self, obj: int, /) -> None:
@@ -155,10 +164,10 @@ class KernelCaches(Kernel):
         self._inodes.use(file.object).paged = None
         self.invalidate(file.object)
 
-    # --- which version the pages have ---------------------------------------------------------------------------------
+    # --- freshness of cached pages ------------------------------------------------------------------------------------
 
     def watch(self, file: OpenFile, *, is_write: bool = False) -> None:
-        """Note that the kernel may have pages of an open file, from which it can serve reads."""
+        """Start or continue polling an open file, because the kernel may serve reads from its cached pages."""
         now = self._inodes.now()
         if watch := self.watched.get(file):
             watch.used = now
@@ -169,7 +178,7 @@ class KernelCaches(Kernel):
                 self._idle.unpark()
 
     def must_confirm(self, file: OpenFile) -> bool:
-        """Return whether a READ needs new attributes.  A new watch must have time for its first poll."""
+        """Return whether a READ must refetch attributes: they have expired, or would before the file's first poll."""
         if not self.watches or file.removed:
             return False
         fresh = self._inodes.fresh(file.object)
@@ -193,18 +202,19 @@ class KernelCaches(Kernel):
         return file in self.watched and not file.removed and may_have_changed(file, file.known)
 
     def note_current(self, file: OpenFile, rebases: int) -> None:
-        """Note that the kernel has dropped the pages that were outdated at this count of changes."""
-        if file.may_have_old_pages and not self.lags(file):  # Otherwise a lock still has to raise the size.
+        """Record that the kernel has dropped all pages that were stale when ``file.rebases`` had this value."""
+        # If the kernel's size lags, leave the pages marked as stale, so that the next lock raises the size.
+        if file.may_have_old_pages and not self.lags(file):
             file.note_fresh_pages(rebases)
         if file.draft is not None and rebases == file.rebases:
             self._inodes.use(file.object).paged = file.draft.base
 
     def opened(self, handle: Handle, /) -> None:
         if handle.appends and self.is_longer(handle.file.object):
-            raise StatusError(nfsstat3.NFS3ERR_STALE)  # The kernel looks for the end again, and opens again.
+            raise StatusError(nfsstat3.NFS3ERR_STALE)  # ESTALE makes the kernel refetch the size and retry the open.
 
     def keeps_pages(self, handle: Handle) -> bool:
-        """Return whether the kernel may keep the file's pages over this open."""
+        """Return whether the kernel may keep the file's cached pages across this open."""
         file, draft = handle.file, handle.file.draft
         is_current = not file.may_have_old_pages if draft is None else self._inodes.use(file.object).paged == draft.base
         return is_current and handle not in file.refusals
@@ -217,48 +227,53 @@ class KernelCaches(Kernel):
             return
         if not file.dirty:
             self.note_current(file, handle.rebases)
-        elif file.handles == 1:  # The commit has failed, so the kernel has bytes that the file has not.
+        elif file.handles == 1:  # The commit has failed, so the kernel caches bytes that are not in the file.
             self.misplaced(file)
 
 
 def reader_of(thread: int, fh: int) -> int:
-    """Return what :class:`KernelPages` takes for a request's thread.  A hidden one is known by its open file."""
+    """Return the key that identifies a reader: its thread id, or the negated file handle if the thread is hidden."""
     return thread or -fh
 
 
 class KernelPages:
-    """This class serves reads and writes, and has the kernel drop pages and take sizes in the right order."""
+    """The handler of reads and writes, which makes the kernel drop pages and update sizes in a safe order."""
 
     def __init__(self, kernel: KernelCaches, files: Files, layer: FileLayer) -> None:
         self._kernel, self._files, self.layer = kernel, files, layer
         self._threads: OrderedDict[tuple[int, int], tuple[int, int | None]] = OrderedDict()
-        """Where the kernel's size may be too great, this has by file and thread what :meth:`goes_on` has noted."""
+        """Map from (file, thread) to the last reply's generation and size, if the kernel's size may be too large."""
         self._locked: OrderedDict[int, int] = OrderedDict()
-        """In these generations the threads last returned from a lock."""
+        """Map from a thread to the generation at which its last lock request returned."""
         self.unpaged: set[OpenFile] = set()
-        """The kernel has no pages of these local files, so a write that bypasses them has none to drop."""
+        """Local files with no pages in the kernel's cache, so that a direct write has none to drop."""
         self._parts: dict[OpenFile, Part] = {}
-        """These are the last requests of appends, if more of the same calls may follow."""
+        """The latest WRITE request of each file's append, while more requests from the same system call may follow."""
 
     # --- sizes --------------------------------------------------------------------------------------------------------
 
     async def raise_size(self, file: OpenFile) -> None:
-        """Have the kernel know that an open file is at least as long as it is known to be here."""
+        """Raise the kernel's cached size of an open file to the size that this mount knows."""
         if not self._kernel.lags(file) or file.draft is None:
             return
         with self._files.using(file.object):
             await self.layer.contents.catch_up(file)
             size, last, rebases = file.draft.size, b"", file.rebases
-            with suppress(OSError):  # A reader is going to hear why, and the kernel takes the next answer instead.
+            # On an error, a later read reports it, and the kernel gets the size from the next reply instead.
+            with suppress(OSError):
                 last = await file.draft.read(size - 1, 1) if size else b""
             then = (store(file.object, size - 1, last), drop_pages(file.object)) if last else ()
-            await self.drop_all(file, *then)  # The second drop is for a byte that is written over meanwhile.
+            # The second drop removes the stored byte, in case it was overwritten in the meantime.
+            await self.drop_all(file, *then)
             had = self._kernel.size_of(file.object)
             had.least, had.most = min(max(had.least, size), file.size), max(had.most, size)
             self._kernel.note_current(file, rebases)
 
     async def before_answer(self, entry: pyfuse3.EntryAttributes, thread: int = 0) -> pyfuse3.EntryAttributes:
-        """Prepare the kernel for an answer from which reads get their size, or which it never ignores."""
+        """Bring the kernel's pages and size up to date before a reply with attributes, and return the entry.
+
+        This is needed for replies that give reads their size, and for replies that the kernel never ignores.
+        """
         file = self._files.find(entry.st_ino)
         if file is None or file.replicated is None:
             return entry
@@ -274,28 +289,28 @@ class KernelPages:
         return entry
 
     def has_locked(self, file: OpenFile, thread: int) -> None:
-        """Note the answer to a lock, which may guard any file.  The thread is yet to ask for their sizes."""
+        """Record the reply to a lock request.  The lock may guard any file, whose size the thread has yet to fetch."""
         self.goes_on(file, thread)
         remember(self._locked, thread, self._kernel.generation)
 
     def goes_on(self, file: OpenFile, thread: int, size: int | None = None) -> None:
-        """Note an answer to a thread.  The kernel takes ``size`` when the thread wakes, unless it is disturbed."""
+        """Record a reply to a thread.  The kernel applies ``size`` when the thread wakes, unless it is invalidated."""
         if thread and file.replicated is not None and (had := self._kernel.size_of(file.object)).most > file.size:
             remember(self._threads, (file.object, thread), (had.generation, size))
         else:
             self._threads.pop((file.object, thread), None)
 
     def _is_undisturbed(self, file: OpenFile, thread: int, otherwise: int | None) -> bool:
-        """Return whether the kernel has heard nothing of the file since this thread's last answer.
+        """Return whether the kernel has seen no write or invalidation of the file since the last reply to this thread.
 
-        If that answer is not known, the question is about the time since the generation ``otherwise``.
+        If that reply was not recorded, compare with the generation ``otherwise``.
         """
         had = self._kernel.size_of(file.object)
         generation, _ = self._threads.get((file.object, thread), (otherwise, None))
         return generation == had.generation and not had.drops
 
     def _has_woken(self, file: OpenFile, thread: int) -> None:
-        """Note a thread's next request.  If the kernel is undisturbed, it has taken the size of the last answer."""
+        """Record a thread's next request, which shows that the kernel has applied the last size unless invalidated."""
         _, size = self._threads.get((file.object, thread), (None, None))
         if size is not None and self._is_undisturbed(file, thread, None):
             had = self._kernel.size_of(file.object)
@@ -304,7 +319,7 @@ class KernelPages:
     # --- dropping pages -----------------------------------------------------------------------------------------------
 
     async def refresh(self, file: OpenFile) -> None:
-        """Have the kernel forget all that it has of a file."""
+        """Drop the kernel's cached pages and attributes of a file, and bring its size up to date."""
         await self.drop_all(file)
         await self.raise_size(file)
 
@@ -316,28 +331,29 @@ class KernelPages:
             if not file.may_have_old_pages:
                 with suppress(StatusError):
                     await self.layer.contents.fetch(file, file.opener)
-            # A drop would make the kernel ignore a smaller size, for which it drops the pages itself.
+            # A drop would make the kernel ignore a smaller size.  When it applies that size, it drops the pages itself.
             may_shrink = file.replicated is not None and self._kernel.size_of(file.object).most > file.size
             if file.may_have_old_pages and not (may_shrink or self._kernel.lags(file)):
                 await self.drop_all(file)
 
     async def drop_written(self, file: OpenFile, start: int, end: int) -> None:
-        """Drop the pages of a WRITE that is still to be answered.
+        """Drop the cached pages of a WRITE that has not been replied to yet.
 
-        The kernel keeps the last page locked until the reply if it is incomplete, but then it serves no reads from it.
+        The kernel keeps a partial last page locked until the reply, but serves no reads from it meanwhile.
         """
         with self._dropping(file):
             await to_kernel.send_until_blocked(drop_pages(file.object, start, end - start))
 
     async def send_mapped(self, file: OpenFile) -> None:
-        """Have the kernel send what programs have written to mappings."""
+        """Make the kernel write back the file's dirty mmap pages."""
         if file.can_be_mapped:
             await self.drop_all(file)
 
     async def drop_all(self, file: OpenFile, *then: bytes) -> None:
-        """Drop a file's pages and attributes, and then send some more notifications.
+        """Drop a file's cached pages and attributes, and then send the notifications in ``then``.
 
-        Drops take turns, so that the second of two finds nothing to drop, and does not outlast the first.
+        Drops of a replicated file are serialized, so that the second of two finds nothing to drop and ends with the
+        first.
         """
         async with nullcontext() if file.replicated is None else file.replicated.dropping:
             had = Size(0, 0) if file.replicated is None else self._kernel.size_of(file.object)
@@ -346,7 +362,8 @@ class KernelPages:
                 self._kernel.invalidate(file.object)
                 with self._dropping(file):
                     await to_kernel.send(drop_pages(file.object), *then)
-                if then or file.replicated is None:  # Otherwise it would void a short read that has begun meanwhile.
+                # Invalidate again only if necessary, or the kernel would ignore a short read that began meanwhile.
+                if then or file.replicated is None:
                     self._kernel.invalidate(file.object)
                 had.dropped = max(had.dropped, given)
             self._kernel.note_current(file, rebases)
@@ -370,12 +387,14 @@ class KernelPages:
         return self._read(handle, offset, size, thread)
 
     async def _fetch_and_read(self, handle: Handle, offset: int, size: int, thread: int) -> bytes:
-        self._files.inodes.forget(handle.file.object)  # So no notification makes the kernel ignore a short reply.
+        # Forget the old attributes, so that the fetch sends no invalidation, which would make the kernel ignore a short
+        # read.
+        self._files.inodes.forget(handle.file.object)
         await self.fetch(handle)
         return await self._read(handle, offset, size, thread)
 
     async def fetch(self, handle: Handle) -> None:
-        """Ask the replicas for the current state of an open file."""
+        """Fetch the current state of an open file from the replicas."""
         try:
             await self.layer.contents.fetch(handle.file, handle.credentials)
         except StatusError as error:
@@ -391,7 +410,7 @@ class KernelPages:
         return self.layer.read(handle, offset, size)
 
     def write(self, handle: Handle, request: Write, direct: bool) -> Answer[int]:
-        """``direct`` says whether the descriptor bypasses the kernel's pages."""
+        """Handle a WRITE.  ``direct`` is true if the descriptor bypasses the page cache."""
         if not direct and (handle.can_map or handle.file.handles > 1):
             self._kernel.watch(handle.file, is_write=True)
         if handle.file.replicated is not None:
@@ -409,17 +428,20 @@ class KernelPages:
     async def _append(self, file: OpenFile, request: Write, writing: Answer[int]) -> int:
         rebases = file.rebases
         written = await writing
-        if file.rebases != rebases:  # The kernel has put the bytes at another end than the true one.
+        if file.rebases != rebases:  # The kernel cached the bytes at an outdated end of file.
             await self.drop_written(file, 0, request.offset + written)
         return written
 
     def _may_be_at_end(self, file: OpenFile, offset: int) -> bool:
-        """The flags do not show RWF_NOAPPEND, but an offset below the kernel's size does."""
+        """Return whether a write on an O_APPEND descriptor may really be an append.
+
+        The flags do not show RWF_NOAPPEND, but an offset below the kernel's size reveals it.
+        """
         may_lag = file.local.mended_from is not None or self._kernel.is_longer(file.object)
         return may_lag or offset >= file.size or not self._files.is_here(file.known)
 
     async def _bypass(self, file: OpenFile, offset: int, data: bytes, writing: Answer[int]) -> int:
-        """Pages that others have read lack the write, so they are dropped before the writer goes on."""
+        """Await a direct write to a local file, and drop the pages that other readers have cached before it returns."""
         written, under_way = await writing, self._kernel.bypassing
         if file not in self.unpaged or (under_way and self._kernel.is_bypassed(file.object)):
             self.unpaged.add(file)
@@ -431,17 +453,23 @@ class KernelPages:
         return written
 
     def _with_bypassing_writes(self, file: OpenFile, offset: int, pages: bytes) -> bytes:
-        """Changed pages of a mapping come back whole, and would undo the write for which they are dropped."""
+        """Overlay pending direct writes on mmap pages that the kernel writes back.
+
+        Dirty pages arrive whole, so they would otherwise undo the direct write that caused them to be dropped.
+        """
         for obj, at, data in self._kernel.bypassing:
             first, end = max(offset, at), min(offset + len(pages), at + len(data))
             if obj == file.object and first < end:
                 pages = pages[: first - offset] + data[first - at : end - at] + pages[end - offset :]
         return pages
 
-    # --- contents that other mounts can change too --------------------------------------------------------------------
+    # --- replicated contents, which other mounts can change too -------------------------------------------------------
 
     async def _read_shared(self, handle: Handle, offset: int, size: int, thread: int) -> bytes:
-        """A short answer makes the kernel lower its size.  If it may not, it gets an error and asks once more."""
+        """Read replicated contents.
+
+        A short read makes the kernel lower its size.  If the kernel might ignore it, raise ESTALE so that it retries.
+        """
         file, had = handle.file, self._kernel.size_of(handle.file.object)
         if had.drops and file.size < min(had.most, offset + size):
             await self._outlast_drop(file, thread)
@@ -452,7 +480,9 @@ class KernelPages:
         waits = appended is not None and appended < offset + size
         follows = waits and offset <= (appended or 0)
         if waits and file in self._parts and self._parts[file].size < FULL_BYTES:
-            file.note_append(False)  # Nearly always that call is whole, and it may need this page to return.
+            # Treat the append as finished.  A short one nearly always is, and its call may need this page in order to
+            # return.
+            file.note_append(False)
         had.followers += follows
         try:
             data = await self.layer.read(handle, offset, size)
@@ -463,7 +493,9 @@ class KernelPages:
             had.lower(end)
             if self._is_undisturbed(file, thread, generation):
                 had.most = end
-                if self._kernel.watches:  # If the kernel ignores it after all, no GETATTR would remove the zeros.
+                # Drop the pages again later: if the kernel ignores the new size after all, no GETATTR would remove the
+                # zeros.
+                if self._kernel.watches:
                     file.note_misplaced()
                 self.goes_on(file, thread)
             elif had.most > file.size:
@@ -472,16 +504,19 @@ class KernelPages:
         return data
 
     async def _outlast_drop(self, file: OpenFile, thread: int) -> None:
-        """Wait for a drop.  It waits for all reads that it has disturbed, so if it ends, this one is not among them."""
+        """Wait up to ``_DROP_S`` for a page drop in progress.
+
+        A drop waits for all reads that it affects.  So if it finishes, the current read is not one of them.
+        """
         assert file.replicated is not None
         with trio.move_on_after(_DROP_S):
             async with file.replicated.dropping:
                 self._threads.pop((file.object, thread), None)
 
     async def _write_shared(self, handle: Handle, request: Write, direct: bool) -> int:
-        """Write contents in blocks, and keep commits from falling between the parts of one append."""
+        """Write replicated contents, and try to prevent a commit between the WRITE requests of one append."""
         file, offset, data, had = handle.file, request.offset, request.data, self._kernel.size_of(handle.file.object)
-        appends = bool(request.flags & os.O_APPEND) and offset >= had.own  # A lower one means RWF_NOAPPEND.
+        appends = bool(request.flags & os.O_APPEND) and offset >= had.own  # A lower offset means RWF_NOAPPEND.
         tries_pages = not direct and bool(request.flags & os.O_DIRECT)
         halved = appends and may_be_halved(offset, len(data), direct=direct or tries_pages)
         part, before, ends_call = None, None, False
@@ -500,23 +535,29 @@ class KernelPages:
             await self._after_direct_append(file, had, offset, len(data))
         elif appends and (had.is_read or len(data) >= mmap.PAGESIZE):  # Otherwise no complete page has these bytes.
             had.is_read = False
-            await self.drop_written(file, offset, offset + len(data))  # An append has no place until its commit.
+            # An append's offset is not final until it is committed.
+            await self.drop_written(file, offset, offset + len(data))
         return written
 
     async def _after_direct_append(self, file: OpenFile, had: Size, offset: int, size: int) -> None:
-        """Drop the page at the old end.  The kernel has done so before it asked, but a reader may have been quick."""
+        """Drop the page at the old end of file.  The kernel did so before the WRITE, but a reader may reload it."""
         has_others = file.handles > 1
         may_be_cached = had.is_read and (has_others or not _DROPS_BEFORE_DIRECT_WRITES)
         if may_be_cached and not (size >= FULL_BYTES and had.followers):
             had.is_read = False
-            if has_others and size < FULL_BYTES:  # Otherwise the next read would commit, with its page locked.
+            # Commit now, or the next read would have to commit while its page is locked.
+            if has_others and size < FULL_BYTES:
                 file.note_append(False)
                 await self.layer.contents.catch_up(file)
             with self._dropping(file):
                 await to_kernel.send(drop_pages(file.object, offset - offset % mmap.PAGESIZE))
 
     async def _before_part(self, part: Part, tries_pages: bool) -> Callable[[], None] | None:
-        """End the last call if this part is of another.  Otherwise return a check that no commit has come between."""
+        """Prepare for one WRITE request of an append.
+
+        If it starts a new system call, end the previous append and return None.  Otherwise return a function which
+        checks that no commit has split the call.
+        """
         file, arrived = part.handle.file, trio.current_time()
         last, state = self._parts.pop(file, None), file.replicated
         assert state is not None
@@ -531,7 +572,10 @@ class KernelPages:
             part.behind = last.behind + last.size
 
         def require_uncut() -> None:
-            """Memory or space may force a commit behind a part.  The kernel makes a short count of this error."""
+            """Raise EAGAIN if a shortage of memory or space forced a commit in the middle of this append.
+
+            The kernel turns the error into a short write.
+            """
             if not state.draft.has_appends and part.continues(last, arrived):
                 if tries_pages and not last.is_cut_off:
                     self._parts[file], last.answered, last.is_cut_off = last, trio.current_time(), True
@@ -540,11 +584,11 @@ class KernelPages:
         return require_uncut
 
     def end_append(self, file: OpenFile) -> None:
-        """Note that no append is under way.  The kernel keeps a sync, a SETATTR and a fallocate apart from writes."""
+        """Record that no append is in progress.  The kernel never overlaps writes with a sync, SETATTR or fallocate."""
         self._parts.pop(file, None)
         file.note_append(False)
 
     def returned(self, file: OpenFile, thread: int) -> None:
-        """Note that a thread closes or locks a file, so that no more is going to come of its last write."""
+        """Record that a thread is closing or locking a file, which proves that its last write(2) has returned."""
         if thread and file in self._parts and self._parts[file].thread == thread:
             self.end_append(file)

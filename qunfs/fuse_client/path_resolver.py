@@ -1,8 +1,8 @@
 """Resolve the whole path of an open in one round trip (docs/internals/file-layer.md).
 
-The kernel sends one LOOKUP for each component, and waits for each reply.  When a directory on the way has to be
-confirmed, the mount reads the path from the caller's memory, guesses its other directories from the name cache, and
-looks all names up at once.  The results answer the remaining LOOKUPs of that system call, and of no other.
+The kernel sends one LOOKUP for each component, and waits for each reply.  When a directory in the path has to be
+revalidated, the mount reads the path from the caller's memory, predicts the other directories from the name cache, and
+looks up all names at once.  The results answer the remaining LOOKUPs of that system call only.
 """
 
 from collections import OrderedDict
@@ -23,7 +23,7 @@ from qunfs.vfs.namespace import Name
 
 _CONCLUSIVE: Final = (nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_NOENT)
 _DEPTH_MAX: Final = 64
-"""The most components that are looked up at once."""
+"""Maximum number of further path components that are looked up at once."""
 
 
 class Step(NamedTuple):
@@ -39,7 +39,7 @@ class Step(NamedTuple):
 
 
 def cache_lookup(files: Files, name: bytes, result: LOOKUP3res, asked: float) -> None:
-    """Put the attributes and the name that a LOOKUP has found into the caches."""
+    """Cache the attributes and the name from a LOOKUP result."""
     files.learn(result.dir_attributes, asked)
     files.learn(result.obj_attributes, asked)
     if result.dir_attributes is not None and name != b".." and result.status in _CONCLUSIVE:
@@ -47,14 +47,17 @@ def cache_lookup(files: Files, name: bytes, result: LOOKUP3res, asked: float) ->
 
 
 class PathResolver:
-    """The components that have been resolved ahead of the kernel, by thread."""
+    """A resolver that looks up path components before the kernel requests them, and keeps the results per thread."""
 
     def __init__(self, service: MetadataService, files: Files) -> None:
         self._service, self._files = service, files
         self._ahead: OrderedDict[int, list[Step]] = OrderedDict()
 
     def next_step(self, thread: int, directory: int, name: bytes) -> Step | None:
-        """Consume and return a thread's next step.  Call this for each LOOKUP: an unexpected one discards the rest."""
+        """Pop a thread's next pre-resolved component, or return None if it is not this name.
+
+        Call this for every LOOKUP, because an unexpected name must discard the remaining components.
+        """
         steps = self._ahead.pop(thread, None)
         if not steps or (steps[0].directory, steps[0].name) != (directory, name):
             return None
@@ -65,13 +68,15 @@ class PathResolver:
     async def resolve(
         self, thread: int, call: bytes, who: Credentials, directory: int, name: bytes, step: Step | None
     ) -> Step | None:
-        """Return a step for a name that was resolved during this open, or None if it takes an ordinary LOOKUP.
+        """Resolve a name together with the rest of an open's path.  Return None if an ordinary LOOKUP is needed.
 
-        ``step`` is the result of :meth:`next_step`.  It may be left over from an open that the kernel has abandoned.
+        ``step`` is the result of :meth:`next_step`.  It is used only if it belongs to this call, since it may be left
+        over from an open that the kernel abandoned.
         """
         inodes = self._files.inodes
         if not inodes.left(inodes.now()) or (step is None and not self._subdirectory(directory, name)):
-            return None  # Steps rely on cached attributes, and only a known directory has names below it.
+            # Resolving ahead needs the attribute cache, and a cached subdirectory from which to predict the next names.
+            return None
         path = await path_of_open(thread, call)
         if step is not None and (step.call, step.path) == (call, path) and inodes.left(step.asked):
             return step
@@ -91,9 +96,10 @@ class PathResolver:
         return obj if obj and is_directory(obj) else 0
 
     def _components_after(self, directory: int, name: bytes, path: bytes) -> list[bytes]:
-        """Return what follows a name in a path, or nothing if the name comes from a symbolic link's target.
+        """Return the path's components after ``name``, or an empty list if the name comes from a symlink's target.
 
-        The name may occur several times.  In doubt take the last place, so that the call does not end before its steps.
+        The name may occur several times.  If in doubt, use the last occurrence, so that no results are left over when
+        the call ends.
         """
         parts = [part for part in path.split(b"/") if part not in (b"", b".")]
         places = [place for place, part in enumerate(parts) if part == name]
@@ -102,9 +108,11 @@ class PathResolver:
         return parts[places[-1] + 1 :] if places else []
 
     def _names_from(self, directory: int, name: bytes, path: bytes, is_reading: bool) -> list[Name]:
-        """Return the LOOKUPs that the kernel will probably send for a path, starting with the one at hand."""
+        """Return the LOOKUPs that the kernel will probably send for a path, starting with the current one."""
         rest = self._components_after(directory, name, path)
-        if not is_reading:  # An update needs authenticated histories, which only a single query brings.
+        # Leave the last name to a separate query, because only that returns the authenticated histories that an update
+        # needs.
+        if not is_reading:
             del rest[-1:]
         names = [(directory, name)]
         for part in rest[:_DEPTH_MAX]:
@@ -117,10 +125,10 @@ class PathResolver:
         return names
 
     async def _look_up(self, names: list[Name], who: Credentials, asked: float) -> list[int]:
-        """Look names up at once, and return the objects of the leading ones that form a path.
+        """Look up all names at once, and return the object ids for the longest prefix that forms a valid path.
 
-        The replicas may answer in any order.  So a result counts only if the directories above it have not changed
-        since before the queries were sent.  Otherwise it might be older than the rename that put it on this path.
+        The replicas may reply in any order.  So a result counts only if the directories above it have not changed since
+        before the queries were sent.  Otherwise it might be older than the rename that put it on this path.
         """
         before = [self._files.inodes.newest(directory) for directory, _ in names]
         results: dict[Name, LOOKUP3res] = {}

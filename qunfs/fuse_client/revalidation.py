@@ -1,8 +1,8 @@
 """Keep the cached pages of open files no older than the attribute timeout (docs/internals/file-layer.md).
 
-The kernel can do this itself, but then it drops all pages whenever the mtime moves, even for the mount's own writes.
-Without that option it serves cached pages without asking.  So the mount polls the files that have such pages, and
-drops the pages if another client has changed a file or the replicas have not replied in time.
+The kernel can do this itself (FUSE_CAP_AUTO_INVAL_DATA), but then it drops all pages whenever the mtime changes, even
+for the mount's own writes.  Without that option it serves cached pages unchecked.  So the mount polls the files that
+have cached pages, and drops the pages if another client has changed a file or the replicas have not replied in time.
 """
 
 from collections.abc import Awaitable, Callable
@@ -20,13 +20,13 @@ from qunfs.vfs.files import Files
 from qunfs.vfs.open_file import OpenFile
 
 TIMEOUT_MIN_S: Final = 1.0
-"""With a shorter attribute timeout, polls would be too frequent, so the kernel checks the pages instead."""
+"""Minimum attribute timeout for polling.  Below it, polls would be too frequent, so the kernel checks the pages."""
 TICK_S: Final = 0.1
 _POLL_AFTER: Final = 0.35
-"""The share of the attribute timeout after which a file is polled.  The rest is left for the reply."""
+"""Fraction of the attribute timeout after which a file is polled.  The rest is left for the reply."""
 IDLE_S: Final = 60.0
 _IDLE_BYTES_PER_S: Final = 16 * 1024
-"""A file without requests is polled for ``IDLE_S`` plus a second for so many bytes.  Then rereading is cheaper."""
+"""An idle file is polled for ``IDLE_S`` plus one second per this many bytes.  After that, rereading it is cheaper."""
 
 
 class Revalidator:
@@ -98,13 +98,15 @@ class Revalidator:
         if attributes is None:  # Nobody can change a removed file.
             self._kernel.unwatch(file)
         elif may_have_changed(file, attributes):
-            return not file.lock.locked()  # Otherwise it may be this mount's commit, whose reply is still to come.
+            # If the file is locked, the change may be this mount's own commit, whose reply has not arrived yet.
+            return not file.lock.locked()
         elif watch := self._kernel.watched.get(file):
             self._files.learn(attributes, asked)
             watch.confirmed, watch.lease = max(watch.confirmed, asked), lease
         return False
 
     async def _follow(self, file: OpenFile) -> None:
+        """Refetch a file that a poll found changed, and record the result."""
         asked = self._now()
         await self._while_open(lambda file: self._pages.layer.contents.fetch(file, file.opener), file)
         self._polling.discard(file)

@@ -1,4 +1,4 @@
-"""Prefetch the contents of small files for programs that read one file of a directory after another."""
+"""Prefetch the contents of small files for programs that read the files of a directory one after another."""
 
 import math
 from collections import OrderedDict, deque
@@ -17,15 +17,15 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.inodes import Inodes
 
 BYTES_PER_READ: Final = 128 * 1024
-"""The budget that each read in a row adds.  This bounds what is fetched in vain."""
+"""Bytes that each consecutive read adds to the prefetch budget.  This bounds unnecessary fetching."""
 BUDGET_MAX: Final = 1024 * 1024
 _CHARGED_MIN: Final = 4096
 _BATCH_BLOCKS: Final = 16
 _PATIENCE_S: Final = 0.05
-"""How long a read waits for a batch that has its block.  A slow neighbour must not hold it up."""
+"""Maximum time that a read waits for the batch that contains its block, so that a slow block cannot stall it."""
 _FILES_MAX: Final = 16_384
 _MISSES: Final = 2
-"""The reads of unlisted files after which a directory is listed.  One is enough while listings pay off."""
+"""Number of reads of unlisted files after which their directory is listed.  One suffices while listings pay off."""
 
 _Queue: TypeAlias = deque[tuple[int, bytes, int]]
 """The files of one page of a listing that are still to be prefetched, as id, block name and size."""
@@ -37,16 +37,16 @@ class SmallFiles:
     def __init__(self, service: MetadataService, inodes: Inodes, vault: Vault, pages: Pages, ahead: Ahead) -> None:
         self._service, self._inodes, self._vault, self._pages, self._ahead = service, inodes, vault, pages, ahead
         self._queues: OrderedDict[int, _Queue] = OrderedDict()
-        """The queue of each file that was listed and has not been read since."""
+        """Map from each file that was listed and not read since to the prefetch queue of its page."""
         self._misses: OrderedDict[int, tuple[int, float]] = OrderedDict()
-        """By directory, how many unlisted files in a row were not cached, and when the last one was read."""
+        """For each directory, the count of consecutive uncached reads of unlisted files, and the latest time."""
         self._budget, self._last_read = 0, -math.inf
         self._has_hit = False
         """True if a listed file was read since this class last listed a directory."""
         pages.on_page = self._listed
 
     def _listed(self, entries: Iterable[entryplus3], who: Credentials) -> None:
-        """Queue the files of a page.  A program that is reading will probably go on with them."""
+        """Queue the small files of a listed page, and start prefetching them if a program has recently been reading."""
         queue = _Queue()
         for entry in entries:
             if (old := self._queues.get(entry.fileid)) is not None and old is not queue:
@@ -58,7 +58,7 @@ class SmallFiles:
             self._prefetch(queue)
 
     def _block_to_fetch(self, seen: fattr3, who: Credentials) -> bytes:
-        """Return the name of a small file's block, or nothing if it is cached or the user has not got the root."""
+        """Return a small file's block name, or ``b""`` if the block is cached or the user's root hash is not."""
         root = self._inodes.root_of(seen, who) if seen.size <= BLOCK_BYTES else None
         return name if root and (name := split(root)[1]) not in self._vault.cache else b""
 
@@ -86,12 +86,16 @@ class SmallFiles:
                 self._ahead.start(partial(self._list, directory, who))
 
     async def _list(self, directory: int, who: Credentials) -> None:
-        """List a directory whose files are read by name, and prefetch them.  In a large one, few guesses would hit."""
+        """List a directory whose files are being read by name, and prefetch them.
+
+        Skip a directory of more than one page, where few guesses would be right.
+        """
         asked = self._inodes.now()
         names = await self._service.page(who, directory, 0, PAGE_BYTES)
         if not names.eof:
             return
-        page = await self._pages.complete(who, directory, names, asked)  # This caches the roots, but no names.
+        # This caches the files' root hashes, but not their names.
+        page = await self._pages.complete(who, directory, names, asked)
         self._listed(page.entries, who)
 
     def _prefetch(self, queue: _Queue) -> None:

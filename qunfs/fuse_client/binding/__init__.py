@@ -1,4 +1,13 @@
-"""The only folder that knows the insides of pyfuse3 and libfuse, and the form of the kernel's messages."""
+"""The only package that depends on the internals of pyfuse3 and libfuse, and on the kernel's message formats.
+
+Start at ``handlers``, where :class:`Handlers` is the base class of the file system.
+
+* ``session``, ``hooks_library``, ``hooks.c``: start a session, with C hooks that capture what pyfuse3 does not pass on
+* ``request_loop``: wait for the next request with little overhead
+* ``attributes``: convert attributes for the kernel
+* ``interrupts``: abort requests after a fatal signal or a timeout
+* ``notifications``, ``notifier``: invalidate the kernel's caches from a helper process
+"""
 
 import os
 import re

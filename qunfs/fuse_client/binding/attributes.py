@@ -1,4 +1,4 @@
-"""Attributes on their way to and from the kernel."""
+"""Convert attributes between NFS and pyfuse3, and track which permissions the kernel has cached."""
 
 import ctypes
 import os
@@ -10,14 +10,14 @@ import pyfuse3
 from qunfs.nfs.types import fattr3, ftype3
 
 BLOCK_BYTES: Final = 512
-"""This is the unit of st_blocks."""
+"""The unit of st_blocks."""
 
 PREFERRED_BYTES: Final = 65_536
-"""This is st_blksize.  stdio writes in pieces of this size, and every piece is a request of its own."""
+"""The value of st_blksize. stdio writes in chunks of this size, and each chunk is a separate request."""
 
 _MAJOR_MASK: Final = (1 << 12) - 1
 _MINOR_MASK: Final = (1 << 20) - 1
-"""FUSE has only these bits for a device's numbers, while RFC 1813 has two words."""
+"""Masks for major and minor device numbers.  FUSE has only these bits, while RFC 1813 has two 32-bit words."""
 
 _FORMAT: Final = {
     ftype3.NF3REG: stat.S_IFREG,
@@ -30,38 +30,41 @@ _FORMAT: Final = {
 }
 
 TYPE_OF_FORMAT: Final = {value: key for key, value in _FORMAT.items()}
-"""This gives the ftype3 for the S_IFMT bits of a mode."""
+"""Map from the S_IFMT bits of a mode to the NFS file type."""
 
 _ATIME_NOW: Final = 1 << 7
 _MTIME_NOW: Final = 1 << 8
-"""These are flags of a SETATTR, which hooks.c puts into the unused st_nlink."""
+"""SETATTR flags that mean "set to the current time". hooks.c passes them in the unused st_nlink."""
 
 
 Version: TypeAlias = tuple[int, int, int]
-"""This is a mode, an owner and a group that an object has had at one time."""
+"""An object's (mode, uid, gid) at one point in time."""
 
 
 class Permissions:
-    """These are the modes, owners and groups by which the kernel checks callers, until it forgets their objects.
+    """The mode, owner and group that the kernel uses for permission checks on each object, until it forgets the object.
 
-    The kernel ignores an answer that a write overlaps, unless it answers a SETATTR.  So it may still go by an earlier
-    version: for an owner's rights at any time, and for the mode's rights while the file is being written.
+    The kernel ignores a reply that overlaps a write, unless it is the reply to a SETATTR.  So it may still be using
+    earlier values: for ownership checks at any time, and for mode checks while the file is being written.
     """
 
     def __init__(self) -> None:
         self.of: Final[dict[int, Version]] = {}
         self.former_owners: Final[dict[int, set[Version]]] = {}
-        """These are the earlier versions of each object since its last SETATTR."""
+        """Each object's earlier (mode, uid, gid) values since its last SETATTR."""
         self.written: Final[dict[int, set[Version]]] = {}
-        """These are the earlier versions of each open file since it was opened for writing."""
+        """Each open file's earlier (mode, uid, gid) values since it was opened for writing."""
 
     def change(self, obj: int, new: Version) -> None:
-        """Note that the kernel is given another mode, owner or group."""
+        """Record that the kernel is being sent a new mode, owner or group."""
         self._supersede(obj)
         self.of[obj] = new
 
     def given_back(self, obj: int) -> bool:
-        """Note a FORGET, and return whether the kernel has dropped the object.  It also gives single lookups back."""
+        """Record a FORGET, and return whether the kernel has dropped the inode.
+
+        A FORGET may release only some of the kernel's references.
+        """
         if is_known := void_in_kernel(obj):
             self._supersede(obj)
         else:
@@ -78,11 +81,11 @@ class Permissions:
 
 
 in_kernel: Final = Permissions()
-"""A process has one mount at most."""
+"""The single instance, since a process serves at most one mount."""
 
 
 def void_in_kernel(inode: int) -> bool:
-    """Have the kernel ask for attributes again before it uses them.  Return whether it knows the inode."""
+    """Invalidate an inode's attributes in the kernel.  Return whether the kernel knows the inode."""
     try:
         pyfuse3.invalidate_inode(inode, attr_only=True)
     except OSError:
@@ -91,12 +94,12 @@ def void_in_kernel(inode: int) -> bool:
 
 
 def times_set_to_now(wanted: pyfuse3.EntryAttributes) -> tuple[bool, bool]:
-    """Return whether a SETATTR asks for the present as the atime and as the mtime.  pyfuse3 shows only a time."""
+    """Return whether a SETATTR sets the atime, and the mtime, to "now". pyfuse3 itself passes only timestamps."""
     return bool(wanted.st_nlink & _ATIME_NOW), bool(wanted.st_nlink & _MTIME_NOW)
 
 
 def entry_attributes(attributes: fattr3, attr_timeout: float, entry_timeout: float = 0.0) -> pyfuse3.EntryAttributes:
-    """Return attributes for the kernel, with time-outs in seconds.  The generation stays 0: no id is used twice."""
+    """Convert NFS attributes into pyfuse3's, with timeouts in seconds.  The generation is 0: ids are never reused."""
     kind, mode, nlink, uid, gid, size, used, rdev, _, obj, atime, mtime, ctime, _, _ = attributes
     if in_kernel.of.get(obj) != (mode, uid, gid):
         in_kernel.change(obj, (mode, uid, gid))
@@ -120,10 +123,10 @@ def entry_attributes(attributes: fattr3, attr_timeout: float, entry_timeout: flo
 
 
 def unknown_entry(obj: int, kind: ftype3) -> pyfuse3.EntryAttributes:
-    """Return a directory entry of which only the type and an id, perhaps a made-up one, are known.
+    """Return a directory entry of which only the type and a possibly made-up id are known.
 
-    The kernel must only list it.  If it believed the entry, it would drop what it has under that name and detach what
-    is mounted below.  It believes no entry whose node id is 0.
+    The kernel must list the entry without caching it.  Otherwise it would drop its dentry for that name and detach
+    whatever is mounted below.  It never caches an entry whose node id is 0.
     """
     entry = pyfuse3.EntryAttributes()
     entry.st_ino = obj

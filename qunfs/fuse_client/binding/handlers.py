@@ -1,10 +1,11 @@
-"""The way of a request from pyfuse3 to a handler, and of its result or error back.
+"""Dispatch requests from pyfuse3 to typed handlers, and convert their exceptions into errnos.
 
-``hooks.c`` writes into :data:`current` what pyfuse3 would drop.  That holds only until the handler first waits, so
-:class:`Handlers` copies it into a typed request at once, and nothing outside this folder reads it.
+``hooks.c`` stores the request fields that pyfuse3 does not pass on in :data:`current`.  They are valid only until the
+handler first awaits, so :class:`Handlers` copies them into a request object at once, and no code outside this package
+reads them.
 
-In these requests, ``thread`` is the thread that waits.  It is 0 if nobody waits, or if the caller is outside the
-mount's pid namespace.  ``fh`` is the number that the mount has given to an open file or directory.
+In these requests, ``thread`` is the id of the calling thread.  It is 0 if no thread is waiting, or if the caller is
+outside the mount's pid namespace.  ``fh`` is the handle number that the mount assigned to an open file or directory.
 """
 
 import ctypes
@@ -46,11 +47,11 @@ P = ParamSpec("P")
 Answer: TypeAlias = Coroutine[Any, Any, T]
 
 _GETLK, _SETLK, _FLOCK, _FALLOCATE, _LSEEK, _COPY_FILE_RANGE = range(1, 7)
-"""These are the requests for which pyfuse3 has no handler, as ``enum kind`` of hooks.c numbers them."""
+"""The requests for which pyfuse3 has no handler, numbered as in ``enum kind`` of hooks.c."""
 
 _OF_FLOCK: Final = {fcntl.LOCK_SH: fcntl.F_RDLCK, fcntl.LOCK_EX: fcntl.F_WRLCK, fcntl.LOCK_UN: fcntl.F_UNLCK}
 _FUSE_LK_OUT: Final = struct.Struct("=QQII")
-"""The kernel wants a lock as its first byte, last byte, type and pid."""
+"""The kernel's format for a lock: first byte, last byte, type and pid."""
 _FUSE_LSEEK_OUT: Final = struct.Struct("=q")
 
 _ERRNO_OF: Final = {
@@ -61,14 +62,14 @@ _ERRNO_OF: Final = {
     nfsstat3.NFS4ERR_NOXATTR: errno.ENODATA,
     nfsstat3.NFS4ERR_XATTR2BIG: errno.E2BIG,
 }
-"""RFC 1813 names the other statuses after their errno.  Those that have none, such as a bad cookie, give EIO."""
+"""The errnos of NFS statuses that are not named after theirs.  A status with none, such as a bad cookie, gives EIO."""
 
 _LOGGED: Final = (
     (WrongClock, errno.ETIME),
     (NoRoom, errno.ENOSPC),
     ((JournalUnwritable, BytesLost, OutcomeUnknown), errno.EIO),
-    (OperationRefused, errno.EACCES),  # cluster.toml does not let this client act for that user.
-    (OSError, 0),  # A disk or the block servers have named the errno.
+    (OperationRefused, errno.EACCES),  # cluster.toml does not allow this client to act as that user.
+    (OSError, 0),  # Use the errno from the disk or the block servers.
 )
 
 FORBIDDEN: Final = (nfsstat3.NFS3ERR_ACCES, nfsstat3.NFS3ERR_PERM)
@@ -76,7 +77,7 @@ FORBIDDEN: Final = (nfsstat3.NFS3ERR_ACCES, nfsstat3.NFS3ERR_PERM)
 
 @dataclass(slots=True)
 class Read:
-    """A request for bytes of a file."""
+    """A request to read a byte range of a file."""
 
     fh: int
     thread: int
@@ -86,7 +87,7 @@ class Read:
 
 @dataclass(slots=True)
 class Change:
-    """A request that changes contents.  The user and the group are the thread's, and 0 if nobody waits."""
+    """A request that changes a file's contents.  ``uid`` and ``gid`` are the caller's, or 0 if no thread is waiting."""
 
     fh: int
     thread: int
@@ -97,11 +98,11 @@ class Change:
 
 @dataclass(slots=True)
 class Write(Change):
-    """A write(2), a part of one, or changed pages of a mapping."""
+    """A write(2), a part of one, or the write-back of dirty mmap pages."""
 
     data: bytes
     flags: int
-    """These are the flags that the descriptor has now."""
+    """The descriptor's current open flags."""
     mapped: bool
 
 
@@ -138,33 +139,33 @@ class Flush:
     fh: int
     thread: int
     owner: int
-    """This stands for the process whose record locks end."""
+    """The lock owner id of the closing process, whose record locks are released."""
 
 
 @dataclass(slots=True)
 class LockRequest:
-    """A request to test, take or give up a lock."""
+    """A request to test, acquire or release a lock."""
 
     inode: int
     fh: int
     owner: int
-    """This stands for a process, or for the open file of an OFD lock or a flock."""
+    """The lock owner id: a process, or the open file description for an OFD lock or a flock."""
     pid: int
-    """This is the process, or for a flock the thread.  It may be 0."""
+    """The process id, or the thread id for a flock.  It may be 0."""
     kind: int
-    """This is F_RDLCK, F_WRLCK or F_UNLCK."""
+    """F_RDLCK, F_WRLCK or F_UNLCK."""
     start: int
     end: int
-    """The range ends before this byte."""
+    """The exclusive end of the byte range."""
     is_flock: bool
     waits: bool
     context: pyfuse3.RequestContext
     interrupted: trio.Event
-    """If the request waits, any signal to its thread sets this.  Only then may it fail with EINTR."""
+    """Set by any signal to the calling thread while the request waits.  Only then may it fail with EINTR."""
 
 
 class Conflict(NamedTuple):
-    """A lock that is in the way."""
+    """An existing lock that conflicts with a requested one."""
 
     kind: int
     start: int
@@ -173,14 +174,14 @@ class Conflict(NamedTuple):
 
 
 def errno_of(status: nfsstat3) -> int:
-    """Return the errno that stands for an NFS status."""
+    """Return the errno for an NFS status."""
     return _ERRNO_OF.get(status, getattr(errno, status.name.replace("NFS3ERR_", "E"), errno.EIO))
 
 
 def handler(body: Callable[P, Answer[T]]) -> Callable[P, Answer[T]]:
-    """Let a request handler raise nothing but FUSEError, since anything else ends the mount.
+    """Wrap a request handler so that it raises only FUSEError, since any other exception ends the mount.
 
-    The request is given up if its program is killed while it waits.
+    The request is also aborted if the calling program is killed while it waits.
     """
 
     @functools.wraps(body)
@@ -200,33 +201,35 @@ def handler(body: Callable[P, Answer[T]]) -> Callable[P, Answer[T]]:
 
 
 def fuse_error(name: str, error: Exception) -> pyfuse3.FUSEError:
-    """Return what the handler ``name`` raises for the exception that it is handling."""
+    """Convert an exception in the handler ``name`` into a FUSEError, and log it unless it is routine."""
     if isinstance(error, pyfuse3.FUSEError):
         return error
     if isinstance(error, StatusError):
         return pyfuse3.FUSEError(errno_of(error.status))
-    if isinstance(error, OperationGivenUp) and not isinstance(error, OutcomeUnknown):  # after EINTR programs try again
+    # Programs retry after EINTR, so use it only if the outcome is not in doubt.
+    if isinstance(error, OperationGivenUp) and not isinstance(error, OutcomeUnknown):
         return pyfuse3.FUSEError(errno.EINTR)
-    request = name.lstrip("_").removeprefix("on_")  # only for the log
+    request = name.lstrip("_").removeprefix("on_")  # The name is used only for logging.
     for kinds, number in _LOGGED:
         if isinstance(error, kinds):
             log.warning("%s: %s", request, error)
             return pyfuse3.FUSEError(number or getattr(error, "errno", 0) or errno.EIO)
-    log.exception("%s failed", request)  # a bug, here or below, may cost one system call but not the mount
+    # A bug in the handler or a lower layer fails one system call, but not the mount.
+    log.exception("%s failed", request)
     return pyfuse3.FUSEError(errno.EIO)
 
 
 class Current(ctypes.Structure):
-    """This is ``struct current`` of hooks.c, field by field."""
+    """The request fields and session settings shared with hooks.c.  The layout must match its ``struct current``."""
 
     serial: int
     waiter: int
-    """This is the thread that waits.  If the kernel names none, it is the negative of the serial number."""
+    """The id of the waiting thread, or the negated serial number if the kernel reports none."""
     thread: int
     uid: int
     gid: int
     flags: int
-    """Depending on the request, these are flags, a mode, a whence or a type of lock."""
+    """Depending on the request: flags, an fallocate mode, an lseek whence or a lock type."""
     mapped: int
     owner: int
 
@@ -243,7 +246,7 @@ class Current(ctypes.Structure):
     revalidates_pages: int
     hides_callers: int
     armed: int
-    """This says whether the next session is to be hooked."""
+    """Nonzero if the hooks are to be installed in the next session that is created."""
     top: int
 
 
@@ -252,22 +255,22 @@ current: Final = Current()
 
 
 class Handlers(pyfuse3.Operations, ABC):
-    """This class adds the ``on_`` methods to pyfuse3's, for the requests that it passes on in part or not at all."""
+    """pyfuse3's operations, extended with ``on_`` methods for the requests that it passes on in part or not at all."""
 
     revalidates_pages = False
-    """True if the mount drops outdated pages itself, so that the kernel need not go by the mtime."""
+    """True if the mount drops stale pages itself, so that the kernel need not drop them when the mtime changes."""
 
     def __init__(self, top: int = ROOT) -> None:
-        """``top`` is the directory that is mounted."""
+        """Create handlers for a mount whose root is the directory ``top``."""
         self.top: Final = top
 
     @abstractmethod
     def on_lookup(self, directory: int, name: bytes, ctx: pyfuse3.RequestContext) -> Answer[pyfuse3.EntryAttributes]:
-        """Return the entry of a name."""
+        """Look up a name in a directory, and return its entry."""
 
     @abstractmethod
     def on_forget(self, inode: int) -> None:
-        """Note that the kernel no longer knows an object."""
+        """Handle the kernel's eviction of an inode."""
 
     @abstractmethod
     def on_getattr(self, inode: int, fh: int, ctx: pyfuse3.RequestContext) -> Answer[pyfuse3.EntryAttributes]:
@@ -275,39 +278,39 @@ class Handlers(pyfuse3.Operations, ABC):
 
     @abstractmethod
     def on_read(self, request: Read) -> Answer[bytes]:
-        """Return the bytes.  Fewer than were asked for mean the end of the file."""
+        """Return the requested bytes.  A short result means the end of the file."""
 
     @abstractmethod
     def on_write(self, request: Write) -> Answer[int]:
-        """Return how many bytes were written."""
+        """Write data, and return the number of bytes written."""
 
     @abstractmethod
     def on_copy(self, request: Copy) -> Answer[int]:
-        """Return how many bytes were copied."""
+        """Copy a range between files, and return the number of bytes copied."""
 
     @abstractmethod
     def on_allocate(self, request: Allocate) -> Answer[None]:
-        """Reserve or clear a range."""
+        """Preallocate or zero a byte range, as fallocate(2) does."""
 
     @abstractmethod
     def on_seek(self, request: Seek) -> Answer[int]:
-        """Return where the next hole or the next data begins."""
+        """Return the offset of the next hole or the next data."""
 
     @abstractmethod
     def on_flush(self, request: Flush) -> Answer[None]:
-        """Finish a close(2)."""
+        """Handle a close(2) of one descriptor."""
 
     @abstractmethod
     def on_getlk(self, request: LockRequest) -> Answer[Conflict | None]:
-        """Return what is in the way of a lock."""
+        """Return a lock that conflicts with the requested one, or None."""
 
     @abstractmethod
     def on_setlk(self, request: LockRequest) -> Answer[None]:
-        """Take or give up a lock."""
+        """Acquire or release a lock."""
 
     @abstractmethod
     def locks_at_once(self, request: LockRequest) -> bool:
-        """Do what :meth:`on_setlk` would if that needs no wait, and return whether it is done."""
+        """Handle a request like :meth:`on_setlk` if that needs no wait, and return whether it was handled."""
 
     @abstractmethod
     def on_getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> Answer[bytes]:
@@ -319,13 +322,16 @@ class Handlers(pyfuse3.Operations, ABC):
     ) -> Answer[None]:
         """Set an extended attribute.  The flags are XATTR_CREATE, XATTR_REPLACE or 0."""
 
-    # --- what pyfuse3 calls -------------------------------------------------------------------------------------------
+    # --- methods that pyfuse3 calls -----------------------------------------------------------------------------------
 
     def lookup(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> Answer[pyfuse3.EntryAttributes]:
         return (self.on_lookup if self.top == ROOT else self._lookup_within)(parent_inode, name, ctx)
 
     async def _lookup_within(self, parent: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
-        """Keep ``..`` from leading above the top.  The kernel asks for dots only to open a file by its handle."""
+        """Look up a name in a subdirectory mount, where ``..`` must not lead above the mount's root.
+
+        The kernel looks up ``.`` and ``..`` only to open a file by its handle.
+        """
         entry = await self.on_lookup(parent, b"." if parent == self.top and name == b".." else name, ctx)
         if entry.st_ino == self.top:
             entry.st_ino = ROOT
@@ -357,7 +363,11 @@ class Handlers(pyfuse3.Operations, ABC):
         return self.on_setxattr(inode, name, value, current.flags, ctx)
 
     def getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> Answer[bytes]:
-        """No program can ask for the empty name.  hooks.c disguises other requests so, and the value answers them."""
+        """Handle a GETXATTR, or a lock, fallocate or lseek request that hooks.c has disguised as one.
+
+        Disguised requests have the empty name, which no program can use.  The returned value is the body of their
+        reply.
+        """
         if name:
             return self.on_getxattr(inode, name, ctx)
         return self._lock(inode, ctx) if current.kind <= _FLOCK else self._range()

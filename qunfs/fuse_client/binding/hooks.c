@@ -1,4 +1,5 @@
-/* Stands between libfuse and pyfuse3, and notes what pyfuse3 does not pass on.  handlers.py reads the notes. */
+/* Hooks between libfuse and pyfuse3.  They store the request fields that pyfuse3 does not pass on in `current`,
+ * where handlers.py reads them. */
 
 #define _GNU_SOURCE
 #define _FILE_OFFSET_BITS 64
@@ -25,7 +26,7 @@ static struct fuse_lowlevel_ops pyfuse3;
 
 typedef struct fuse_file_info *info;
 
-/* The kernel calls the top of every mount inode 1, also with -o subdir. */
+/* The kernel uses inode 1 for the root of every mount, even with -o subdir.  Map it to the mounted directory. */
 #define OBJECT(ino) ((ino) == FUSE_ROOT_ID ? current->top : (ino))
 
 static int64_t waiter_of(fuse_req_t req, int64_t serial)
@@ -78,7 +79,7 @@ static void note(fuse_req_t req)
     X(getxattr, (const char *name, size_t size), (name, size), ) \
     X(listxattr, (size_t size), (size), ) \
     X(removexattr, (const char *name), (name), ) \
-    /* Given a flag, pyfuse3 would look for the attribute first, and another mount could come between. */ \
+    /* Hide the flags, or pyfuse3 would test for the attribute first, which races with other mounts. */ \
     X(setxattr, (const char *name, const char *value, size_t size, int flags), (name, value, size, 0), \
       current->flags = flags)
 
@@ -92,7 +93,7 @@ static void note(fuse_req_t req)
 KNOWN(DEFINE)
 
 /* libfuse before 3.17 accepts FUSE_CAP_PARALLEL_DIROPS, but leaves it out of its reply to INIT.  The kernel then sends
- * the lookups of a directory one at a time.  So the flag is added to that reply, which is the next one that it writes. */
+ * the lookups of a directory one at a time.  So add the flag to that reply, the next one that libfuse writes. */
 static int adds_parallel_dirops;
 
 static ssize_t write_reply(int fd, const struct iovec *parts, int count)
@@ -103,9 +104,9 @@ static ssize_t write_reply(int fd, const struct iovec *parts, int count)
     return writev(fd, parts, count);
 }
 
-/* The kernel may refuse an open with O_TRUNC after its OPEN, so it is to truncate by a SETATTR of its own.
- * It is to send the parts of a call with O_DIRECT one after the other.  Otherwise it would not interrupt them, and
- * would send more of an append behind a part that was refused.
+/* Turn off ATOMIC_O_TRUNC: the kernel may still refuse an open after the OPEN, so it must truncate by a later SETATTR.
+ * Turn off ASYNC_DIO, so that the kernel sends the parts of an O_DIRECT call one at a time.  Otherwise it would not
+ * interrupt them, and would continue an append after a part that was refused.
  * revalidation.py explains FUSE_CAP_AUTO_INVAL_DATA. */
 static void on_init(void *data, struct fuse_conn_info *connection)
 {
@@ -129,7 +130,7 @@ static void on_symlink(fuse_req_t req, const char *target, fuse_ino_t ino, const
     pyfuse3.symlink(req, target, OBJECT(ino), name);
 }
 
-/* --- the others: most become a GETXATTR of the empty name, whose value is the body of the answer ---------------- */
+/* --- other requests: most are passed on as a GETXATTR of the empty name, whose value is the reply's body ---------- */
 
 #define ANSWER_BYTES_MAX 64
 
@@ -173,7 +174,7 @@ static void on_lseek(fuse_req_t req, fuse_ino_t ino, off_t offset, int whence, i
     pass_on(req, ino, fi, LSEEK, whence, offset, 0);
 }
 
-/* A copy becomes an empty WRITE, because libfuse alone knows whether the kernel wants a count of 32 or 64 bits. */
+/* Pass a copy on as an empty WRITE, because only libfuse knows whether the reply needs a 32-bit or 64-bit count. */
 static void on_copy_file_range(fuse_req_t req, fuse_ino_t source, off_t source_offset, info source_fi, fuse_ino_t ino,
                                off_t offset, info fi, size_t length, int flags)
 {
@@ -186,14 +187,14 @@ static void on_copy_file_range(fuse_req_t req, fuse_ino_t source, off_t source_o
     pyfuse3.write(req, ino, "", 0, offset, fi);
 }
 
-/* --- getting between the two -------------------------------------------------------------------------------------- */
+/* --- installing the hooks ----------------------------------------------------------------------------------------- */
 
 /* This library is not linked with libfuse.  It calls the one that pyfuse3 has loaded, whatever its release. */
 static struct fuse_session *(*plain_new)(struct fuse_args *, const struct fuse_lowlevel_ops *, size_t, void *);
 static struct fuse_session *(*versioned_new)(struct fuse_args *, const struct fuse_lowlevel_ops *, size_t, void *,
                                              void *);
 
-/* pyfuse3 calls this one since libfuse 3.17, and the next one before. */
+/* Create a session with the hooks installed.  pyfuse3 calls this with libfuse 3.17 or later, else new_session. */
 static struct fuse_session *new_versioned_session(struct fuse_args *args, const struct fuse_lowlevel_ops *theirs,
                                                   size_t size, void *version, void *data)
 {
@@ -230,7 +231,7 @@ struct redirection {
     void *replacement;
 };
 
-/* Make a library call one of our functions in place of another, by changing its table of imported addresses. */
+/* Redirect a library's calls of an imported function to a replacement, by patching its global offset table. */
 static int redirect(struct dl_phdr_info *library, size_t size, void *data)
 {
     const struct redirection *wanted = data;
@@ -248,7 +249,7 @@ static int redirect(struct dl_phdr_info *library, size_t size, void *data)
                 if (entry->d_tag < DT_NUM)
                     tags[entry->d_tag] = entry->d_un.d_val;
     }
-#define ADDRESS(tag) (tags[tag] < base ? base + tags[tag] : tags[tag]) /* some loaders have added the base */
+#define ADDRESS(tag) (tags[tag] < base ? base + tags[tag] : tags[tag]) /* Some loaders add the base themselves. */
     const ElfW(Sym) *symbols = (void *)ADDRESS(DT_SYMTAB);
     const uintptr_t tables[][3] = {
         {ADDRESS(DT_JMPREL), tags[DT_PLTRELSZ], tags[DT_PLTREL] == DT_RELA ? sizeof(ElfW(Rela)) : sizeof(ElfW(Rel))},

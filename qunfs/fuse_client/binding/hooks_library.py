@@ -1,7 +1,9 @@
-"""Where the compiled ``hooks.c`` is, and how it is made.  setup.py runs this file too, so it imports nothing of ours.
+"""Locate and compile the shared library for ``hooks.c``.
 
-The library is named after its source and lies beside it.  A checkout in which the source has changed compiles it at the
-next mount.
+setup.py also runs this file, so it must not import qunfs.
+
+The library lies next to its source, and its name contains a hash of the source.  So after the source changes in a
+checkout, the next mount recompiles it.
 """
 
 import os
@@ -16,17 +18,18 @@ SOURCE: Final = Path(__file__).with_name("hooks.c")
 
 
 def file_name() -> str:
-    """Return the name of the library that the present source gives."""
+    """Return the library's file name for the current source and machine architecture."""
     return f"hooks-{blake2b(SOURCE.read_bytes(), digest_size=8).hexdigest()}-{os.uname().machine}.so"
 
 
 def build(folder: Path) -> Path:
-    """Return the library in a folder, and compile it first unless it is there.  Raises OSError."""
+    """Return the path of the library in a directory, compiling it first if it is missing.  Raises OSError."""
     library = folder / file_name()
     if not library.exists():
         headers = shlex.split(_run("pkg-config", "--cflags", "fuse3"))
         compiler = shlex.split(os.environ.get("CC") or "gcc")
-        with TemporaryDirectory(prefix="hooks-", dir=folder) as scratch:  # several mounts may start at once
+        # Build in a temporary directory, because several mounts may start at once.
+        with TemporaryDirectory(prefix="hooks-", dir=folder) as scratch:
             made = Path(scratch) / library.name
             _run(*compiler, "-shared", "-fPIC", "-O2", "-o", str(made), str(SOURCE), *headers, "-ldl")
             made.chmod(0o755)
@@ -35,7 +38,7 @@ def build(folder: Path) -> Path:
 
 
 def _run(*command: str) -> str:
-    env = {"PATH": os.defpath, **os.environ}  # mount(8) gives its helpers none, and gcc needs one to find its parts
+    env = {"PATH": os.defpath, **os.environ}  # mount(8) gives its helpers no PATH, and gcc needs one to find its tools.
     done = subprocess.run(command, env=env, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
     if done.returncode != 0:
         raise OSError(f"{command[0]}: {' '.join(done.stderr.split())[:300] or f'exit code {done.returncode}'}")

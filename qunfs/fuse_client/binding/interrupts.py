@@ -1,11 +1,11 @@
-"""Requests that stop waiting: with EINTR when their program is killed, and with EIO when their time is up.
+"""Abort waiting requests: with EINTR if the calling program is killed, and with EIO after a timeout.
 
-Only a signal that ends a program counts, as with NFS, since programs expect no other to interrupt a call on a file.
-The kernel interrupts a request once, at the first signal, and does not say which it is.  /proc does.  If that does not
-show the thread, any signal starts a time limit, so a program that lives on gets its result or EIO.
+As with NFS, only fatal signals count, since programs do not expect other signals to interrupt file I/O.  The kernel
+interrupts a request once, at the first signal, without saying which signal it is, so the mount checks /proc.  If /proc
+does not show the thread, any signal starts a timeout, so a program that survives gets its result or EIO.
 
-The kernel does not interrupt what it requests in the background, such as a mapping's writes.  For such kinds of request
-the mount looks into /proc without being told.
+The kernel does not interrupt background requests, such as the write-back of mmap pages.  For those kinds of request,
+the mount polls /proc without waiting for an interrupt.
 """
 
 import errno
@@ -28,26 +28,26 @@ from qunfs.vfs import cheap_lock
 log = logging.getLogger(__name__)
 
 LOOK_S: Final = 0.5
-"""Waiting requests are looked at so often.  /proc is read only for those that still wait at a second look."""
+"""Interval for checking waiting requests. /proc is read only for those that are still waiting at a second check."""
 
 SIGNALLED_S: Final = 3.0
-"""This is how long a request waits on after a signal that /proc does not show.  The recall of a lease takes less."""
+"""Time that a request keeps waiting after a signal to a thread that /proc does not show.  A lease recall takes less."""
 
 NO_THREAD: Final = 0
-"""This stands for the thread of a request that no program waits for."""
+"""The thread id for a request that no program is waiting for."""
 
 _requests: Final[dict[trio.lowlevel.Task, "interruptible"]] = {}
-"""These are the requests under way, by the task that handles each."""
+"""The requests in progress, by the task that handles each."""
 
 _signalled: Final[OrderedDict[int, float]] = OrderedDict()
-"""This is when the kernel has last interrupted a request of each thread."""
+"""Map from a thread to the time at which the kernel last interrupted one of its requests."""
 
 _listening: Final[dict[int, trio.Event]] = {}
-"""These are the events that a signal sets, by the serial numbers of their requests."""
+"""Map from a request's serial number to the event to set when its thread gets a signal."""
 
 
 def interrupted(serial: int, thread: int) -> None:
-    """Note that the thread of a request has a signal."""
+    """Record that the thread of a request has received a signal. hooks.c calls this on a FUSE interrupt."""
     remember(_signalled, thread, trio.current_time())
     if serial in _listening:
         _listening[serial].set()
@@ -55,7 +55,7 @@ def interrupted(serial: int, thread: int) -> None:
 
 @contextmanager
 def any_signal_sets(serial: int, event: trio.Event) -> Iterator[None]:
-    """Have any signal to the thread of a request set an event.  Programs expect that to end a wait for a lock."""
+    """Set an event if the request's thread gets any signal. Programs expect any signal to end a wait for a lock."""
     _listening[serial] = event
     try:
         yield
@@ -64,22 +64,22 @@ def any_signal_sets(serial: int, event: trio.Event) -> Iterator[None]:
 
 
 def requester() -> int:
-    """Return the thread that the current task works for.  A negative number stands for one that has no name here."""
+    """Return the id of the thread whose request the current task serves.  It is negative if the kernel gave no id."""
     request = _requests.get(trio.lowlevel.current_task())
     return NO_THREAD if request is None else request.thread
 
 
 class interruptible:
-    """In this context a task works for a thread, and its waits are given up when that is killed or time is up."""
+    """A context in which a task serves a thread's request.  Its waits are aborted on a fatal signal or a timeout."""
 
     __slots__ = ("_outer", "_task", "kernel_tells", "overdue", "thread")
 
     def __init__(self, thread: int, kernel_tells: bool = False) -> None:
-        """``kernel_tells`` says whether the kernel is sure to interrupt the request at a signal."""
+        """Create the context.  ``kernel_tells`` is true if the kernel is sure to send an interrupt on a signal."""
         self.thread = thread
         self.kernel_tells = kernel_tells
         self.overdue = ""
-        """This is which time limit has run out, if any has."""
+        """A description of the timeout that has expired, or empty if none has."""
         self._task = trio.lowlevel.current_task()
 
     def __enter__(self) -> None:
@@ -95,13 +95,14 @@ class interruptible:
             del _requests[self._task]
         else:
             _requests[self._task] = self._outer
-        if self.overdue and isinstance(error, OperationGivenUp):  # after EINTR programs would do it a second time
+        # Report EIO, because after EINTR a program would repeat an operation that may still take effect.
+        if self.overdue and isinstance(error, OperationGivenUp):
             raise OSError(errno.EIO, f"no answer from the servers in time ({self.overdue})") from error
 
 
 async def watch(give_up: Callable[[trio.lowlevel.Task], bool], patience: float = math.inf) -> None:
-    """Until cancelled, give up requests whose thread is being killed or that have waited ``patience`` seconds."""
-    seen: dict[interruptible, tuple[float, float]] = {}  # each request began between these two times
+    """Until cancelled, abort requests whose thread is being killed or that have waited ``patience`` seconds."""
+    seen: dict[interruptible, tuple[float, float]] = {}  # Each request began between its two times.
     now = trio.current_time()
     while True:
         await trio.sleep(min(LOOK_S, patience / 4))

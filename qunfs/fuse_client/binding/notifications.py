@@ -1,7 +1,8 @@
-"""Making the kernel drop pages and names, for which it first waits until other requests are answered.
+"""Send the notifications that make the kernel drop cached pages and names.
 
-A thread cannot be killed in that wait, and keeps its process's descriptors open.  So a killed mount would never end,
-nor would those requests.  Therefore another process does the waiting (notifier.py), which starts at the first need.
+Such a notification blocks in the kernel until other requests have been replied to.  A thread cannot be killed during
+that wait, and keeps its process's descriptors open.  So a killed mount would never exit, and those requests would never
+finish.  A helper process (notifier.py), started on first use, therefore does the waiting.
 """
 
 import fcntl
@@ -27,9 +28,9 @@ _FUSE_DEV_IOC_CLONE: Final = 0x8004E500
 _INVAL_INODE, _INVAL_ENTRY, _STORE = 2, 3, 4
 _EXPIRE_ONLY: Final = 1
 CAN_EXPIRE: Final = KERNEL_RELEASE >= (6, 2)
-"""Older kernels take :func:`expire_name` for :func:`drop_name`."""
+"""True if the kernel supports :func:`expire_name`.  Older kernels treat it as :func:`drop_name`."""
 _END_S: Final = 1.0
-"""This is how long a mount that ends waits for the notifier."""
+"""Time that the mount waits for the notifier process to exit."""
 
 
 def drop_pages(inode: int, offset: int = 0, length: int = 0) -> bytes:
@@ -46,12 +47,12 @@ def drop_name(directory: int, name: bytes) -> bytes:
 
 
 def expire_name(directory: int, name: bytes) -> bytes:
-    """Return the notification after which a name is looked up again.  If it still holds, nothing is detached."""
+    """Return the notification that forces a new LOOKUP of a name.  If it is still valid, submounts stay attached."""
     return _notification(_INVAL_ENTRY, struct.pack("=QII", directory, len(name), _EXPIRE_ONLY) + name + b"\0")
 
 
 def store(inode: int, offset: int, data: bytes) -> bytes:
-    """Return the notification that puts bytes into the kernel's pages, and raises its size if need be."""
+    """Return the notification that stores bytes in the page cache, and extends the kernel's file size if necessary."""
     return _notification(_STORE, struct.pack("=QQI4x", inode, offset, len(data)) + data)
 
 
@@ -60,7 +61,7 @@ def _notification(kind: int, body: bytes) -> bytes:
 
 
 class Notifications:
-    """This class sends notifications to the kernel.  While no mount is connected, they go nowhere."""
+    """The sender of notifications to the kernel.  While no mount is connected, they are discarded."""
 
     def __init__(self) -> None:
         self._device: int | None = None
@@ -77,11 +78,14 @@ class Notifications:
             self._end_notifier()
 
     async def send(self, *notifications: bytes) -> None:
-        """Return when the kernel has done them, in this order.  It does them even if this is cancelled."""
+        """Send notifications, and wait until the kernel has processed them in order.
+
+        The kernel processes them even if the wait is cancelled.
+        """
         await self._send(b"".join(notifications), until_blocked=False)
 
     async def send_until_blocked(self, notification: bytes) -> None:
-        """Return when the kernel has done a notification, or has to wait for a page before it can finish."""
+        """Send a notification and wait until the kernel has processed it or is blocked on a locked page."""
         await self._send(notification, until_blocked=True)
 
     async def _send(self, message: bytes, *, until_blocked: bool) -> None:
@@ -101,7 +105,7 @@ class Notifications:
         """Send notifications without waiting for them."""
 
         async def send() -> None:
-            with suppress(OSError, RuntimeError):  # no descriptor or thread is left
+            with suppress(OSError, RuntimeError):  # The process is out of descriptors or threads.
                 await self.send(*notifications)
 
         trio.lowlevel.spawn_system_task(send)
@@ -127,11 +131,11 @@ class Notifications:
 
 
 to_kernel: Final = Notifications()
-"""A process has one mount at most."""
+"""The single instance, since a process serves at most one mount."""
 
 
 def _start_notifier(device: int) -> tuple[subprocess.Popen[bytes], socket.socket]:
-    """Start it under another name and in another process group, so that whoever kills the mount spares it."""
+    """Start the notifier process, with a different name and process group so that killing the mount spares it."""
     with open(DEVICE, "r+b", buffering=0) as clone, open(notifier.__file__, "rb") as program:
         fcntl.ioctl(clone, _FUSE_DEV_IOC_CLONE, struct.pack("=I", device))
         channel, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)

@@ -1,7 +1,8 @@
-"""The program that writes a mount's notifications to the kernel: notifications.py says why.  It stands alone.
+"""A standalone helper program that writes a mount's notifications to the kernel. notifications.py explains why.
 
-Its arguments are a socket and a clone of the mount's device.  Each message has notifications, and a socket by which to
-say that they are done.  If the socket comes twice, it is also told as soon as the kernel blocks them.
+Its arguments are the descriptors of a socket and of a clone of the mount's FUSE device.  Each message on the socket
+carries notifications and a reply socket, on which the helper signals completion.  If the reply socket is passed twice,
+the helper also signals as soon as the write blocks in the kernel.
 """
 
 import errno
@@ -16,7 +17,7 @@ from contextlib import suppress
 from typing import Final
 
 OUT_HEADER: Final = struct.Struct("=IiQ")
-"""A header has the length, an error or the kind of notification, and the request that it answers or 0."""
+"""The FUSE output header: length, error or notification type, and the id of the request replied to or 0."""
 _IN_HEADER: Final = struct.Struct("=8xQ")
 _MESSAGE_BYTES_MAX: Final = 8192
 _REQUEST_BYTES_MAX: Final = 4096 * mmap.PAGESIZE
@@ -29,7 +30,7 @@ def write_all(device: int, notifications: bytes) -> None:
     """Write notifications to the kernel, one after the other."""
     while notifications:
         length, _, _ = OUT_HEADER.unpack_from(notifications)
-        with suppress(OSError):  # the kernel has no such inode or name, or the mount has ended
+        with suppress(OSError):  # The kernel has no such inode or name, or the mount has ended.
             os.write(device, notifications[:length])
         notifications = notifications[length:]
 
@@ -40,7 +41,7 @@ def _serve(device: int, notifications: bytes, caller: int, impatient: int | None
         thread = os.path.realpath("/proc/thread-self")
         try:
             threading.Thread(target=_reply_when_blocked, args=(thread, done, impatient)).start()
-        except RuntimeError:  # out of threads
+        except RuntimeError:  # No thread can be started.
             _reply(impatient)
     write_all(device, notifications)
     done.set()
@@ -60,23 +61,24 @@ def _reply_when_blocked(thread: str, done: threading.Event, caller: int) -> None
 
 
 def _reply(caller: int) -> None:
-    with suppress(OSError):  # it does not wait
+    with suppress(OSError):  # The mount is no longer waiting for the reply.
         os.write(caller, b".")
     os.close(caller)
 
 
 def _refuse_requests(device: int, orphaned: threading.Event) -> None:
-    """Fail the requests that a dead mount has not read.  The kernel does not, and a notification may wait for one."""
+    """Once the mount has died, fail its unread requests.  The kernel does not, and a notification may wait for one."""
     orphaned.wait()
     request = mmap.mmap(-1, _REQUEST_BYTES_MAX)
-    with suppress(OSError):  # unmounted
+    with suppress(OSError):  # Reading fails once the file system is unmounted.
         while os.readv(device, [request]):
             write_all(device, OUT_HEADER.pack(OUT_HEADER.size, -errno.ENOTCONN, *_IN_HEADER.unpack_from(request)))
 
 
 def _main(mount: socket.socket, device: int) -> None:
-    """Serve until the mount ends.  The process lives on, and keeps the connection, until all notifications are done."""
-    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):  # a service manager sends them to all processes
+    """Serve until the mount ends.  The process and its FUSE connection then last until all notifications finish."""
+    # Ignore these signals, which a service manager sends to all processes of a service.
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     orphaned = threading.Event()
     threading.Thread(target=_refuse_requests, args=(device, orphaned), daemon=True).start()
@@ -85,10 +87,11 @@ def _main(mount: socket.socket, device: int) -> None:
         if not notifications:
             break
         try:
-            if callers and not flags & socket.MSG_CTRUNC:  # Otherwise descriptors have run out.
+            # A truncated message means that this process is out of descriptors.
+            if callers and not flags & socket.MSG_CTRUNC:
                 threading.Thread(target=_serve, args=(device, notifications, *callers)).start()
                 continue
-        except RuntimeError:  # Or threads have.
+        except RuntimeError:  # No thread can be started.
             pass
         for caller in callers:
             os.close(caller)

@@ -1,12 +1,12 @@
-"""How the mount waits for the kernel's next request: in trio only when trio has something else to do.
+"""Wait for the kernel's next request, bypassing trio's event loop while trio has nothing else to do.
 
-pyfuse3's tasks take turns with a lock and wait in trio, which costs two rounds of trio's loop for each request: more
-than most requests take to answer.  Most of the time one program makes one request after the other, so the task that
-has answered one can just as well read the next.  :func:`enable` gives pyfuse3 a lock and a wait that know this, by the
-same seam that its asyncio mode uses.
+pyfuse3's worker tasks share a lock and wait in trio.  That costs two iterations of trio's loop per request, which is
+more than most requests take to handle.  Usually one program makes one request after another, so the task that handled
+one can just as well read the next.  :func:`enable` gives pyfuse3 a lock and a wait function that allow this, through
+the same hook that its asyncio mode uses.
 
-A task that reads on keeps trio waiting.  It stops as soon as anything else can run, when replicas or block servers
-have sent something that a task waits for, and at the latest after TURN_S.
+A task that keeps reading blocks trio's loop.  It yields as soon as another task can run, when replicas or block servers
+have sent something that a task waits for, and after ``TURN_S`` at the latest.
 """
 
 import atexit
@@ -24,23 +24,23 @@ from qunfs.driver import busy_polling
 from qunfs.driver.run_queue import run_queue
 
 TURN_S: Final = 0.01
-"""This is how long trio may be kept waiting.  Its timers here are several times as long."""
+"""Maximum time for which trio's loop is blocked.  The mount's timers are several times as long."""
 
 IDLE_S: Final = 0.001
-"""This is how long to wait for a next request before trio does it: programs in a loop make theirs sooner."""
+"""Time to wait for the next request before yielding to trio.  Programs in a loop send theirs sooner."""
 
 AWAKE_S: Final = 0.0001
-"""For so long that wait does not sleep.  Most programs need no more between two requests."""
+"""Time for which that wait busy-polls before it sleeps.  Most programs need no longer between two requests."""
 
 TICK_S: Final = 0.05
-"""This is how long a read may find nothing to read."""
+"""Interval of the timer signal that interrupts a read of the FUSE device that finds no request."""
 
 _NEXT_READER: Final = 1
-"""One runnable task does not count: pyfuse3's next reader, which was woken when this one gave up the lock."""
+"""Number of runnable tasks to ignore: pyfuse3's next reader, which was woken when this task released the lock."""
 
 
 class ReadLock:
-    """The task that gives this lock up may take it again before the task that was woken gets to it."""
+    """An unfair lock: the task that releases it may reacquire it before the woken waiter runs."""
 
     def __init__(self) -> None:
         self._held = False
@@ -60,20 +60,20 @@ class ReadLock:
 
 
 class Ticks:
-    """Ticks are signals that interrupt pyfuse3 if it reads a request that has gone, which would hold up the process.
+    """A periodic SIGALRM that interrupts pyfuse3 if it blocks the process by reading a request that was withdrawn.
 
-    The kernel takes a request back when its program is killed, even between the wait and the read.
-    A few signals a second come as long as there are requests, and one or two more.
+    The kernel withdraws a request when its program is killed, even between the poll and the read.  The timer runs only
+    while there are requests, and for one or two ticks afterwards.
     """
 
     def __init__(self) -> None:
-        """Only the main thread may make this, since it gets the signals."""
+        """Install the signal handler.  Only the main thread may do this, since it receives the signals."""
         self._running = self._needed = False
         signal.signal(signal.SIGALRM, self._tick)
-        atexit.register(stop_ticks)  # later a signal would end the process
+        atexit.register(stop_ticks)  # Later in the shutdown, a SIGALRM would kill the process.
 
     def read_follows(self) -> None:
-        """Keep the signals coming, because pyfuse3 is about to read."""
+        """Keep the timer running, because pyfuse3 is about to read."""
         self._needed = True
         if not self._running:
             self._running = True
@@ -87,7 +87,7 @@ class Ticks:
 
 
 class RequestWait:
-    """This class waits for requests.  The descriptor ``other``, if there is one, has precedence."""
+    """A replacement for trio's ``wait_readable`` on the FUSE device.  Input on descriptor ``other`` has priority."""
 
     def __init__(
         self,
@@ -97,10 +97,11 @@ class RequestWait:
         blocks: int | None = None,
         on_checkpoint: Callable[[], object] = bool,
     ) -> None:
-        """``serve_other`` deals with that descriptor at once, and says False if that takes trio.
+        """Create the waiter.
 
-        ``blocks`` is the descriptor of the connections to the block servers, which always takes trio.
-        ``on_checkpoint`` is called after each wait in trio.
+        ``serve_other`` handles input on ``other`` immediately, and returns False if that needs trio.  ``blocks`` is the
+        descriptor for the block server connections, whose input always needs trio.  ``on_checkpoint`` is called after
+        each wait in trio.
         """
         self._serve_other, self._on_checkpoint = serve_other, on_checkpoint
         self._other = other
@@ -109,7 +110,7 @@ class RequestWait:
         self._polls: dict[int, select.poll] = {}
         self._turn_ends = 0.0
         self._last: trio.lowlevel.Task | None = None
-        """This task has waited last, unless trio has run since."""
+        """The task that waited last, or None if it waited in trio."""
 
     def _poll_of(self, fd: int) -> select.poll:
         ready = self._polls.get(fd)
@@ -121,16 +122,16 @@ class RequestWait:
         return ready
 
     async def readable(self, fd: int) -> None:
-        """Return when the kernel's descriptor has a request."""
+        """Wait until the FUSE device has a request to read."""
         await self._wait(fd)
         if self._ticks is not None:
             self._ticks.read_follows()
 
     async def _wait(self, fd: int) -> None:
-        """Wait with or without trio.
+        """Poll directly while no other task needs to run, and otherwise wait in trio.
 
-        A task that comes twice in a row has answered its request without waiting for anything, or the next reader
-        would have come: what was runnable still is, and trio need not be asked.
+        If the same task calls twice in a row, it handled its request without blocking, or the next reader would have
+        called instead.  The set of runnable tasks is then unchanged, so trio's run queue need not be checked.
         """
         task = trio.lowlevel.current_task()
         while time.monotonic() < self._turn_ends and (task is self._last or _nothing_else_to_do()):
@@ -140,7 +141,8 @@ class RequestWait:
                 return
             if (self._other, select.POLLIN) not in events or not self._serve_other():
                 break
-            if (fd, select.POLLIN) in events:  # a faulty server can keep the other one readable
+            # Serve the request now, because a faulty server could keep the other descriptor readable forever.
+            if (fd, select.POLLIN) in events:
                 return
         self._last = None
         await trio.lowlevel.wait_readable(fd)
@@ -149,7 +151,7 @@ class RequestWait:
 
 
 def stop_ticks() -> None:
-    """Stop the signals.  One that arrives while trio closes its wakeup socket would print a traceback."""
+    """Stop the SIGALRM timer.  A signal that arrives while trio closes its wakeup socket would print a traceback."""
     signal.setitimer(signal.ITIMER_REAL, 0)
 
 
@@ -163,7 +165,7 @@ def enable(
     blocks: int | None = None,
     on_checkpoint: Callable[[], object] = bool,
 ) -> None:
-    """Have pyfuse3 wait in this way from now on.  Only the main thread may call this."""
+    """Make pyfuse3 use :class:`ReadLock` and :class:`RequestWait`.  Only the main thread may call this."""
     wait = RequestWait(other, Ticks(), serve_other, blocks, on_checkpoint)
     lowlevel = SimpleNamespace(
         current_trio_token=trio.lowlevel.current_trio_token,

@@ -1,4 +1,4 @@
-"""Starting and ending pyfuse3's session, with ``hooks.c`` between libfuse and pyfuse3."""
+"""Start and end pyfuse3's session, with ``hooks.c`` between libfuse and pyfuse3."""
 
 import ctypes
 import os
@@ -16,20 +16,20 @@ from qunfs.host.fuse_checks import DEVICE, require_fusermount
 from qunfs.protocol.model.errors import LocalError
 
 HIDE_CALLERS: Final = "QUNFS_HIDE_CALLERS"
-"""With this environment variable a mount treats all programs as if they were outside its pid namespace."""
+"""The environment variable that makes a mount treat all programs as if they were outside its pid namespace."""
 
 _REMEDY: Final = "install gcc, pkg-config and libfuse3-dev, then qunfs again (pip install --force-reinstall)"
 
 _TASKS_MAX: Final = 1 << 22
-"""Linux has no more threads.  However many requests wait, one more task must read interrupts and unlocks."""
+"""Linux's limit on threads, so in effect unlimited: a task must always be free to read interrupts and unlocks."""
 
 _on_interrupt: Final = ctypes.CFUNCTYPE(None, ctypes.c_int64, ctypes.c_int64)(interrupts.interrupted)
 
 
 def start(handlers: Handlers, mountpoint: Path, options: set[str], *, locks: bool) -> int:
-    """Mount, and return the descriptor of the kernel's device.  Raises LocalError.
+    """Mount the file system, and return the descriptor of the FUSE device.  Raises LocalError.
 
-    Without ``locks`` the kernel keeps locks to itself.
+    Without ``locks``, the kernel handles file locks locally.
     """
     install_hooks(handlers.top, locks=locks)
     current.revalidates_pages = handlers.revalidates_pages
@@ -42,7 +42,7 @@ def start(handlers: Handlers, mountpoint: Path, options: set[str], *, locks: boo
             said.seek(0)
             reason = " / ".join(said.read().decode(errors="replace").strip().split("\n")) or "no reason given"
     if reason:
-        if os.geteuid() != 0:  # root mounts without it
+        if os.geteuid() != 0:  # Root does not need fusermount3.
             require_fusermount()
             if "not permitted" in reason:
                 reason += "; fusermount3 must be set-user-ID root and allowed to gain privileges, or mount as root"
@@ -63,16 +63,16 @@ async def answer_requests() -> None:
 
 
 def end(*, unmount: bool) -> None:
-    """End the session.  A handler that is called without a kernel afterwards finds nothing of its last request."""
+    """End the session, and clear :data:`current` so that handlers called directly afterwards see no stale request."""
     pyfuse3.close(unmount=unmount)
     ctypes.memset(ctypes.byref(current), 0, ctypes.sizeof(current))
 
 
 def install_hooks(top: int, *, locks: bool) -> None:
-    """Hook the session that pyfuse3 makes next.  Raises LocalError."""
+    """Install the C hooks for the next session that pyfuse3 creates.  Raises LocalError."""
     try:
         path = hooks_library.build(hooks_library.SOURCE.parent)
-        ctypes.CDLL(pyfuse3.__file__, os.RTLD_GLOBAL)  # which shows its libfuse to the hooks
+        ctypes.CDLL(pyfuse3.__file__, os.RTLD_GLOBAL)  # Make the symbols of pyfuse3's libfuse visible to the hooks.
         library = ctypes.CDLL(str(path))
     except OSError as error:
         raise LocalError(f"mounting needs {hooks_library.SOURCE} compiled and loaded ({error}); {_REMEDY}") from error
@@ -82,25 +82,25 @@ def install_hooks(top: int, *, locks: bool) -> None:
 
 
 def _is_proc_foreign() -> bool:
-    """Return whether /proc is that of another pid namespace, where the kernel's numbers mean other threads."""
+    """Return whether /proc belongs to another pid namespace, so that FUSE's thread ids do not match it."""
     return os.path.realpath("/proc/self") != f"/proc/{os.getpid()}"
 
 
 def device_descriptors() -> set[int]:
-    """Return this process's descriptors of the kernel's device."""
+    """Return this process's open descriptors of the FUSE device."""
     found = set()
     for name in os.listdir("/proc/self/fd"):
         try:
             if os.readlink(f"/proc/self/fd/{name}") == DEVICE:
                 found.add(int(name))
-        except FileNotFoundError:  # the listing's own
+        except FileNotFoundError:  # This was the descriptor that listdir itself used.
             continue
     return found
 
 
 @contextmanager
 def _stderr_to(file: IO[bytes]) -> Iterator[None]:
-    """Collect what is written to descriptor 2, the only place where libfuse says what is wrong."""
+    """Redirect descriptor 2 to a file, because libfuse reports the cause of an error only there."""
     saved = os.dup(2)
     os.dup2(file.fileno(), 2)
     try:
