@@ -1,1 +1,7 @@
-"""What keeps programs working that were written for a release: its names and its calls.  Start at ``old_names``."""
+"""Backward compatibility for programs that use the module names and call signatures of earlier releases.
+
+Start at ``old_names``, which has the tables of moved modules and renamed names, and the import hooks that serve them.
+
+* ``old_calls``: adapters for functions and classes whose parameters have changed
+* the other ``old_`` modules: released code that qunfs itself no longer uses, imported only on demand
+"""

@@ -1,8 +1,8 @@
-"""What the second release read in the answers of queued updates."""
+"""The second release's helper for parsing the answers of queued updates."""
 
 from qunfs.nfs.calls import parse_answer
 
 
 def removed_by(answer: bytes) -> list[int]:
-    """The objects that have lost their last name according to an answer, if that is known."""
+    """Return the objects whose last name an update removed, or an empty list if its answer is empty."""
     return list(parse_answer(answer).removed()) if answer else []

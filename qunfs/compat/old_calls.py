@@ -1,7 +1,8 @@
-"""Calls as the first release took them, for functions and classes that are asked for by that release's names.
+"""Adapters from the first release's call signatures to the current ones.
 
-Each adapter gets today's function and the arguments, and lets a call in today's form through.  Nothing in this project
-uses them, so they cost nothing: ``qunfs.compat.old_names`` imports this module when a program asks for such a name.
+Each adapter takes the current function or class as ``new``, followed by the caller's arguments. qunfs itself uses none
+of them, so they cost nothing: ``qunfs.compat.old_names`` imports this module only when a program accesses an old name
+in its ``ADAPTED`` table.
 """
 
 from collections.abc import Callable
@@ -32,27 +33,27 @@ _JOB_FIELDS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """One version per object of a joint query.  No rule gives one any more."""
+    """The first release's result of a multi-object query, with one version per object.  Nothing returns it any more."""
 
     versions: Any
     joint: bool
 
 
 def taking_means(new: Function, /, *args: Any, **kwargs: Any) -> Any:
-    """``context`` was called ``means``."""
+    """Pass the old keyword argument ``means`` as ``context``."""
     if "means" in kwargs:
         return new(*args, context=kwargs.pop("means"), **kwargs)
     return new(*args, **kwargs)
 
 
 def classify(new: Function, /, quorums: Any, view: Any, established: Any = None, *, proof: Any = None) -> Any:
-    """The proof was a set of records."""
+    """Call ``classify``, converting a proof that is given as a set of records into a ``Proof``."""
     given = established if proof is None else proof
     return new(quorums, view, given if isinstance(given, Proof) else Proof(set(given)))
 
 
 def page(new: Function, /, *args: Any, **kwargs: Any) -> Any:
-    """No object was known to be damaged."""
+    """Accept the old four-argument call, which had no list of damaged objects."""
 
     def old(rows: Any, waiting: Any, after: int, most: int) -> Any:
         return new(rows, waiting, (), after, most)
@@ -61,7 +62,11 @@ def page(new: Function, /, *args: Any, **kwargs: Any) -> Any:
 
 
 def accept(new: Function, /, *args: Any, **kwargs: Any) -> Any:
-    """The records that were conditioned on came last.  They do for ``follows`` where they are the same."""
+    """Accept the old call, whose last parameter was ``conditioned``, the records that the update was conditioned on.
+
+    They are passed as ``follows``.  Except for a barrier, raises TypeError if they are not the records at
+    ``record.cur``.
+    """
 
     def old(store: Any, own: Any, record: Any, redo: Any, answer: bytes, conditioned: Any) -> Any:
         if record.kind is not Kind.BARRIER and tuple(each.lt for each in conditioned or ()) != record.cur:
@@ -73,7 +78,7 @@ def accept(new: Function, /, *args: Any, **kwargs: Any) -> Any:
 
 
 def means(new: Function, /, *args: Any, **kwargs: Any) -> Any:
-    """There was no ``shortage``."""
+    """Create a client context, supplying the ``shortage`` argument that old callers do not pass."""
     if any(isinstance(each, Shortage) for each in (*args, *kwargs.values())):
         return new(*args, **kwargs)
     named = _by_name(_MEANS_FIELDS, args, kwargs)
@@ -81,7 +86,7 @@ def means(new: Function, /, *args: Any, **kwargs: Any) -> Any:
 
 
 def job(new: Function, /, *args: Any, **kwargs: Any) -> Any:
-    """``bases`` came right after ``answer``, where there is a flag now."""
+    """Accept the old positional order, in which ``bases`` directly followed ``answer``, where a flag is now."""
     place = _JOB_FIELDS.index("bases")
     if len(args) > place and not isinstance(args[place], bool):
         return new(**_by_name(_JOB_FIELDS, args, kwargs))
@@ -89,13 +94,13 @@ def job(new: Function, /, *args: Any, **kwargs: Any) -> Any:
 
 
 def files(new: Function, /, *args: Any, **kwargs: Any) -> Any:
-    """Two parameters had other names."""
+    """Pass the old keyword arguments ``cache`` and ``gathering`` as ``inodes`` and ``write_back``."""
     today = {"cache": "inodes", "gathering": "write_back"}
     return new(*args, **{today.get(name, name): value for name, value in kwargs.items()})
 
 
 def open_file(new: Function, /, *args: Any, **kwargs: Any) -> Any:
-    """What is known of the contents were fields of the file itself."""
+    """Create an ``OpenFile`` from the old flat fields, which now belong to its local and replicated state objects."""
     from qunfs.vfs.open_file import LocalState, ReplicatedState
 
     if len(args) > len(_OPEN_FILE_FIELDS):
@@ -117,14 +122,14 @@ def _by_name(names: tuple[str, ...], args: tuple[Any, ...], kwargs: dict[str, An
 
 
 def adapted(new: Any, adapter: Function) -> Any:
-    """What stands for a function or a class under its old name."""
+    """Wrap a function or class so that calls to it go through ``adapter``."""
     if isinstance(new, type):
         return _OldClass(new, adapter)
     return wraps(new)(lambda *args, **kwargs: adapter(new, *args, **kwargs))
 
 
 class _OldClass:
-    """Makes instances of today's class.  It is no subclass, because a compiled class can have none."""
+    """A proxy for a class that adapts its constructor's arguments.  A subclass would not work for compiled classes."""
 
     def __init__(self, new: type, adapter: Function) -> None:
         vars(self).update(_new=new, _adapter=adapter)
@@ -154,79 +159,79 @@ class _OldClass:
         return (type(self._new.__name__, (self._new,), {"__slots__": (), "__init__": init}),)
 
 
-# The status of replicas was a dict for each: an answer, or a row of ``status --json``.
+# In the first release, each replica's status was a dict: its raw answer, or a row of ``status --json``.
 
 
 def taking_answers(new: Function, /, loaded: Any, *args: Any, **kwargs: Any) -> Any:
-    """The cluster and its replicas' answers or rows came first, where there is a ClusterStatus now."""
+    """Convert the old leading arguments, a cluster and its replicas' answers or rows, into a ``ClusterStatus``."""
     told, *rest = args or [kwargs.pop("answers" if "answers" in kwargs else "rows")]
     return new(_status(loaded, told), *rest, **kwargs)
 
 
 def suspects(new: Function, /, loaded: Any, records: Any, rows: Any, others: Any = ()) -> Any:
-    """The rows came after the records."""
+    """Accept the old argument order, with the cluster first and the status rows after the records."""
     return new(_status(loaded, rows), records, others)
 
 
 def progress(new: Function, /, server: int, answer: Any) -> Any:
-    """The answer was not parsed."""
+    """Accept a replica's raw status dict in place of a ``ReplicaStatus``."""
     return new(server, ReplicaStatus(answer))
 
 
 def learning(new: Function, /, answers: Any) -> Any:
-    """No cluster was needed."""
+    """Accept a list of raw status dicts, without a cluster, in place of a ``ClusterStatus``."""
     return new(_status(None, answers))
 
 
 def faults_left(new: Function, /, loaded: Any, usable: int) -> Any:
-    """The ready replicas were a bitmap."""
+    """Accept a bitmap of the ready replicas in place of a ``ClusterStatus``."""
     return new(_status(loaded, [{} if usable >> server & 1 else None for server in range(loaded.n)]))
 
 
 def replica_rows(new: Function, /, loaded: Any, answers: Any, why: Any = None) -> Any:
-    """Rows also had ``suspects``."""
+    """Return the status rows in the old format, which included ``suspects``."""
     status = new(loaded, answers, why)
     told = {server: {"suspects": one.suspects} for server, one in status.replicas.items()}
     return [row | told.get(row["server"], {}) for row in status.rows()]
 
 
 def refusing(_new: Function, /, rows: Any) -> Any:
-    """Now ``wrong_clocks``."""
+    """Return ``ClusterStatus.wrong_clocks`` for old status rows."""
     return _status(None, rows).wrong_clocks
 
 
 def is_learning(new: Function, /, answer: Any) -> Any:
-    """Now ``is_rebuilding``."""
+    """Return ``ReplicaStatus.is_rebuilding`` for a raw status dict, or False for None."""
     return answer is not None and new(answer).is_rebuilding
 
 
 def is_whole(new: Function, /, answer: Any) -> Any:
-    """Now ``is_ready``."""
+    """Return ``ReplicaStatus.is_ready`` for a raw status dict, or False for None."""
     return answer is not None and new(answer).is_ready
 
 
 def is_full(new: Function, /, row: Any) -> Any:
-    """Now an attribute."""
+    """Return ``ReplicaStatus.is_full`` for a status row."""
     return new(row).is_full
 
 
 def version_of(new: Function, /, answer: Any) -> Any:
-    """Now ``file_version``."""
+    """Return ``ReplicaStatus.file_version`` for a raw status dict."""
     return new(answer or {}).file_version
 
 
 def figure(new: Function, /, answer: Any, key: str) -> Any:
-    """Now ``count``."""
+    """Return ``ReplicaStatus.count(key)`` for a raw status dict."""
     return new(answer).count(key)
 
 
 def has_lost(new: Function, /, server: int, status: Any) -> Any:
-    """Now ``has_lost_data``."""
+    """Return ``ReplicaStatus.has_lost_data(server)`` for a raw status dict."""
     return new(status).has_lost_data(server)
 
 
 def servers(new: Function, /, some: Any) -> Any:
-    """There was no other noun."""
+    """Format a list of server numbers.  The old function had no parameter for the noun, which was always "server"."""
     return new("server", some)
 
 

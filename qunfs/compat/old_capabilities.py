@@ -1,4 +1,4 @@
-"""The releases' ``Capabilities``, which knew requests by their handlers' names.  Nothing in this project uses it."""
+"""The ``Capabilities`` class of earlier releases, which identified requests by handler name.  Unused in qunfs."""
 
 import stat
 from collections.abc import Sequence
@@ -26,14 +26,14 @@ _MODE_NEEDED: Final = {
     "mkdir": WRITE | SEARCH,
     "symlink": WRITE | SEARCH,
 }
-"""What the mode of the object must grant that a handler's first argument names."""
+"""Map from a handler's name to the permission bits that it requires on its first argument."""
 
 _Need = tuple[fattr3, Capability]
-"""An object, and capabilities of which one must hold over it."""
+"""An object's attributes, and the capabilities of which the caller must have at least one over that object."""
 
 
 class Capabilities:
-    """Finds out whether a request that was refused is one that a capability allows."""
+    """A check of whether the caller's Linux capabilities allow a request that the replicas have denied."""
 
     def __init__(self, service: MetadataService) -> None:
         self._service = service
@@ -41,20 +41,20 @@ class Capabilities:
     async def allow(
         self, request: str, arguments: Sequence[Any], status: nfsstat3, thread: int, caller: Credentials
     ) -> bool:
-        """Whether a handler's request needs a capability of its caller's, and that is there."""
+        """Return whether a request needs capabilities, and the calling thread has them."""
         held = held_by(thread) if caller.uid else None
         if held is None:
             return False
         try:
             needs = await self._needs(request, arguments, status, caller)
-        except OperationRefused:  # this client may not look as user 0
+        except OperationRefused:  # This client may not query as user 0.
             return False
         return bool(needs) and all(held.over(*need) for need in needs)
 
     async def _needs(
         self, request: str, arguments: Sequence[Any], status: nfsstat3, caller: Credentials
     ) -> list[_Need]:
-        """The objects are asked for: what the kernel went by may be old."""
+        """Return the capabilities that a request needs.  Fetch the attributes, since the kernel's may be stale."""
         if request in _MODE_NEEDED:
             return await self._by_mode(arguments[0], _MODE_NEEDED[request], caller)
         if request == "setattr":
@@ -84,7 +84,7 @@ class Capabilities:
         return [(attributes, Capability.DAC_OVERRIDE | reads)]
 
     async def _to_unbind(self, directory: int, name: bytes, caller: Credentials) -> list[_Need]:
-        """A name is to go, or to be another object's."""
+        """Return the capabilities that the caller needs to remove or replace a directory entry."""
         needs = await self._by_mode(directory, WRITE | SEARCH, caller)
         found = await self._service.lookup(SUPERUSER, directory, name)
         around, there = found.dir_attributes, found.obj_attributes
@@ -94,7 +94,7 @@ class Capabilities:
 
 
 def _to_set(fields: pyfuse3.SetattrFields, status: nfsstat3) -> Capability:
-    """What SETATTR needs.  A mode that comes with an owner is not the caller's: set-id bits go then."""
+    """Return the capability that a denied SETATTR needs.  A mode that comes with an owner only clears set-id bits."""
     if fields.update_uid or fields.update_gid:
         return Capability.CHOWN
     return Capability.FOWNER if status is nfsstat3.NFS3ERR_PERM else Capability.DAC_OVERRIDE

@@ -1,4 +1,4 @@
-"""Released functions that worded or counted faults by themselves, before there was one list of problems."""
+"""Health reporting functions from earlier releases, which predate the single list of problems."""
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -16,7 +16,7 @@ from qunfs.protocol.model.quorum import ThresholdQuorums, mask_of, servers_of
 
 
 def faults_left(status: ClusterStatus) -> int:
-    """Return how many more replicas may fail, whichever they are, before operations wait."""
+    """Return how many more replicas can fail, in the worst case, before operations block."""
     quorums, ready = status.cluster.quorums, mask_of(status.those(lambda one: one.is_ready))
     if isinstance(quorums, ThresholdQuorums):
         return min(quorums.t, max(0, ready.bit_count() - quorums.q))
@@ -27,7 +27,7 @@ def faults_left(status: ClusterStatus) -> int:
 
 
 def explanations(rows: Sequence[Mapping[str, Any]], noun: str = "replica") -> Iterator[str]:
-    """Lines about the silent ones among some servers: cause, what was seen, and remedy."""
+    """Yield report lines for the servers that did not reply, grouped by cause, with details and a remedy."""
     silent = [row for row in rows if row.get("cause") not in (None, CLOCK)]
     for cause in dict.fromkeys(row["cause"] for row in silent):
         alike = [row for row in silent if row["cause"] == cause]
@@ -39,13 +39,13 @@ def explanations(rows: Sequence[Mapping[str, Any]], noun: str = "replica") -> It
 
 
 def are_too_full(status: ClusterStatus) -> bool:
-    """Return whether some disks are full, and the other replicas are no quorum."""
+    """Return whether some replicas have full disks and the remaining ones do not form a quorum."""
     free = status.those(lambda one: not one.is_full)
     return len(free) < len(status.replicas) and status.cluster.quorums.lacking(mask_of(free)) > 0
 
 
 def full_disks(status: ClusterStatus) -> list[str]:
-    """Return a line if any replica has a full disk."""
+    """Return a one-line warning if any replica has a full disk, or else an empty list."""
     full = status.those(lambda one: one.is_full)
     means = f"the others go on without {'them' if len(full) > 1 else 'it'}"
     if are_too_full(status):
@@ -54,7 +54,7 @@ def full_disks(status: ClusterStatus) -> list[str]:
 
 
 def complaints(loaded: Cluster, running: Sequence[MountRecord], killed: Sequence[MountRecord]) -> Iterator[str]:
-    """Yield a line for each mount with refused updates, and each folder with unsent ones."""
+    """Yield a line for each mount with refused updates, and for each contents folder with unsent updates."""
     for record in running:
         if refused := int(record.statistics.get(REFUSED, 0)):
             yield f"{record.mountpoint}: replicas refused {counted(refused, 'acknowledged update')}; see its log"

@@ -1,6 +1,6 @@
-"""The releases' ways into the file layer, for ``qunfs.compat.old_names``.  Nothing in this project uses them.
+"""The file I/O classes of earlier releases, implemented on the current file layer. qunfs itself does not use them.
 
-Importing this module gives ``OpenFile`` and ``Files`` their old members back.
+Importing this module also restores the old members of ``OpenFile`` and ``Files``.
 """
 
 import os
@@ -41,7 +41,7 @@ _WERE_FUSE_ERRORS: Final = (nfsstat3.NFS3ERR_IO, nfsstat3.NFS3ERR_REMOTE, nfssta
 
 
 class Handle(open_file.Handle):
-    """A handle that also has what the kernel's side now keeps to itself."""
+    """A file handle with the old fields ``thread`` and ``keeps_pages``, which the FUSE front end now tracks itself."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class Handle(open_file.Handle):
 
 
 class KernelCaches(page_cache.KernelCaches):
-    """This class keeps sizes and grown files in tables of their own, as the releases did."""
+    """``KernelCaches`` with the separate tables of sizes and of grown files that earlier releases had."""
 
     def __init__(self, void: Void, inodes: Inodes) -> None:
         super().__init__(void, inodes)
@@ -92,7 +92,7 @@ class KernelCaches(page_cache.KernelCaches):
 
 
 class _Refusal(pyfuse3.FUSEError, StatusError):
-    """Some statuses came as either of the two."""
+    """An error that is both a FUSEError and a StatusError, because earlier releases raised either for some statuses."""
 
     def __init__(self, _errno: int) -> None:
         pass
@@ -120,7 +120,7 @@ def _of_layer(method: Callable[..., Any]) -> Any:
 
 
 class FileIO:
-    """Reads and writes did not wait, and writers took the lock themselves."""
+    """The old interface to file contents: reads and writes are synchronous, and writers take the file's lock."""
 
     _replication: Replication | None = None
 
@@ -142,7 +142,7 @@ class FileIO:
 
     _open = _of_layer(FileLayer.open)
     fetch_and_read = _of_layer(FileLayer.read)
-    resize = truncate = _of_layer(FileLayer.truncate)  # today's AttributeWriter calls the second
+    resize = truncate = _of_layer(FileLayer.truncate)  # The current AttributeWriter calls ``truncate``.
     flush = _of_layer(FileLayer.commit)
     fsync = _of_layer(FileLayer.fsync)
     release = _of_layer(FileLayer.release)
@@ -158,7 +158,7 @@ class FileIO:
 
     @property
     def contents(self) -> Any:
-        """Today's AttributeWriter asks for this."""
+        """The file layer's contents object, which the current ``AttributeWriter`` needs."""
         return self._contents
 
     async def know(self, file: OpenFile, credentials: Credentials) -> None:
@@ -192,7 +192,8 @@ class FileIO:
     def read(self, handle: Handle, offset: int, size: int) -> Any:
         with _old_errors():
             try:
-                self._local.read(handle, offset, size).send(None)  # it never waits
+                # A local read never blocks, so one step finishes the coroutine.
+                self._local.read(handle, offset, size).send(None)
             except StopIteration as end:
                 return end.value
 
@@ -201,7 +202,7 @@ class FileIO:
 
     def write(self, handle: Handle, offset: int, data: bytes) -> Any:
         file = handle.file
-        if not data:  # Today that would make the file reach the offset.
+        if not data:  # The current write would extend the file to the offset.
             return 0
         is_append = offset >= file.size or (file.replicated is not None and not handle.can_map)
         keeps_time = is_write_back(file, handle.credentials, file.size, offset, len(data))
@@ -217,7 +218,7 @@ class FileIO:
 
 
 class ReplicatedIO(FileIO):
-    """The same with replicated contents."""
+    """The old ``FileIO`` interface for replicated contents."""
 
     def __init__(
         self,
@@ -249,7 +250,7 @@ class ReplicatedIO(FileIO):
 
 
 class Roots(roots.Roots):
-    """It was given what invalidates the kernel's attributes, and kept track of the kernel's pages."""
+    """The old ``Roots``, which takes a function to invalidate kernel attributes, and tracks the page cache."""
 
     _kernel: KernelCaches
 
@@ -268,12 +269,12 @@ class Roots(roots.Roots):
 
 
 def leaves_time(file: OpenFile, writer: Credentials, fd: int, offset: int, size: int) -> bool:
-    """:func:`is_write_back` for local contents."""
+    """Return whether a write to local contents should leave the mtime unchanged (see :func:`is_write_back`)."""
     return is_write_back(file, writer, os.fstat(fd).st_size, offset, size)
 
 
 def _caches_of(files: Files) -> KernelCaches:
-    """Every table of open files kept what a kernel knows."""
+    """Return the old-style ``KernelCaches`` of a table of open files, installing one if necessary."""
     if not isinstance(files.kernel, KernelCaches):
         files.kernel = KernelCaches(lambda _: None, files.inodes)
     return files.kernel
@@ -296,7 +297,7 @@ _OLD_MEMBERS: Final[dict[type, dict[str, object]]] = {
         **{each.name: _field_of("local", each.name) for each in fields(LocalState)},
         "root_ctime": _field_of("replicated", "root_ctime"),
         "has_lost_writes": property(lambda _: False, lambda *_: None),
-        "writers": frozenset(),  # only a mount had any, and it hands out no files
+        "writers": frozenset(),  # Only mounts had writers, and a mount does not expose its open files.
         "told_by_size": lambda file, offset: local._shows_in_size(file, offset),
         "drop_descriptor": lambda file: file.local.close(),
     },

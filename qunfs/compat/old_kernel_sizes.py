@@ -1,4 +1,4 @@
-"""``qunfs.fuse_client.kernel_sizes`` of the releases.  Nothing in this project uses it."""
+"""The module ``qunfs.fuse_client.kernel_sizes`` of earlier releases. qunfs itself does not use it."""
 
 from collections import OrderedDict
 from dataclasses import dataclass
@@ -14,11 +14,11 @@ _EARLIER_MAX: Final = 32
 class _Told:
     size: int
     earlier: tuple[int, ...] = ()
-    """While it is in doubt: the others that the kernel may have, in order.  Of too many, the least."""
+    """Other sizes that the kernel may still have, sorted.  If there are too many, only the smallest are kept."""
 
 
 class KernelSizes:
-    """Of the files that were last spoken of."""
+    """The file sizes that the kernel has cached, for the most recently used files."""
 
     def __init__(self) -> None:
         self._told: OrderedDict[int, _Told] = OrderedDict()
@@ -32,13 +32,13 @@ class KernelSizes:
         return told is None or bool(told.earlier) or told.size != size
 
     def may_end_at(self, obj: int, offset: int) -> bool:
-        """Whether the size is in doubt, and the kernel may take this offset for the end."""
+        """Return whether the kernel's size is uncertain, and it may treat this offset as the end of the file."""
         told = self._told.get(obj)
         earlier = () if told is None else told.earlier
         return offset in earlier or (len(earlier) == _EARLIER_MAX and offset > earlier[-1])
 
     def answered(self, obj: int, size: int) -> None:
-        """Attributes go to the kernel."""
+        """Record a size that is sent to the kernel in a reply, which the kernel may ignore."""
         told = self._told.get(obj)
         if told is None:
             self.certain(obj, size)
@@ -48,7 +48,7 @@ class KernelSizes:
             told.size, told.earlier = size, tuple(sorted({told.size, *told.earlier})[:_EARLIER_MAX])
 
     def written(self, obj: int, end: int) -> None:
-        """The kernel raises the size by itself."""
+        """Record a write up to ``end``, for which the kernel raises its size itself."""
         if told := self._told.get(obj):
             told.size = max(told.size, end)
             if told.earlier:
@@ -58,5 +58,5 @@ class KernelSizes:
         self._told.pop(obj, None)
 
     def certain(self, obj: int, size: int) -> None:
-        """The kernel has this size, or has asked for it in a truncation."""
+        """Record that the kernel certainly has this size, for example because it requested a truncation to it."""
         remember(self._told, obj, _Told(size), SIZES_MAX)

@@ -1,7 +1,8 @@
-"""The table in which a release's NFS server kept its locks to itself.  Nothing in this project uses it.
+"""The in-memory lock table of an earlier release's NFS server. qunfs itself does not use it.
 
-A request that waits is *offered* once nothing is in its way.  An offer keeps others out like a lock, but changes its
-owner's locks only when the client accepts it.  So a client that no longer wants it keeps exactly what it had.
+A waiting request is *offered* to its client once no lock conflicts with it.  An offer blocks other owners like a lock,
+but changes its owner's locks only when the client accepts it.  So a client that no longer wants the lock keeps exactly
+what it had.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -13,11 +14,11 @@ from qunfs.nfsd.locks.owners import Doomed, Full, Host, Origin, Owner, Quota
 __all__ = ["END", "Doomed", "Full", "Host", "Lock", "LockTable", "Origin", "Owner", "Quota", "Waiter"]
 
 END: Final = 1 << 64
-"""Of a lock that reaches as far as its file may ever grow."""
+"""The end offset of a lock that extends to the end of the file, however large the file grows."""
 
 
 class Lock(NamedTuple):
-    """The bytes of an object from ``start`` to just before ``end``."""
+    """A lock on the bytes of an object from ``start`` up to, but excluding, ``end``."""
 
     obj: int
     owner: Owner
@@ -35,16 +36,19 @@ class Lock(NamedTuple):
 
 @dataclass(eq=False, slots=True)
 class Waiter:
-    """A request that had to wait."""
+    """A lock request that is blocked by a conflicting lock."""
 
     lock: Lock
     wording: bytes
-    """How the client has put it, and will recognise it."""
+    """The request as the client encoded it, by which the client recognises the grant."""
     is_offered: bool = False
 
 
 class LockTable:
-    """POSIX record locks.  ``offer`` hears of each offer, which is to be accepted or withdrawn after it returns."""
+    """A table of POSIX record locks.
+
+    The ``offer`` callback is called for each offer, which must be accepted or withdrawn after the callback returns.
+    """
 
     def __init__(self, offer: Callable[[Waiter], None], locks: Quota, waiters: Quota) -> None:
         self._offer, self._lock_quota, self._waiter_quota = offer, locks, waiters
@@ -58,11 +62,11 @@ class LockTable:
         return [waiter for waiters in self._waiting.values() for waiter in waiters]
 
     def obstacle(self, wanted: Lock) -> Lock | None:
-        """A lock or an offer that is in the way."""
+        """Return a lock or offer that conflicts with ``wanted``, or None."""
         return next(filter(wanted.excludes, self._claims(wanted.obj)), None)
 
     def lock(self, wanted: Lock) -> bool:
-        """Take a lock if nothing is in the way.  Raises Full."""
+        """Acquire a lock unless there is a conflict, and return whether it was acquired.  Raises Full."""
         self._accept_touched(wanted)
         if self.obstacle(wanted):
             return False
@@ -70,12 +74,12 @@ class LockTable:
         return True
 
     def unlock(self, span: Lock) -> None:
-        """Raises Full, since a hole makes two locks of one."""
+        """Release a byte range.  Raises Full if splitting a lock in two would exceed the quota."""
         self._accept_touched(span)
         self._change(span, list(_without(self._held.get(span.obj, ()), span)))
 
     def wait(self, wanted: Lock, wording: bytes) -> None:
-        """Queue what :meth:`lock` has just refused; a repeated request keeps its place.  Raises Full."""
+        """Queue a request that :meth:`lock` has just refused.  A retransmission keeps its place.  Raises Full."""
         if waiter := self.waiter_for(wanted):
             waiter.lock, waiter.wording = wanted, wording
             return
@@ -89,19 +93,19 @@ class LockTable:
         return next((one for one in waiters if one.lock._replace(origin=wanted.origin) == wanted), None)
 
     def accept(self, waiter: Waiter) -> None:
-        """Turn an offer into a lock, if it still stands.  The client counts on it, so no quota may refuse it."""
+        """Turn an offer into a lock if it is still open.  The client relies on the lock, so quotas are not checked."""
         if waiter.is_offered:
             self._dequeue(waiter)
             self._store(waiter.lock, _with(self._held.get(waiter.lock.obj, ()), waiter.lock))
 
     def withdraw(self, waiter: Waiter) -> None:
-        """Forget a request, offered or not, if it is still there."""
+        """Remove a waiting or offered request, if it is still queued."""
         if waiter in self._waiting.get(waiter.lock.obj, ()):
             self._dequeue(waiter)
             self._wake(waiter.lock)
 
     def free(self, doomed: Doomed) -> int:
-        """End the locks and requests of some hosts; how many those were."""
+        """Remove the locks and requests that ``doomed`` selects, and return how many there were."""
         waiters = [one for one in self.waiting() if doomed(one.lock.owner.host, one.lock.origin)]
         locks = {lock for lock in self.held() if doomed(lock.owner.host, lock.origin)}
         for waiter in waiters:
@@ -122,7 +126,10 @@ class LockTable:
         return [waiter for waiter in self._waiting.get(obj, ()) if waiter.is_offered]
 
     def _accept_touched(self, span: Lock) -> None:
-        """An owner's next call may overtake its answer to an offer, which must then change nothing any more."""
+        """Accept the owner's open offers that overlap ``span``.
+
+        The owner's next call may overtake its reply to an offer, and the late reply must then have no effect.
+        """
         for waiter in self._offers(span.obj):
             if waiter.lock.owner == span.owner and waiter.lock.overlaps(span):
                 self.accept(waiter)
@@ -145,7 +152,10 @@ class LockTable:
             del self._waiting[waiter.lock.obj]
 
     def _wake(self, changed: Lock) -> None:
-        """Many wait for the same bytes as a rule, so a search looks only there, and first at what the last found."""
+        """Offer locks to the waiters that a change has unblocked.
+
+        Waiters usually want the same bytes, so search only that range, and test the last conflicting lock first.
+        """
         waiters = [
             one for one in self._waiting.get(changed.obj, ()) if not one.is_offered and one.lock.overlaps(changed)
         ]
@@ -175,7 +185,7 @@ def _without(locks: Iterable[Lock], span: Lock) -> Iterator[Lock]:
 
 
 def _with(locks: Iterable[Lock], new: Lock) -> list[Lock]:
-    """The new lock replaces what its owner had there, and joins neighbours of its kind."""
+    """Return the locks with ``new`` added, replacing its owner's locks in that range and merging equal neighbours."""
     others, joined = [], new
     for lock in _without(locks, new):
         touches = lock.end == new.start or new.end == lock.start

@@ -1,4 +1,4 @@
-"""``qunfs.fuse_client.mapped`` of the releases.  Nothing in this project uses it."""
+"""The module ``qunfs.fuse_client.mapped`` of earlier releases. qunfs itself does not use it."""
 
 import mmap
 import time
@@ -12,13 +12,13 @@ from qunfs.vfs.files import mode_once_written
 from qunfs.vfs.open_file import OpenFile
 
 WRITTEN_BACK_S: Final = 40.0
-"""When the kernel has written what was in a mapping at a time: pages are old after 30 s, and looked for every 5."""
+"""Time within which the kernel writes back a dirty mmap page: pages expire after 30 s, and it checks every 5 s."""
 
 _PROC: Final = Path("/proc")
 
 
 def is_mapped(obj: int, threads: Iterable[int], proc: Path = _PROC) -> bool:
-    """Whether one of these threads has a shared mapping of a file that can write; False for who cannot be seen."""
+    """Return whether any of these threads has a shared writable mapping of a file, as far as /proc shows."""
     return any(_maps(obj, proc / str(thread) / "maps") for thread in threads)
 
 
@@ -28,7 +28,7 @@ def _maps(obj: int, maps: Path) -> bool:
     except OSError:
         return False
     wanted = b"%d" % obj
-    for line in lines:  # address, permissions, offset, device, inode, path
+    for line in lines:  # The fields are address, permissions, offset, device, inode and path.
         fields = line.split(None, 5)
         if len(fields) > 4 and fields[4] == wanted and fields[1].startswith(b"rw") and fields[1].endswith(b"s"):
             return True
@@ -37,7 +37,7 @@ def _maps(obj: int, maps: Path) -> bool:
 
 @contextmanager
 def time_is_set(file: OpenFile, threads: Iterable[int]) -> Iterator[None]:
-    """Have pages of a mapping leave the time alone that is set meanwhile."""
+    """Keep later write-back of mmap pages from overwriting the mtime that is set within this block."""
     if is_mapped(file.object, threads):
         file.time_stands_until = time.monotonic() + WRITTEN_BACK_S
     try:
@@ -48,7 +48,10 @@ def time_is_set(file: OpenFile, threads: Iterable[int]) -> Iterator[None]:
 
 
 def is_write_back(file: OpenFile, writer: Credentials, length: int, offset: int, size: int) -> bool:
-    """Whether a write is most likely of pages that changed before the file's time was set; if not, the next aren't."""
+    """Return whether a write is probably the write-back of mmap pages that were dirtied before the mtime was set.
+
+    After a write that does not look like one, later writes do not count either.
+    """
     if not file.time_stands_until:
         return False
     end = offset + size

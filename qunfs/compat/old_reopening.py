@@ -1,4 +1,8 @@
-"""``qunfs.fuse_client.reopening`` of the releases.  Nothing in this project uses it."""
+"""The module ``qunfs.fuse_client.reopening`` of earlier releases. qunfs itself does not use it.
+
+It fails an open with ESTALE so that the kernel refetches the file's size and retries.  The time from that ESTALE to the
+thread's retry is the thread's *turn*.  Other opens of the file wait for it to end.
+"""
 
 import errno
 import functools
@@ -18,16 +22,16 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 TURN_S: Final = 1.0
-"""How long to wait for a thread to come again.  It may have been killed."""
+"""Timeout for a thread to retry its open.  The thread may have been killed."""
 WAIT_S: Final = 2 * TURN_S
-"""How long an open waits for the turns of others, all together."""
+"""Maximum total time that an open waits for other threads' retries."""
 
 _retrying: Final[OrderedDict[int, bool]] = OrderedDict()
-"""The threads that have got ESTALE since their last open."""
+"""The threads that have received ESTALE since their last open."""
 
 
 def part_of_open(handler: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
-    """For the handlers of all requests that an open(2) can make."""
+    """Wrap the handler of a request that an open(2) can cause, to record which threads receive ESTALE."""
 
     @functools.wraps(handler)
     async def noting(*args: P.args, **kwargs: P.kwargs) -> T:
@@ -42,13 +46,16 @@ def part_of_open(handler: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Co
 
 
 def is_first_attempt(thread: int) -> bool:
-    """To be asked once for each open.  Threads outside the mount's pid namespace are all 0, so nobody can tell."""
+    """Return whether a thread's open is not a retry after ESTALE.  Call this once for each open.
+
+    Threads outside the mount's pid namespace all have id 0, so for them the result is always False.
+    """
     return not _retrying.pop(thread, False) and thread != 0
 
 
 @dataclass(eq=False, slots=True)
 class _Turn:
-    """From a thread's ESTALE to its next open."""
+    """The period from a thread's ESTALE to the retry of its open."""
 
     thread: int
     file: OpenFile
@@ -60,7 +67,7 @@ class _Turn:
 
 
 class NoReopenings:
-    """For a mount with local contents, whose open files nobody else makes longer."""
+    """A no-op ``Reopenings`` for mounts with local contents, where no other client can extend an open file."""
 
     def __init__(self, void: Callable[[int], None]) -> None:
         self.void: Final = void
@@ -76,43 +83,46 @@ class NoReopenings:
 
 
 class Reopenings:
-    """Those under way at a mount."""
+    """The opens on a mount that were failed with ESTALE and are about to be retried."""
 
     def __init__(self, sizes: KernelSizes, void: Callable[[int], None], nursery: trio.Nursery) -> None:
         self._sizes, self._void, self._nursery = sizes, void, nursery
         self._turns: dict[int, _Turn] = {}
         self._missed: OrderedDict[int, tuple[int, bytes]] = OrderedDict()
-        """By thread, the directory and name at which its second attempt seems to have ended."""
+        """Map from a thread to the directory and name at which its retry seems to have ended."""
 
     def void(self, obj: int) -> None:
-        """Now, or when the turn is over.  A read must not wait for that: it has pages locked that the thread needs."""
+        """Invalidate a file's attributes in the kernel, now or after the pending retry of its open.
+
+        A read must not wait for that retry, because it holds page locks that the retrying thread needs.
+        """
         if obj in self._turns:
             self._turns[obj].owes_void = True
         else:
             self._void(obj)
 
     def looks_up(self, place: tuple[int, bytes], thread: int) -> bool:
-        """Whether it takes fresh attributes: something else has used up the second attempt of the thread's open."""
-        if self._missed.pop(thread, None) == place:  # the kernel asks twice for a name that it knew
+        """Return whether a lookup needs fresh attributes, because the open's one retry was spent on something else."""
+        if self._missed.pop(thread, None) == place:  # The kernel looks a name up twice if it had the name cached.
             remember(_retrying, thread, True)
         return thread != 0 and thread in _retrying and not self._turns_of(thread)
 
     def not_found(self, place: tuple[int, bytes], thread: int) -> None:
-        """No open is going to follow a lookup."""
+        """Record a failed lookup, which no open will follow."""
         if _retrying.pop(thread, False):
             remember(self._missed, thread, place)
         for turn in self._turns_of(thread):
             self._end(turn)
 
     def arrived(self, obj: int, thread: int) -> None:
-        """An open of a thread's has come, so the kernel is done with the answers that it got before."""
+        """Record that a thread's OPEN has arrived, so the kernel has processed the earlier replies to that thread."""
         self._missed.pop(thread, None)
         for turn in self._turns_of(thread):
             turn.has_come = turn.file.object == obj
             self._end(turn)
 
     async def require_size(self, file: OpenFile, thread: int) -> None:
-        """Return when the kernel has the size that an open has just learned, or a later one; else raise ESTALE."""
+        """Ensure that the kernel has the file's current size, raising ESTALE if the open can still be retried."""
         obj, can_retry = file.object, is_first_attempt(thread)
         if file.draft is None or (obj in self._turns and await self._others_bring_it(obj)):
             return
@@ -125,7 +135,7 @@ class Reopenings:
             raise pyfuse3.FUSEError(errno.ESTALE)
 
     async def _others_bring_it(self, obj: int) -> bool:
-        """Wait until it is nobody's turn, or until one has succeeded that began after this call."""
+        """Wait for other threads' retries of an open.  Return whether one that began after this call has succeeded."""
         with trio.move_on_after(WAIT_S):
             await self._turns[obj].over.wait()
             while later := self._turns.get(obj):
@@ -146,7 +156,10 @@ class Reopenings:
             self._end(turn)
 
     def _end(self, turn: _Turn) -> None:
-        """A write on this mount makes the kernel throw answers away too, and cannot be held back."""
+        """Finish a retry, and record the kernel's size as certain unless the file was written meanwhile.
+
+        A write on this mount also makes the kernel discard replies, and cannot be deferred.
+        """
         obj, was_written = turn.file.object, turn.file.dirty or turn.file.changes != turn.changes
         del self._turns[obj]
         if turn.has_come and not was_written and self._sizes.likely(obj) == turn.size:

@@ -1,4 +1,4 @@
-"""Importing this module gives ``Replication`` its ``statvfs`` back.  It needs no FUSE, as NFS servers used it too."""
+"""Restore ``Replication.statvfs`` on import.  This must work without FUSE, because NFS servers used it too."""
 
 import os
 
@@ -8,7 +8,7 @@ __all__ = ["Replication", "replicating"]
 
 
 def _statvfs(self: Replication, local: os.statvfs_result) -> os.statvfs_result:
-    """Return the figures of the local disk, with the block servers' bytes in place of its own."""
+    """Return the local disk's statvfs, with the block servers' total and free space in place of the disk's."""
     room = self.room()
     if room is None:
         return local

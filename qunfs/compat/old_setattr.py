@@ -1,4 +1,4 @@
-"""The releases' guess at which times of a SETATTR mean "now".  Nothing in this project uses it."""
+"""Earlier releases' heuristic for which times in a SETATTR mean "now". qunfs itself does not use it."""
 
 from typing import Any, Final
 
@@ -11,7 +11,11 @@ _ABOUT_NS: Final = 10_000_000_000
 def requested(
     attr: Any, fields: Any, others: fattr3 | None = None, now_ns: int = 0, *, as_owner: bool = True
 ) -> sattr3:
-    """Without ``as_owner`` the caller has chosen nothing.  With ``others``, no time that is close to ``now_ns``."""
+    """Convert a FUSE SETATTR into a sattr3, guessing which times mean "now".
+
+    Without ``as_owner``, every given time means "now" and the mode is ignored.  With ``others``, times within 10 s of
+    ``now_ns`` mean "now".
+    """
 
     def time(value: Any) -> Any:
         is_now = value is not None and (not as_owner or (others is not None and abs(value - now_ns) < _ABOUT_NS))

@@ -1,4 +1,4 @@
-"""The released ``start`` of ``qunfs.cli.units``, from when a machine had units for only one cluster."""
+"""The old ``qunfs.cli.units.start``, from when a machine had systemd units for only one cluster."""
 
 from collections.abc import Sequence
 
@@ -6,6 +6,6 @@ from qunfs.host.units import systemctl
 
 
 def start(servers: Sequence[int]) -> None:
-    """Start the units with the default names, and return when the servers listen.  Raises LocalError."""
+    """Start the servers' systemd units under their default names, and wait until they listen.  Raises LocalError."""
     if servers:
         systemctl("start", *(f"qunfs-server@{server}" for server in servers))

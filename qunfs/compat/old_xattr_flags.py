@@ -1,6 +1,6 @@
-"""The releases' guess at XATTR_CREATE and XATTR_REPLACE, from the GETXATTR that pyfuse3 makes first.
+"""Earlier releases' way to infer XATTR_CREATE and XATTR_REPLACE from the GETXATTR that pyfuse3 makes first.
 
-Nothing in this project uses it.
+qunfs itself does not use it.
 """
 
 import errno
@@ -14,13 +14,15 @@ from qunfs.fuse_client.callers import AsSuperuser
 from qunfs.nfs.types import XATTR_CREATE, XATTR_REPLACE
 
 _implied: ContextVar[tuple[pyfuse3.RequestContext, int] | None] = ContextVar("implied", default=None)
-"""The context of the GETXATTR that this task has answered last, held so that no other can be at its place, and the flag
-that a SETXATTR with it has."""
+"""The context of this task's last GETXATTR, and the flag that it implies for a SETXATTR with the same context.
+
+The reference keeps the context alive, so that no other object can get its identity.
+"""
 
 
 @contextmanager
 def noticing(context: pyfuse3.RequestContext) -> Iterator[None]:
-    """For the block that answers a GETXATTR."""
+    """Record the SETXATTR flag that the outcome of the GETXATTR in this block implies."""
     try:
         yield
     except pyfuse3.FUSEError as error:
@@ -31,7 +33,7 @@ def noticing(context: pyfuse3.RequestContext) -> Iterator[None]:
 
 
 def flag_of(context: pyfuse3.RequestContext | AsSuperuser) -> int:
-    """The flag of a SETXATTR: 0, XATTR_CREATE or XATTR_REPLACE."""
+    """Return the inferred flag of a SETXATTR: 0, XATTR_CREATE or XATTR_REPLACE."""
     implied = _implied.get()
     if isinstance(context, AsSuperuser):
         context = context.original
