@@ -337,7 +337,7 @@ class Callers:
             who = _with_groups(who, [need for need, _ in present])
         lacking = [(need, now) for need, now in present if not need.is_met(now.mode, now.uid, now.gid, who)]
         if shown is None:
-            return who, bool(lacking) and not any(_proves_nothing(need, who) for need, _ in lacking)
+            return who, bool(lacking) and not any(_is_inconclusive(need, who) for need, _ in lacking)
         held = held_by(thread) if lacking else None
         return who, held is not None and all(held.over(now, need.overridden_by()) for need, now in lacking)
 
@@ -349,14 +349,14 @@ class Callers:
         found = await self._service.lookup(who, need.directory, need.name)
         if found.status in FORBIDDEN:
             found = await self._service.lookup(SUPERUSER, need.directory, need.name)
-        around, there, needs = found.dir_attributes, found.obj_attributes, []
-        if around is None or there is None:
+        parent, child, needs = found.dir_attributes, found.obj_attributes, []
+        if parent is None or child is None:
             return []
-        if around.mode & stat.S_ISVTX and around.uid != who.uid:
-            needs.append(Need(there.fileid, 0, True, Capability.FOWNER, by_name=True))
-        if need.moves and is_directory(there.fileid):
-            needs.append(Need(there.fileid, WRITE))
-        return [(each, there) for each in needs]
+        if parent.mode & stat.S_ISVTX and parent.uid != who.uid:
+            needs.append(Need(child.fileid, 0, True, Capability.FOWNER, by_name=True))
+        if need.moves and is_directory(child.fileid):
+            needs.append(Need(child.fileid, WRITE))
+        return [(each, child) for each in needs]
 
     def _require_known_to_kernel(self, objects: list[fattr3], asked: float) -> None:
         """Raise ESTALE if the kernel checked outdated permissions, so that it checks again with the current ones."""
@@ -374,12 +374,12 @@ class Callers:
 def _with_groups(who: Credentials, needs: Needs) -> Credentials:
     """Add the groups without which the kernel would have refused a hidden caller."""
     for need in needs:
-        if isinstance(need, Need) and need.obj in in_kernel.of and not _proves_nothing(need, who):
+        if isinstance(need, Need) and need.obj in in_kernel.of and not _is_inconclusive(need, who):
             who = need.explained(*in_kernel.of[need.obj], who)
     return who
 
 
-def _proves_nothing(need: Need, who: Credentials) -> bool:
+def _is_inconclusive(need: Need, who: Credentials) -> bool:
     """Return whether the kernel may have checked a hidden caller against another object or outdated permissions."""
     if need.by_name:
         return True

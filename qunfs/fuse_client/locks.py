@@ -27,8 +27,8 @@ _WAL_SUFFIX: Final = b"-shm"
 Each user of the database holds a shared lock on that range, and shares the file through mmap.
 """
 
-_LOOKS_MAX: Final = 10
-_LOOK_S: Final = 0.01
+_POLLS_MAX: Final = 10
+_POLL_S: Final = 0.01
 """Interval for polling /proc, which shows a thread's system call only once the thread sleeps."""
 
 _Owner = tuple[int, Kind]
@@ -65,29 +65,29 @@ class MountLocks:
 
     async def getlk(self, request: LockRequest) -> Conflict | None:
         test = self._locker.test(self._lock_of(request), self._handles[request.fh].credentials)
-        obstacle = await self._outcome(test, request)
-        if obstacle is None:
+        conflict = await self._outcome(test, request)
+        if conflict is None:
             return None
-        kind = fcntl.F_WRLCK if obstacle.exclusive else fcntl.F_RDLCK
-        return Conflict(kind, obstacle.start, obstacle.end, 0 if obstacle.owner is None else obstacle.pid)
+        kind = fcntl.F_WRLCK if conflict.exclusive else fcntl.F_RDLCK
+        return Conflict(kind, conflict.start, conflict.end, 0 if conflict.owner is None else conflict.pid)
 
     async def setlk(self, request: LockRequest) -> None:
         lock = self._lock_of(request)
         if request.kind == fcntl.F_UNLCK:
             await self._locks.unlock(lock)
             return
-        if request.is_flock and lock.exclusive and self._shares(lock):
+        if request.is_flock and lock.exclusive and self._holds_shared(lock):
             # Release the shared lock first, as Linux does, so that two processes that both upgrade do not deadlock.
             self._locker.unlock(lock)
         who = self._handles[request.fh].credentials
-        asked = self._locker.request(lock, who, wait=request.waits)
-        if isinstance(asked.error, Deadlock) and await _is_of_open_file(request.context.pid):
-            asked = self._locker.request(lock, who, wait=True, may_circle=True)
-        if await self._outcome(asked, request) is not None:
+        pending = self._locker.request(lock, who, wait=request.waits)
+        if isinstance(pending.error, Deadlock) and await _waits_for_ofd_lock(request.context.pid):
+            pending = self._locker.request(lock, who, wait=True, may_circle=True)
+        if await self._outcome(pending, request) is not None:
             raise pyfuse3.FUSEError(errno.EAGAIN)
         self.owners.setdefault(lock.obj, {})[request.owner, lock.kind] = request.fh
 
-    def _shares(self, lock: Lock) -> bool:
+    def _holds_shared(self, lock: Lock) -> bool:
         return any(held.owner == lock.owner and not held.exclusive for held in self._locker.held(lock.obj))
 
     def _lock_of(self, request: LockRequest) -> Lock:
@@ -101,24 +101,24 @@ class MountLocks:
         names = self._dentries.of(obj)
         return not names or any(each.name.endswith(_WAL_SUFFIX) for each in names)
 
-    async def _outcome(self, asked: Request, request: LockRequest) -> Lock | None:
+    async def _outcome(self, pending: Request, request: LockRequest) -> Lock | None:
         """Wait for a lock request to finish.  Return the conflicting lock, or None if there is no conflict."""
-        if not asked.is_done:
+        if not pending.is_done:
             try:
-                await (_until_signal(asked, request.interrupted) if request.waits else _until_done(asked))
+                await (_until_signal(pending, request.interrupted) if request.waits else _until_done(pending))
             except OperationGivenUp:
-                if not asked.is_done:  # If the lock was granted just now, continue so that its owner is recorded.
+                if not pending.is_done:  # If the lock was granted just now, continue so that its owner is recorded.
                     raise
             finally:
-                was_done = asked.is_done
+                was_done = pending.is_done
                 if not was_done:
-                    self._locker.cancel(asked)
+                    self._locker.cancel(pending)
             if not was_done:
                 raise pyfuse3.FUSEError(errno.EINTR)
         # A deadlock is the program's problem, so raise an error that is not logged.
-        if isinstance(asked.error, Deadlock):
+        if isinstance(pending.error, Deadlock):
             raise pyfuse3.FUSEError(errno.EDEADLK)
-        return await asked.outcome()
+        return await pending.outcome()
 
     async def before_unlink(self, directory: int, name: bytes) -> None:
         """Before a locked file is unlinked, commit all writes by the users who hold locks on it.
@@ -157,33 +157,33 @@ class MountLocks:
         return was_lost
 
 
-async def _is_of_open_file(thread: int) -> bool:
+async def _waits_for_ofd_lock(thread: int) -> bool:
     """Return whether a thread is waiting for an open file description (OFD) lock, which FUSE does not report.
 
     Any thread can release such a lock, so a cycle of waiters is not a deadlock.
     """
-    for _ in range(_LOOKS_MAX):
+    for _ in range(_POLLS_MAX):
         if call := call_of(thread).split():
             return int(call[2], 16) == fcntl.F_OFD_SETLKW
-        await trio.sleep(_LOOK_S)
+        await trio.sleep(_POLL_S)
     return False
 
 
-async def _until_done(asked: Request) -> None:
+async def _until_done(pending: Request) -> None:
     """Wait for a non-blocking lock request, ignoring signals that the program survives.
 
     Such a request waits only for replies from the servers and the current holder, so programs do not expect EINTR.
     """
     with may_give_up():
-        await asked.wait(math.inf)
+        await pending.wait(math.inf)
 
 
-async def _until_signal(asked: Request, interrupted: trio.Event) -> None:
+async def _until_signal(pending: Request, interrupted: trio.Event) -> None:
     async def listen() -> None:
         await interrupted.wait()
         nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(listen)
-        await asked.wait(math.inf)
+        await pending.wait(math.inf)
         nursery.cancel_scope.cancel()

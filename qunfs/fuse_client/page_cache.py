@@ -74,7 +74,7 @@ class KernelCaches(Kernel):
         ``shared`` is true if other mounts can change open files.  With ``watches``, the kernel serves cached pages
         without checking attributes, and the mount polls for changes (see ``revalidation``).
         """
-        self._void, self._inodes, self._shared, self.watches = void, inodes, shared, watches
+        self._invalidate, self._inodes, self._shared, self.watches = void, inodes, shared, watches
         self.watched: dict[OpenFile, Watch] = {}
         self._idle = trio.lowlevel.ParkingLot()
         self.bypassing: list[tuple[int, int, bytes]] = []
@@ -143,7 +143,7 @@ class KernelCaches(Kernel):
             if had.is_uncached:
                 return
             self.disturbed(had)
-        self._void(obj)
+        self._invalidate(obj)
 
     def grew(self, obj: int, /) -> None:
         self._inodes.use(obj).is_longer = True
@@ -442,14 +442,14 @@ class KernelPages:
 
     async def _bypass(self, file: OpenFile, offset: int, data: bytes, writing: Answer[int]) -> int:
         """Await a direct write to a local file, and drop the pages that other readers have cached before it returns."""
-        written, under_way = await writing, self._kernel.bypassing
-        if file not in self.unpaged or (under_way and self._kernel.is_bypassed(file.object)):
+        written, pending = await writing, self._kernel.bypassing
+        if file not in self.unpaged or (pending and self._kernel.is_bypassed(file.object)):
             self.unpaged.add(file)
-            under_way.append(write := (file.object, offset, data[:written]))
+            pending.append(write := (file.object, offset, data[:written]))
             try:
                 await self.drop_all(file)
             finally:
-                under_way.remove(write)
+                pending.remove(write)
         return written
 
     def _with_bypassing_writes(self, file: OpenFile, offset: int, pages: bytes) -> bytes:
@@ -472,7 +472,7 @@ class KernelPages:
         """
         file, had = handle.file, self._kernel.size_of(handle.file.object)
         if had.drops and file.size < min(had.most, offset + size):
-            await self._outlast_drop(file, thread)
+            await self._wait_for_drop(file, thread)
         generation, had.is_read = had.generation, True
         self._has_woken(file, thread)
         had.given += 1
@@ -503,7 +503,7 @@ class KernelPages:
                 raise pyfuse3.FUSEError(errno.ESTALE)
         return data
 
-    async def _outlast_drop(self, file: OpenFile, thread: int) -> None:
+    async def _wait_for_drop(self, file: OpenFile, thread: int) -> None:
         """Wait up to ``_DROP_S`` for a page drop in progress.
 
         A drop waits for all reads that it affects.  So if it finishes, the current read is not one of them.

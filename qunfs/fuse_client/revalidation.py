@@ -83,7 +83,7 @@ class Revalidator:
                     self._polling.discard(file)
                     if self._confirm(file, found[file.object], asked, leases[file]):
                         self._polling.add(file)
-                        nursery.start_soon(self._follow, file)
+                        nursery.start_soon(self._refetch, file)
 
         found = await self._check.attributes(shared) if shared else {}
         take(found)
@@ -105,7 +105,7 @@ class Revalidator:
             watch.confirmed, watch.lease = max(watch.confirmed, asked), lease
         return False
 
-    async def _follow(self, file: OpenFile) -> None:
+    async def _refetch(self, file: OpenFile) -> None:
         """Refetch a file that a poll found changed, and record the result."""
         asked = self._now()
         await self._while_open(lambda file: self._pages.layer.contents.fetch(file, file.opener), file)

@@ -21,7 +21,7 @@ BYTES_PER_READ: Final = 128 * 1024
 BUDGET_MAX: Final = 1024 * 1024
 _CHARGED_MIN: Final = 4096
 _BATCH_BLOCKS: Final = 16
-_PATIENCE_S: Final = 0.05
+_BATCH_WAIT_S: Final = 0.05
 """Maximum time that a read waits for the batch that contains its block, so that a slow block cannot stall it."""
 _FILES_MAX: Final = 16_384
 _MISSES: Final = 2
@@ -106,4 +106,4 @@ class SmallFiles:
                 names.append(name)
                 self._budget -= max(size, _CHARGED_MIN)
         for first in range(0, len(names), _BATCH_BLOCKS):
-            self._ahead.start(partial(self._vault.prefetch, names[first : first + _BATCH_BLOCKS], _PATIENCE_S))
+            self._ahead.start(partial(self._vault.prefetch, names[first : first + _BATCH_BLOCKS], _BATCH_WAIT_S))

@@ -34,13 +34,13 @@ def start(handlers: Handlers, mountpoint: Path, options: set[str], *, locks: boo
     install_hooks(handlers.top, locks=locks)
     current.revalidates_pages = handlers.revalidates_pages
     before = device_descriptors()
-    with tempfile.TemporaryFile() as said, _stderr_to(said):
+    with tempfile.TemporaryFile() as stderr, _stderr_to(stderr):
         try:
             pyfuse3.init(handlers, str(mountpoint), options)
             reason = ""
         except RuntimeError:
-            said.seek(0)
-            reason = " / ".join(said.read().decode(errors="replace").strip().split("\n")) or "no reason given"
+            stderr.seek(0)
+            reason = " / ".join(stderr.read().decode(errors="replace").strip().split("\n")) or "no reason given"
     if reason:
         if os.geteuid() != 0:  # Root does not need fusermount3.
             require_fusermount()
