@@ -187,7 +187,7 @@ async def find_top(service: MetadataService, subdir: str) -> int:
 async def _check(mountpoint: Path, contents: Path) -> None:
     """Raise LocalError if the mount point is unusable, for example because a dead mount is still attached to it."""
     if followed(contents).is_relative_to(followed(mountpoint)):
-        raise LocalError(f"{contents}: contents below the mount point would be covered by it; choose another folder")
+        raise LocalError(f"{contents}: this contents folder would be covered by the mount; choose one elsewhere")
     kind = mounts.filesystem_at(mountpoint)
     status = None
     with trio.move_on_after(LOOK_S):
@@ -201,7 +201,7 @@ async def _check(mountpoint: Path, contents: Path) -> None:
                 ) from error
             raise LocalError(f"{mountpoint}: {error.strerror}; a mount point is an existing directory") from error
     if status is None:
-        raise LocalError(f"{mountpoint}: what is mounted there does not answer; first: {mounts.ending(mountpoint)}")
+        raise LocalError(f"{mountpoint}: the file system mounted there hangs; first: {mounts.ending(mountpoint)}")
     if not stat.S_ISDIR(status.st_mode):
         raise LocalError(f"{mountpoint}: not a directory; a mount point is an existing directory")
     if kind is not None and kind.startswith("fuse"):
@@ -278,5 +278,5 @@ async def _finish_when_disconnected(device_fd: int, serving: trio.CancelScope) -
     while not any(events & select.POLLERR for _, events in poll.poll(0)):  # noqa: ASYNC110 - no event to await
         await trio.sleep(DISCONNECT_CHECK_S)
     await trio.sleep(FINISH_S)
-    log.warning("unmounted while requests were waiting for replicas: they are given up")
+    log.warning("unmounted while requests were waiting for replicas; aborting them")
     serving.cancel()

@@ -142,4 +142,4 @@ def set_node_id(entry: pyfuse3.EntryAttributes, node_id: int) -> None:
     """
     ctypes.c_uint64.from_address(id(entry) + object.__basicsize__).value = node_id
     if entry.st_ino != node_id:
-        raise RuntimeError("this release of pyfuse3 keeps inodes elsewhere: install the one that constraints.txt names")
+        raise RuntimeError("unsupported pyfuse3 release (unknown entry layout): install the one in constraints.txt")

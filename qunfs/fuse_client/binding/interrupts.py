@@ -115,10 +115,10 @@ async def watch(give_up: Callable[[trio.lowlevel.Task], bool], patience: float =
             if now - latest >= patience:
                 request.overdue = "-o soft"
             elif earliest <= signalled <= now - SIGNALLED_S and not os.access(f"{PROC}/{thread}/status", os.R_OK):
-                request.overdue = "its program has a signal, and /proc does not show whether that ends it"
+                request.overdue = "the caller has a signal pending, and /proc does not show whether it is fatal"
             may_be_dying = thread > NO_THREAD and (thread in _signalled or not request.kernel_tells)
             if request.overdue or (may_be_dying and is_dying(thread)):
                 was_waiting = give_up(task) or cheap_lock.give_up(task)
                 if was_waiting and not request.overdue:
-                    log.info("a request of thread %d is given up: a signal ends it", thread)
+                    log.info("aborted a request of thread %d, which is being killed by a signal", thread)
         seen = {request: seen.get(request, (last, now)) for request in _requests.values()}

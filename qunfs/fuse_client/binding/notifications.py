@@ -120,7 +120,7 @@ class Notifications:
                 socket.send_fds(channel, [message], [theirs.fileno()] * (2 if until_blocked else 1))
             await trio.lowlevel.wait_readable(done)
             if not done.recv(1):
-                raise OSError("it has ended, or is out of threads")
+                raise OSError("the process has exited or is out of threads")
 
     def _end_notifier(self) -> None:
         if self._notifier is not None:
