@@ -1,7 +1,7 @@
-"""Memory for blocks is used again.
+"""Tune malloc so that block-sized buffers are reused.
 
-Left alone, glibc soon gives buffers of their size back to the kernel.  The page faults of the next one then cost more
-than hashing and encrypting it.
+By default, glibc soon returns freed buffers of that size to the kernel.  The page faults for the next buffer then cost
+more than hashing and encrypting it.
 """
 
 import ctypes
@@ -10,12 +10,12 @@ from typing import Final
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 _KEPT_BYTES: Final = 64 << 20
-"""Free memory that is kept at most: enough for a whole commit, plain and sealed."""
+"""Maximum free memory that malloc keeps: enough for a whole commit, both in plaintext and encrypted."""
 _BUFFER_BYTES_MAX: Final = 4 << 20
 
 
 def keep_freed() -> None:
-    """From now on in this process, if its C library has mallopt(3)."""
+    """Make malloc keep freed buffers for reuse in this process.  Do nothing if libc lacks mallopt(3)."""
     if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
         mallopt(_M_MMAP_THRESHOLD, _BUFFER_BYTES_MAX)
         mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)

@@ -1,6 +1,7 @@
-"""Plain blocks by name: the latest in memory, more in a file.  A name never changes its meaning, so nothing expires.
+"""A cache of decrypted blocks, with the most recently used in memory and more in a file.
 
-What comes from the file is checked against sums in memory: a wrong byte would be committed under a good name.
+A block's name is a hash, so entries never become stale.  Data read from the file is verified against checksums in
+memory, because a corrupted byte could otherwise be committed as part of a new, valid block.
 """
 
 import contextlib
@@ -22,36 +23,40 @@ MEMORY_BYTES: Final = 32 * 1024 * 1024
 DISK_BYTES: Final = 1024 * 1024 * 1024
 _LOOK_BYTES: Final = 4 * 1024 * 1024
 _CHARGED_MIN: Final = 4096
-"""What a smaller block counts as, which bounds the memory for names."""
+"""Minimum size that a block is accounted as.  This bounds the memory used for the names of small blocks."""
 PLACES_MIN: Final = 16_384
 _BYTES_PER_PLACE: Final = 64 * 1024
-"""A larger file has more places.  They take memory, and nobody says which blocks are of removed files."""
+"""File capacity per index entry.  Entries are limited because they use memory, even for blocks of removed files."""
 _SUMMED_BYTES: Final = 16 * 1024
-"""So much has one checksum, and is the least that is read."""
+"""Bytes covered by one checksum, and therefore the smallest unit that is read from the file."""
 _SUM_BYTES: Final = 8
 _GMAC: Final = AESGCM(os.urandom(16))
-"""Three times as fast as zlib's CRC.  Its tags never leave the process, so one nonce will do."""
+"""GMAC as a checksum, three times as fast as zlib's CRC.  Tags never leave the process, so one nonce is enough."""
 _NONCE: Final = bytes(12)
 
 
 def _sums(data: bytes) -> bytes:
+    """Return the concatenated checksums of each ``_SUMMED_BYTES`` of ``data``."""
     view = memoryview(data)
     starts = range(0, len(data), _SUMMED_BYTES)
     return b"".join([_GMAC.encrypt(_NONCE, b"", view[at : at + _SUMMED_BYTES])[:_SUM_BYTES] for at in starts])
 
 
 def _share_of(disk: os.statvfs_result, taken: int = 0) -> int:
-    """How much the cache may have of a disk, of which it has taken some already."""
+    """Return the cache's size limit on a disk: a quarter of the free space, counting ``taken`` bytes as free."""
     return (taken + disk.f_bavail * disk.f_frsize) // 4
 
 
 class Ring:
-    """A nameless file that is written round and round.  A block that is used when its turn is near moves ahead."""
+    """A circular buffer of blocks in a temporary file.
+
+    A block that is read shortly before it would be overwritten is written again at the head.
+    """
 
     def __init__(self, file: IO[bytes], capacity: int) -> None:
         self._file, self._capacity = file, capacity
         self._places: OrderedDict[bytes, tuple[int, int, bytes]] = OrderedDict()
-        """Start, length and checksums, oldest first.  Starts count on from round to round."""
+        """Map from name to start, length and checksums, oldest first.  Starts keep growing when the file wraps."""
         self._head = 0
 
     def __contains__(self, name: bytes) -> bool:
@@ -68,12 +73,13 @@ class Ring:
         return plain
 
     def part(self, name: bytes, begin: int, end: int) -> bytes | None:
-        """None also for a block that has to move ahead."""
+        """Return a byte range of a block, or None if it is absent, unreadable or due to be rewritten at the head."""
         if name not in self._places:
             return None
         return None if self._is_due(self._places[name][0]) else self._read(name, begin, end)
 
     def _is_due(self, start: int) -> bool:
+        """Return whether the block at ``start`` is in the quarter of the buffer that is overwritten next."""
         return self._head - start > self._capacity * 3 // 4
 
     def _read(self, name: bytes, begin: int, end: int) -> bytes | None:
@@ -102,12 +108,15 @@ class Ring:
             self._places.popitem(last=False)
         if len(self._places) >= max(PLACES_MIN, self._capacity // _BYTES_PER_PLACE):
             self._places.popitem(last=False)
-        with contextlib.suppress(OSError):  # a full disk costs speed and nothing else
+        with contextlib.suppress(OSError):  # A full disk only makes the cache less effective.
             if os.pwrite(self._file.fileno(), plain, start % self._capacity) == len(plain):
                 self._places[name] = (start, len(plain), _sums(plain))
 
     def _keep_to_share(self) -> None:
-        """While the file grows: the disk may have filled since, and what is left may be a replica's reserve."""
+        """Reduce the capacity of the still growing file to its share of the disk's current free space.
+
+        The disk may have filled since the cache was opened, and the remaining space may be a replica's reserve.
+        """
         with contextlib.suppress(OSError):
             share = _share_of(os.fstatvfs(self._file.fileno()), self._head)
             self._capacity = min(self._capacity, max(self._head, share))
@@ -117,7 +126,10 @@ class Ring:
 
 
 class BlockCache:
-    """Takes at most a quarter of what is free in ``folder``; without one it has only its memory."""
+    """An LRU cache of blocks in memory that spills to a file in ``folder``, if one is given.
+
+    The file uses at most a quarter of the free disk space.
+    """
 
     def __init__(
         self, folder: Path | None = None, disk_bytes: int = DISK_BYTES, memory_bytes: int = MEMORY_BYTES
@@ -130,7 +142,7 @@ class BlockCache:
         if folder is not None:
             with contextlib.suppress(OSError):
                 capacity = min(disk_bytes, _share_of(os.statvfs(folder)))
-                self._ring = Ring(tempfile.TemporaryFile(dir=folder), capacity)  # noqa: SIM115 - until close
+                self._ring = Ring(tempfile.TemporaryFile(dir=folder), capacity)  # noqa: SIM115 - see close()
 
     def __contains__(self, name: bytes) -> bool:
         return name in self._recent or (self._ring is not None and name in self._ring)
@@ -144,7 +156,10 @@ class BlockCache:
         return plain
 
     def part(self, name: bytes, start: int, end: int) -> bytes | None:
-        """A range straight from the file, which pushes nothing out of memory.  None if it takes :meth:`get`."""
+        """Return a byte range straight from the file, without evicting anything from memory.
+
+        Return None if the caller must use :meth:`get` instead.
+        """
         return None if self._ring is None or name in self._recent else self._ring.part(name, start, end)
 
     def add(self, name: bytes, plain: bytes) -> None:
@@ -159,7 +174,10 @@ class BlockCache:
                 self._ring.add(name, plain)
 
     def let_go(self, name: bytes) -> None:
-        """A stream has passed a block.  It stays only the second time, or one backup would push out all else."""
+        """Drop a block from memory after a sequential read has passed it, unless this has recently happened before.
+
+        Otherwise a single backup would evict everything else.
+        """
         if name in self._passed or name not in self._recent:
             return
         self._room += max(len(self._recent.pop(name)), _CHARGED_MIN)

@@ -1,4 +1,4 @@
-"""The block servers of a cluster, for programs that run trio (docs/internals/blocks.md)."""
+"""The asynchronous (trio) client of a cluster's block servers (docs/internals/blocks.md)."""
 
 import contextlib
 import errno
@@ -27,10 +27,13 @@ __all__ = ["BlockClient", "Listed", "Usage"]
 
 
 class BlockClient(Driver[Dispatcher]):
-    """To be used within :meth:`running`, by any number of tasks.  Who is given up gets OperationGivenUp."""
+    """A client of all block servers, which any number of tasks may use within :meth:`running`.
+
+    An operation that is aborted raises OperationGivenUp.
+    """
 
     _noun = "block server"
-    _awake_s = 0.0  # looking again and again would take the processor from servers of lower priority
+    _awake_s = 0.0  # Busy polling would take CPU time from the block servers, which run at a lower priority.
     _tells_of_resize = False
 
     def __init__(self, cluster: Cluster, name: str | None = None) -> None:
@@ -41,7 +44,7 @@ class BlockClient(Driver[Dispatcher]):
         self._reactor.frame_bytes_max = messages.LIMITS.frame_bytes_max
 
     async def put(self, blocks: Mapping[bytes, bytes], /, draw: Draw = Draw.NOTHING, *, priority: bool = False) -> None:
-        """Return when t+b+1 servers have each block on disk.  Raises OSError when they refuse."""
+        """Store blocks, and return once t+b+1 servers have each on disk.  Raise OSError if the servers refuse."""
         await self._run_anywhere(
             lambda n: [
                 Job(PUT, name, block, preference(name, n), draw=draw, has_priority=priority)
@@ -50,28 +53,31 @@ class BlockClient(Driver[Dispatcher]):
         )
 
     async def get(self, names: Sequence[bytes], /) -> list[memoryview]:
-        """The blocks of these names, checked.  Raises OSError when one is gone for certain."""
+        """Fetch blocks and verify them against their names.  Raise OSError if one is certainly lost."""
         return await self._run_anywhere(lambda n: [Job(GET, name, b"", preference(name, n)) for name in names])
 
     def wait_for_no_last_copy(self) -> None:
-        """Have :meth:`get` fail as soon as a block is known to be gone, so that no liar can hold it up."""
+        """Make :meth:`get` fail as soon as n-t servers deny having a block, so that a liar cannot delay it."""
         self._client.has_patience = False
 
     def room(self) -> tuple[int, int] | None:
-        """Total and free bytes for contents as of some seconds ago; servers of one host are taken to share a disk."""
+        """Return the total and free bytes for file contents, or None if too few servers have reported.
+
+        The figures may be a few seconds old.  Servers on the same host are assumed to share a disk.
+        """
         disks = len({server.host for server in self._cluster.servers})
         return usable_room(self._cluster.quorums, disks, list(self._client.usages.values()))
 
     def space(self) -> float:
-        """The bytes that this client can still store, by the servers' notices; infinite until enough have come."""
+        """Return how many bytes this client can still store, or infinity until enough servers have reported."""
         return self._client.space
 
     def lack_of_space(self) -> OSError:
-        """The error for what is more than that."""
+        """Return the error, usually ENOSPC or EDQUOT, for a write that exceeds :meth:`space`."""
         return lack_of_space(self._cluster.quorums, list(self._client.left.values()))
 
     async def ask_for_space(self) -> None:
-        """Have new notices of all servers but t, unless that takes seconds."""
+        """Request fresh free-space reports, and wait until n-t servers have replied or a few seconds have passed."""
         owed = self._cluster.n - self._cluster.t
 
         async def ask(server: int) -> None:
@@ -90,93 +96,105 @@ class BlockClient(Driver[Dispatcher]):
                     nursery.start_soon(ask, server)
 
     def statistics(self) -> dict[str, int]:
-        """Counters since the start."""
+        """Return the request and traffic counters since the client started."""
         return {**self._client.counters, "block_wire_bytes": self._wire_bytes()}
 
     def findings(self) -> list[Finding]:
-        """What speaks against servers, by server."""
+        """Return the evidence of misbehaviour against servers, ordered by server."""
         return self._client.evidence.findings()
 
-    # ---- to one server, which may lie; all raise OSError, with EHOSTUNREACH when it does not answer.
-    # What a cut has left unanswered is asked again, and the answer then tells what the second request has changed.
+    # ---- Requests to a single server, which may lie.
+    #
+    # All raise OSError, with EHOSTUNREACH if the server does not reply.  A request that was unanswered when the
+    # connection broke is sent again, and the reply then reports only what the retry changed.
 
     async def put_to(self, server: int, blocks: Mapping[bytes, bytes | memoryview]) -> None:
-        """Have it store blocks, or mend its copies of them."""
+        """Store blocks on one server, which also repairs its damaged copies of them."""
         await self._run([Job(PUT, name, bytes(block), [server], direct=True) for name, block in blocks.items()])
 
     async def get_from(self, server: int, names: Sequence[bytes]) -> list[memoryview | None]:
-        """Its copies, checked; None for each that is missing or wrong."""
+        """Fetch and verify one server's copies of blocks.  Return None for each that is missing or wrong."""
         return await self._run([Job(GET, name, b"", [server], direct=True) for name in names])
 
     async def usage(self, server: int) -> Usage:
-        """What it stores, and the time by its clock."""
+        """Return a server's disk usage and the time on its clock."""
         usage: Usage = await self._ask(server, Verb.USAGE)
         return usage
 
     async def listing(self, server: int, after: bytes = b"") -> list[Listed]:
-        """The next page of its blocks in the order of their names; empty at the end."""
+        """Return the page of a server's blocks that follows the name ``after``.  The page is empty at the end."""
         page: list[Listed] = await self._ask(server, Verb.LIST, [after] if after else [])
         return page
 
     async def has(self, server: int, names: Sequence[bytes]) -> list[bool]:
-        """Whether it has each block, as far as it knows: a copy may have rotted unread."""
+        """Return whether a server has each block.  It does not read them, so a copy may still be corrupt."""
         return await self._ask_of_each(server, Verb.HAS, names)
 
     async def condemn(self, server: int, names: Sequence[bytes], began_ns: int) -> list[bool]:
-        """Mark blocks as garbage unless they were put since a time of its clock; whether each is newly marked."""
+        """Mark blocks as garbage, and return whether each is newly marked.
+
+        Blocks that were put since ``began_ns`` on the server's clock are not marked.
+        """
         return await self._ask_of_each(server, Verb.CONDEMN, names, began_ns)
 
     async def pardon(self, server: int, names: Sequence[bytes]) -> list[bool]:
-        """Take that mark away; whether each had it."""
+        """Remove the garbage mark from blocks, and return whether each had one."""
         return await self._ask_of_each(server, Verb.PARDON, names)
 
     async def delete(self, server: int, names: Sequence[bytes], before_ns: int) -> list[bool]:
-        """Delete those that have been marked since before a time of its clock; whether each was deleted."""
+        """Delete the blocks marked before ``before_ns`` on the server's clock.  Return whether each was deleted."""
         return await self._ask_of_each(server, Verb.DELETE, names, before_ns)
 
     async def pin(self, server: int, names: Sequence[bytes], until_ns: int, retain: bool = False) -> list[bool]:
-        """Have it keep blocks until a time, and return whether it has each."""
+        """Make a server keep blocks until ``until_ns``, and return whether it has each."""
         return await self._ask_of_each(server, Verb.RETAIN if retain else Verb.PIN, names, until_ns)
 
     async def pinned(self, server: int, names: Sequence[bytes]) -> list[bool]:
-        """Return whether each block has a pin that has not ended."""
+        """Return whether each block has an unexpired pin on a server."""
         return await self._ask_of_each(server, Verb.PINNED, names)
 
     async def enter(self, server: int, head: bytes, until_ns: int, dropped: int = 0, is_copy: bool = False) -> bool:
-        """Have it list a snapshot, and return whether it does.  ``dropped`` is from its :meth:`condition`."""
+        """Add a snapshot to a server's catalog, and return whether the server accepted it.
+
+        ``dropped`` is the field of that name from the server's :meth:`condition`.
+        """
         verb = Verb.ENTER_COPY if is_copy else Verb.ENTER
         return (await self._ask_of_each(server, verb, [head, dropped.to_bytes(NAME_BYTES)], until_ns))[0]
 
     async def catalog(self, server: int) -> list[Entered]:
-        """Return the snapshots that it lists."""
+        """Return the snapshots in a server's catalog."""
         rows: list[Entered] = await self._ask(server, Verb.CATALOG)
         return rows
 
     async def condition(self, server: int) -> Condition:
-        """Have it look for lost files, and return how it is."""
+        """Make a server check for lost files, and return its health report."""
         condition: Condition = await self._ask(server, Verb.CONDITION)
         return condition
 
     async def scrubbed(self, server: int, began_ns: int) -> None:
-        """Tell it that what it had lost before a time of its clock has been seen to."""
+        """Notify a server that a scrub has repaired what it lost before ``began_ns`` on its clock."""
         await self._ask(server, Verb.SCRUBBED, time_ns=began_ns)
 
     async def news(self, server: int, cursor: bytes) -> News:
-        """Return the blocks that were put or pinned since a cursor.  This and the next two are only for a resize."""
+        """Return the next page of a server's feed of changed blocks.  Only a resize may call this."""
         news: News = await self._ask(server, Verb.NEWS, [cursor])
         return news
 
     async def carry(self, server: int, promises: Mapping[bytes, Promise]) -> list[bool]:
-        """Have it take over what the old servers have promised for some blocks, and return whether it has each."""
+        """Give a new server the owners, pins and garbage marks that blocks had before a resize.
+
+        Return whether the server has each block.
+        """
         names = [part for name, promise in promises.items() for part in (name, messages.PROMISE.pack(*promise))]
         return (await self._ask_of_each(server, Verb.CARRY, names))[::2]
 
     async def carry_row(self, server: int, row: Entered) -> bool:
-        """Have it list a snapshot as the old servers did, and return whether it does."""
+        """Copy a snapshot catalog row to a new server during a resize, and return whether the server accepted it."""
         answers: list[bool] = await self._ask(server, Verb.CARRY_ROW, [messages.CARRIED_ROW.pack(*row)])
         return answers[0]
 
     async def _ask_of_each(self, server: int, verb: Verb, names: Sequence[bytes], time_ns: int = 0) -> list[bool]:
+        """Send a per-block query to one server in batches, and return its yes or no for each name."""
         answers: list[bool] = []
         for at in range(0, len(names), NAMES_MAX):
             answers += await self._ask(server, verb, names[at : at + NAMES_MAX], time_ns)
@@ -186,10 +204,10 @@ class BlockClient(Driver[Dispatcher]):
         question = messages.pack_question(names, max(0, time_ns))
         return (await self._run([Job(QUESTION, b"", question, [server], verb, direct=True)]))[0]
 
-    # ---- driving
+    # ---- Running operations
 
     async def _run_anywhere(self, jobs_for: Callable[[int], list[Job]]) -> list[Any]:
-        """Run the jobs for so many servers, and again if a resize has ended meanwhile."""
+        """Run the jobs that ``jobs_for`` builds for the number of servers.  Retry if a resize ends meanwhile."""
         while True:
             with contextlib.suppress(Moved):
                 return await self._run(jobs_for(self._cluster.n))
@@ -199,7 +217,7 @@ class BlockClient(Driver[Dispatcher]):
             raise OperationGivenUp
         if not jobs:
             return []
-        for job in jobs:  # servers would hang up, and be asked again for ever
+        for job in jobs:  # Servers would close the connection on such a request, and it would be retried for ever.
             if job.kind != QUESTION and (len(job.name) != NAME_BYTES or len(job.body) > SEALED_BYTES_MAX):
                 raise LocalError(f"a block has a name of {NAME_BYTES} bytes, and {SEALED_BYTES_MAX} bytes at most")
         ticket = self._client.submit(jobs, time.monotonic())
@@ -208,8 +226,11 @@ class BlockClient(Driver[Dispatcher]):
             raise result
         return result
 
-    def _after_activity(self, may_delay: bool = False) -> None:  # noqa: ARG002 - blocks gain nothing by waiting
-        """Give each socket what it takes.  The rest stays in the lanes, where it is not copied and can be withdrawn."""
+    def _after_activity(self, may_delay: bool = False) -> None:  # noqa: ARG002 - batching would not help blocks
+        """Send requests until each socket is full.
+
+        The other requests stay in the dispatcher's queues, where they are not copied and can still be cancelled.
+        """
         for server in list(self._client.sending):
             connection = self._connections[server]
             while not connection.backlog() and (request := self._client.next_request(server)):
@@ -217,18 +238,18 @@ class BlockClient(Driver[Dispatcher]):
         super()._after_activity()
 
     def on_connected(self, connection: Connection) -> None:
-        """A server has been reached."""
+        """Enlarge the socket buffers of a new connection, and start using it."""
         connection.widen(messages.SOCKET_BYTES)
         super().on_connected(connection)
 
     def on_closed(self, connection: Connection, reason: str) -> None:
-        """The connection to a server is gone; over a network, a short cut is enough for that."""
+        """Handle a closed connection.  Expect a remote server to return, since the outage may be brief."""
         if not connection.local:
             self._client.await_return(connection.peer.index, time.monotonic())
         super().on_closed(connection, reason)
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
-        """A server could not be reached; a refusal shows that it is not the network."""
+        """Handle a failed connection attempt.  A refusal means that the server is down, so stop waiting for it."""
         if reason.endswith(os.strerror(errno.ECONNREFUSED)):
             self._client.await_no_more(peer.index)
         super().on_dial_failed(peer, reason)

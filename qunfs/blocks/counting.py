@@ -1,6 +1,6 @@
-"""How many more blocks of data a new root has than the old one.  The replicas keep the sum, for st_blocks.
+"""Count how many data blocks a file gains between two roots.  The replicas keep the total, for st_blocks.
 
-As in holes.py, a block that a piece touches is data.  Only nodes that differ are read.
+As in holes.py, a block that a piece (pieces.py) touches counts as data.  Only tree nodes that differ are read.
 """
 
 from collections.abc import Collection, Iterable
@@ -11,20 +11,23 @@ from qunfs.blocks.names import HOLE
 from qunfs.blocks.vault import Batch
 
 ALL: Final = 1 << 40
-"""More than any file has.  Where counting fails, a file shows no holes: that misleads no program."""
+"""The count to use when counting fails.  It exceeds any file, which then shows no holes: a safe error."""
 _NODES_MAX: Final = 1024
-"""Enough to cut off 64 GiB of data.  A few nodes that name each other can make billions of blocks."""
+"""Maximum number of nodes to compare, enough to truncate 64 GiB of data.
+
+A limit is needed because a few nodes with repeated children can describe billions of blocks.
+"""
 
 _Subtree = tuple[int, bytes]
-"""Depth and top."""
+"""The depth of a subtree and the name of its top block."""
 
 
 class _TooMany(Exception):
-    """Of nodes."""
+    """The comparison needs more than ``_NODES_MAX`` nodes."""
 
 
 async def filled_by_piece(batch: Batch, old: bytes, touched: Collection[int]) -> int:
-    """The new root is the old one with a piece over these blocks."""
+    """Return how many holes of the root ``old`` are filled by a piece that writes to the blocks ``touched``."""
     if not touched:
         return 0
     try:
@@ -35,7 +38,7 @@ async def filled_by_piece(batch: Batch, old: bytes, touched: Collection[int]) ->
 
 
 async def filled_by_tree(batch: Batch, old: bytes, new: bytes) -> int:
-    """The new root has taken in the stack of the old one."""
+    """Return the net number of data blocks gained by ``new``, into whose tree the stack of ``old`` was merged."""
     try:
         below, stack = await tree.unstacked(batch.vault, old)
         depth, top = tree.split(new)
@@ -54,6 +57,7 @@ class _Comparison:
         self._batch, self._nodes_left = batch, _NODES_MAX
 
     async def more(self, old: _Subtree, new: _Subtree) -> int:
+        """Return the number of data blocks in ``new`` minus the number in ``old``."""
         depth = max(old[0], new[0])
         if depth == 0:
             return (new[1] != HOLE) - (old[1] != HOLE)
@@ -67,7 +71,7 @@ class _Comparison:
         return sum([await self.more(one, other) for one, other in differing])
 
     async def _below(self, subtree: _Subtree, depth: int) -> list[_Subtree]:
-        """A lower tree is the first child of a higher one."""
+        """Return a subtree's children.  One shallower than ``depth`` becomes the first child, followed by holes."""
         if subtree[0] < depth:
             return [subtree, *[(depth - 1, HOLE)] * (tree.FAN_OUT - 1)]
         return [(depth - 1, child) for child in tree.children(await self._batch.get(subtree[1]), depth)]

@@ -1,7 +1,8 @@
-"""The client of the block servers without I/O: whom to ask for each block, who steps in, and when it is over.
+"""The block client's state machine, without I/O: server choice, failover and completion of operations.
 
-An operation has one job for each block.  Whenever something happens to a job, ``_advance`` ends it or puts it into the
-lanes of more servers.  The driver takes requests out of the lanes as fast as the sockets take them.
+An operation has one job for each block.  After every event that affects a job, ``_advance`` finishes the job or queues
+it for more servers.  There is one queue (*lane*) for each server and kind of request.  The driver takes requests
+from the queues as fast as the sockets accept them.
 """
 
 import errno
@@ -22,16 +23,16 @@ from qunfs.protocol.model.quorum import QuorumSystem
 
 TICK_S: Final = 0.05
 FEW: Final = 4
-"""An operation of no more blocks goes ahead of large ones."""
+"""Operations of at most this many blocks are queued ahead of larger ones."""
 _OVERTAKEN_S: Final = 1.0
-"""But not ahead of one that has waited so long."""
+"""Waiting time after which the job at the head of a queue is no longer overtaken by small operations."""
 _USAGE_EVERY_S: Final = 5.0
 _MISSES_MAX: Final = 8
-"""Blocks in a row that a server may lack before it is suspected."""
+"""Number of consecutive missing blocks at which a server becomes a suspect."""
 _DIRECT_S: Final = 15.0
-"""How long a server may be quiet when nobody can step in for it."""
+"""Timeout for a request to one specific server, for which there is no failover."""
 _HOPE_S: Final = 30.0
-"""How long an error is held back for a server that keeps answering, but only older requests."""
+"""How long a failure is deferred for a server that is still replying, but only to older requests."""
 
 
 @dataclass(slots=True)
@@ -42,29 +43,29 @@ class _Operation:
 
 
 class Dispatcher:
-    """The result of a completion is the list of its jobs' results, or an OSError."""
+    """The scheduler of block requests.  An operation completes with the list of its jobs' results, or an OSError."""
 
     def __init__(self, quorums: QuorumSystem) -> None:
         self.wall_ns = 0
         self.has_patience = True
-        """A dispatcher without patience gives a block up once a quorum denies it, though a slow server may have it."""
+        """If false, a GET fails once a quorum denies having the block, although a slow server may have it."""
         self.evidence: Final = Evidence(quorums)
         self.counters: Final = Counter(blocks_put=0, blocks_got=0, block_requests=0, block_servers_late=0)
         self.usages: Final[dict[int, Usage]] = {}
         self.left: Final[dict[int, Left | None]] = {}
-        """The last notice of each server that is connected."""
+        """Map from each connected server to its latest free-space notice, or None before the first."""
         self.space = math.inf
-        """The bytes that can be stored, by those."""
+        """Number of bytes that can still be stored, according to those notices."""
         self._notices = [0] * quorums.n
         self.sending: Final[set[int]] = set()
-        """Servers for which :meth:`next_request` may have something."""
+        """Servers for which :meth:`next_request` may have a request."""
         self._quorums, self._copies = quorums, placing.copies(quorums)
         self._lanes = [[Lane(server, kind) for server in range(quorums.n)] for kind in KINDS]
         self._busy: dict[Lane, None] = {}
         self._allowed_s = [0.0 for _ in KINDS]
         self._up: set[int] = set()
         self._awaited: dict[int, float] = {}
-        """Until when direct jobs wait for servers whose connection is gone."""
+        """Map from each disconnected server to the time until which direct jobs wait for it to reconnect."""
         self._silent: set[Lane] = set()
         self._misses = [0] * quorums.n
         self._operations: dict[int, _Operation] = {}
@@ -72,7 +73,7 @@ class Dispatcher:
         self._ticket = 0
         self._now = self._ticked = self._usage_due = 0.0
 
-    # ---- for the driver
+    # ---- Interface for the driver
 
     def submit(self, jobs: list[Job], now: float) -> int:
         """Begin an operation of at least one job, and return its ticket."""
@@ -85,7 +86,7 @@ class Dispatcher:
         return self._ticket
 
     def successor(self, quorums: QuorumSystem) -> "Dispatcher":
-        """Return a dispatcher for other servers.  It completes this one's operations with Moved."""
+        """Return a dispatcher for a new set of servers.  It fails this dispatcher's operations with Moved."""
         new = Dispatcher(quorums)
         new._ticket = self._ticket
         new.counters.update(self.counters)
@@ -93,13 +94,13 @@ class Dispatcher:
         return new
 
     def cancel(self, ticket: int, _now: float, /) -> None:
-        """Nobody waits for an operation any more."""
+        """Abandon an operation, and withdraw its unsent requests."""
         operation = self._operations.pop(ticket, None)
         for job in operation.jobs if operation else ():
             self._drop(job)
 
     def next_request(self, server: int) -> tuple[bytes, bytes] | None:
-        """Head and body of a frame, which counts as sent."""
+        """Return the header and body of the next frame for a server, if any, and count it as sent."""
         for kind in (QUESTION, GET, PUT):
             lane = self._lanes[kind][server]
             if lane.can_send():
@@ -112,12 +113,12 @@ class Dispatcher:
         return None
 
     def take_output(self) -> Output:
-        """What is complete; requests are fetched one by one."""
+        """Return the completed operations.  The list of messages is empty: use :meth:`next_request` for those."""
         completions, self._completions = self._completions, []
         return [], completions
 
     def connected(self, server: int, now: float, /) -> None:
-        """A connection is up."""
+        """Handle a new connection: request the server's usage, and dispatch the waiting jobs."""
         self._pass_time(now)
         self._up.add(server)
         self._awaited.pop(server, None)
@@ -127,16 +128,19 @@ class Dispatcher:
         self._advance_all()
 
     def await_return(self, server: int, now: float) -> None:
-        """Before :meth:`disconnected`: the network may only be cut, so the server gets the time of a quiet one."""
+        """Let direct jobs wait up to ``_DIRECT_S`` for a server to reconnect, since the outage may be brief.
+
+        Call this before :meth:`disconnected`.
+        """
         self._awaited[server] = now + _DIRECT_S
 
     def await_no_more(self, server: int) -> None:
-        """Direct jobs for a server without a connection fail from now on."""
+        """Stop waiting for a disconnected server, so that its direct jobs fail."""
         if self._awaited.pop(server, None) is not None:
             self._advance_all()
 
     def disconnected(self, server: int, now: float, /) -> None:
-        """A connection is gone, and with it what was asked there."""
+        """Handle a lost connection: dispatch again the jobs that were queued or in flight on it."""
         self._pass_time(now)
         self._up.discard(server)
         self.sending.discard(server)
@@ -149,11 +153,11 @@ class Dispatcher:
             for job in jobs:
                 lanes[server].avoid(now)
                 job.pending.discard(server)
-                job.late.add(server)  # or hanging up again and again would hold the job for ever
+                job.late.add(server)  # Otherwise a server could stall the job for ever by disconnecting repeatedly.
                 self._advance(job)
 
     def receive(self, server: int, payload: bytes, now: float, /) -> None:
-        """Take in a reply.  Raises MalformedMessage."""
+        """Handle a reply or a free-space notice from a server.  Raise MalformedMessage if it is invalid."""
         self._pass_time(now)
         if payload and payload[0] == NOTICE:
             self._take_notice_untrusted(server, payload)
@@ -178,7 +182,7 @@ class Dispatcher:
         self._advance(job)
 
     def tick(self, now: float, /) -> None:
-        """Look for servers that are late."""
+        """Run the timers: fail over from late servers, and periodically request each server's usage."""
         self._pass_time(now)
         self._ticked = now
         self._allowed_s = [0.001 + 4 * median_low(lane.pace_s for lane in lanes) for lanes in self._lanes]
@@ -194,20 +198,20 @@ class Dispatcher:
                 self._ask_usage(server)
 
     def next_tick(self) -> float:
-        """When there is something to do next."""
+        """Return the time at which :meth:`tick` is next due."""
         is_idle = not self._operations and self._busy.keys() <= self._silent
         return self._usage_due if is_idle else self._ticked + TICK_S
 
     def overdue(self, since: float, /) -> list[float]:
-        """When the operations were begun that are older than a time."""
+        """Return the start times of the unfinished operations that began at or before ``since``."""
         return [operation.began for operation in self._operations.values() if operation.began <= since]
 
     def missing(self) -> list[int]:
-        """The servers that are out of reach or late."""
+        """Return the servers that are disconnected or late."""
         stalled = {lane.server for lane in self._busy if lane.stalled}
         return [server for server in range(self._quorums.n) if server in stalled or server not in self._up]
 
-    # ---- jobs
+    # ---- Jobs
 
     def _advance_all(self) -> None:
         for operation in list(self._operations.values()):
@@ -215,6 +219,7 @@ class Dispatcher:
                 self._advance(job)
 
     def _advance(self, job: Job, urgent: bool = False) -> None:
+        """Finish a job if enough servers have succeeded.  Otherwise queue it for more servers or fail it, as needed."""
         if job.over:
             return
         lacking = (self._copies if job.kind == PUT and not job.direct else 1) - len(job.taken)
@@ -233,14 +238,17 @@ class Dispatcher:
             self._settle(job)
 
     def _wants_another(self, job: Job, lacking: int) -> bool:
-        """When all are merely slow, more copies make it worse: t spare ones are enough."""
+        """Return whether to send a job to one more server.
+
+        At most t spare requests go to responsive servers: if all are merely slow, more would make that worse.
+        """
         if len(job.pending - job.late) >= lacking:
             return False
         alive = [server for server in job.pending if not self._lanes[job.kind][server].is_silent()]
         return len(alive) < lacking + self._quorums.t
 
     def _candidates(self, job: Job) -> list[int]:
-        """Who can still be asked, the best first."""
+        """Return the connected servers that have not yet been tried for a job, best first."""
         lanes, now, is_proven = self._lanes[job.kind], self._now, self.evidence.is_proven
         unasked = self._up.difference(job.pending, job.taken, job.refusals)
         servers = [server for server in job.order if server in unasked]
@@ -257,24 +265,26 @@ class Dispatcher:
         self.sending.add(lane.server)
 
     def _has_hope(self, job: Job) -> bool:
-        """Whether somebody may yet answer: even a last copy is worth waiting for."""
+        """Return whether a pending server may still reply.  Even the last copy of a block is worth waiting for."""
         lanes = self._lanes[job.kind]
         if not self.has_patience:
             return False
         return self._now - job.answered < _HOPE_S and any(not lanes[server].is_silent() for server in job.pending)
 
     def _settle(self, job: Job) -> None:
+        """Fail a job if the refusals are conclusive.  A PUT that may use reserved space is first retried with it."""
         if job.kind == GET and placing.is_gone(self._quorums, len(job.refusals)):
             self._fail(job, placing.error_of(placing.believed_denial(self._quorums, job.refusals.values())))
         elif job.kind == PUT and placing.is_refused(self._quorums, len(job.taken), len(job.refusals)):
             if job.verb == job.draw:
                 self._fail(job, placing.error_of(placing.believed_refusal(self._quorums, job.refusals.values())))
-            else:  # only now, or reserves would be used while other servers have space
+            else:  # Use reserved space only now, or it would be consumed while other servers still have free space.
                 job.verb = job.draw
                 job.refusals.clear()
                 self._advance(job)
 
     def _settle_direct(self, job: Job) -> None:
+        """End a single-server job if the server has refused it, stayed disconnected or timed out."""
         (server,) = job.order
         if not job.pending:
             job.awaited_until = min(job.awaited_until, self._awaited.get(server, self._now))
@@ -303,7 +313,7 @@ class Dispatcher:
     def _drop(self, job: Job) -> None:
         job.over = True
         if job.kind == PUT:
-            job.body = b""  # a silent server's lane keeps the job
+            job.body = b""  # Free the block, because a silent server's queue keeps the job alive.
         for server in job.pending:
             self._lanes[job.kind][server].unsent.pop(job, None)
 
@@ -313,7 +323,7 @@ class Dispatcher:
             question = messages.pack_question(time_ns=messages.WATCH)
             self._advance(Job(QUESTION, b"", question, [server], Verb.USAGE, direct=True))
 
-    # ---- servers
+    # ---- Servers
 
     def _take_notice_untrusted(self, server: int, payload: bytes) -> None:
         self._notices[server] += 1
@@ -326,6 +336,7 @@ class Dispatcher:
         self.space = placing.space_left(self._quorums, list(self.left.values()))
 
     def _checked_untrusted(self, server: int, job: Job, status: int, body: memoryview) -> tuple[int, Any]:
+        """Verify a reply, and return its status and result.  A wrong block is noted as a lie and counts as missing."""
         if status != Status.OK or job.kind == PUT:
             return status, None
         if job.kind == QUESTION:
@@ -339,7 +350,7 @@ class Dispatcher:
         return Status.MISSING, None
 
     def _note_success(self, job: Job) -> None:
-        """Those who refused what others did are asked later next time."""
+        """Count a finished job, and penalise the preferred servers that refused it although others succeeded."""
         if job.direct:
             return
         self.counters["blocks_put" if job.kind == PUT else "blocks_got"] += 1
@@ -358,13 +369,17 @@ class Dispatcher:
             self._lanes[GET][server].avoid(self._now)
 
     def _pass_time(self, now: float) -> None:
-        """A long gap means that this process was busy or stopped, which is no server's fault."""
+        """Advance the clock, and add the elapsed time to the wait of each busy queue.
+
+        The step is capped, because a long gap means that this process was busy or stopped, which is no server's fault.
+        """
         passed, self._now = min(now - self._now, 2 * TICK_S), now
         for lane in self._busy if passed > 0 else ():
             if lane.sent or lane.unsent:
                 lane.quiet_s += passed
 
     def _look_at(self, lane: Lane) -> None:
+        """Fail over the jobs of a queue whose server has become late or silent."""
         if lane.is_silent():
             if lane not in self._silent:
                 self._silent.add(lane)

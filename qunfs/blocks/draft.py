@@ -1,6 +1,7 @@
-"""A file as one client sees it: a version that the servers have, and the ranges that were written over it since.
+"""A client's working copy of a file: a stored base version, plus the ranges written since.
 
-Only written bytes are kept, so they can be laid over any later version just as well.  Appended ones move with its end.
+Only the written bytes are kept, so they can also be applied to any later version.  Appended bytes then move to the end
+of that version.
 """
 
 from collections.abc import Iterable, Mapping
@@ -17,46 +18,49 @@ from qunfs.objects.state import blocks_in
 
 _FETCHED_TOGETHER: Final = 32
 _RANGE_BYTES: Final = 128
-"""The memory that a range takes besides its bytes."""
+"""Memory overhead of a written range, in addition to its data."""
 
 
 class Version(NamedTuple):
-    """Contents that the servers have."""
+    """A stored version of a file's contents: its root hash and size."""
 
     root: bytes = b""
     size: int = 0
 
 
 class Draft:
-    """Reads may run beside anything.  Nothing may be written from :meth:`store` until :meth:`begin_at`."""
+    """A base version of a file with uncommitted writes on top.
+
+    Reads may run concurrently with any method.  Do not write between :meth:`store` and :meth:`begin_at`.
+    """
 
     def __init__(self, vault: Vault) -> None:
         self._vault = vault
         self.more_holes = 0
-        """How many the version that :meth:`seal` has last made has more than its base."""
+        """Number of holes in the latest result of :meth:`seal`, minus the number in its base version."""
         self.begin_at(Version())
 
     def begin_at(self, base: Version) -> None:
-        """Forget what was written."""
+        """Discard all writes and start again from ``base``."""
         self.base = base
         self._patches: dict[int, Patch] = {}
         self.stored = base
-        """What :meth:`store` has last made of it."""
+        """The latest result of :meth:`store`, or the initial version if it has not been called."""
         self.end = 0
-        """Of what was written."""
+        """File offset at which the written data ends."""
         self.held = 0
-        """The memory that it takes, at most."""
+        """Upper bound on the memory that the writes use, in bytes."""
         self._steps: list[tuple[int | None, bytes]] = []
-        """All writes in their order, if one is an append: that has no offset."""
+        """All writes in order, as offset and data, kept only if there is an append.  An append's offset is None."""
         self.appended_from: int | None = None
-        """Where the first append lies for now."""
+        """Current offset of the first append, which :meth:`rebase` may change."""
 
     @property
     def has_appends(self) -> bool:
         return self.appended_from is not None
 
     def only_appended(self) -> bytes:
-        """All that was written, if all was appended; else nothing."""
+        """Return all written data if every write was an append, and otherwise ``b""``."""
         return b"".join([data for _, data in self._steps]) if all(at is None for at, _ in self._steps) else b""
 
     @property
@@ -65,18 +69,18 @@ class Draft:
 
     @property
     def weight(self) -> int:
-        """The memory that it takes to store what was written: one byte can change a whole block."""
+        """The memory needed to store the writes.  A one-byte write can change a whole block."""
         return max(self.held, len(self._patches) * BLOCK_BYTES)
 
     def write(self, offset: int, data: bytes) -> None:
-        """Even a write without bytes makes the file reach its offset."""
+        """Write data at an offset.  Even an empty write extends the file to that offset."""
         self._put(offset, data)
         self.held += len(data) + _RANGE_BYTES
         if self.has_appends:
             self._note(offset, data)
 
     def append(self, data: bytes) -> None:
-        """Write at the end, wherever that is going to be."""
+        """Write at the end of the file, wherever that is after any later :meth:`rebase`."""
         if not self.has_appends:
             self.appended_from = self.size
             for offset, run in self._runs():
@@ -94,15 +98,16 @@ class Draft:
         self.end = max(self.end, offset + len(data))
 
     def _runs(self) -> list[tuple[int, bytes]]:
-        """Return writes that make the same draft again."""
+        """Return a list of writes that reproduces this draft."""
         return [*runs_of(self._patches), (self.end, b"")] if self.end else []
 
     def rebase(self, base: Version) -> None:
-        """Have the same writes come after another version."""
+        """Apply the same writes to another base version, moving appends to its end."""
         moves, self.base = self.has_appends and base.size != self.base.size, base
         if not moves:
             return
-        self._patches, self.end, self.appended_from = {}, 0, None  # reads and stores under way keep the old patches
+        # Use a new dictionary, because reads and stores in progress still use the old patches.
+        self._patches, self.end, self.appended_from = {}, 0, None
         for offset, steps in groupby(self._steps, lambda step: step[0]):
             parts = [data for _, data in steps]
             if offset is None:
@@ -113,7 +118,11 @@ class Draft:
                     self._put(offset, data)
 
     def go_back(self, earlier: "Draft") -> None:
-        """The base was made of an earlier draft without appends, and is void: have those writes come before these."""
+        """Return to the base of ``earlier``, and replay its writes followed by this draft's.
+
+        Use this when the current base, which was built from ``earlier``, has become invalid.  ``earlier`` must have no
+        appends.
+        """
         steps = [*earlier._runs(), *(self._steps or self._runs())]
         self.begin_at(earlier.base)
         for offset, data in steps:
@@ -123,7 +132,7 @@ class Draft:
                 self.write(offset, data)
 
     async def read(self, offset: int, count: int) -> bytes:
-        """Bytes from an offset; fewer only at the end.  Raises OSError."""
+        """Return ``count`` bytes from ``offset``, or fewer at the end of the file.  Raise OSError on failure."""
         base, patches = self.base, self._patches
         wanted = ranges(offset, min(offset + count, self.size))
         return b"".join([await self._range(base, patches.get(index), index, *within) for index, *within in wanted])
@@ -137,17 +146,20 @@ class Draft:
         return patch.over(old, start, end, start)
 
     async def first_data(self, indices: range) -> range:
-        """The first run of blocks that are no holes.  Raises OSError."""
+        """Return the first run of data blocks, as opposed to holes, among ``indices``.  Raise OSError on failure."""
         return await holes.first_data(self._vault, self.base.root, self._patches, indices)
 
     async def prefetch(self, indices: range | list[int]) -> None:
-        """Bring blocks into the cache.  Raises OSError."""
+        """Fetch the blocks at these indices into the cache.  May raise OSError."""
         leaves = await self._leaves(indices)
         await self._vault.prefetch(tree.split(leaf)[1] for leaf in leaves)
         await self._vault.prefetch(self._below(leaves))
 
     async def let_go(self, indices: range) -> None:
-        """Tell the cache that a stream has passed blocks, but for those that a commit needs.  Raises OSError."""
+        """Release from the cache the blocks that a sequential read has passed.  May raise OSError.
+
+        Blocks with uncommitted writes stay, because the commit needs them.
+        """
         leaves = await self._leaves(index for index in indices if index not in self._patches)
         for name in [*self._below(leaves), *[tree.split(leaf)[1] for leaf in leaves]]:
             self._vault.cache.let_go(name)
@@ -157,18 +169,19 @@ class Draft:
         return [await tree.name_at(self._vault, root, index) for index in indices]
 
     def _below(self, leaves: list[bytes]) -> list[bytes]:
-        """The other blocks of those stacks whose tops are in the cache."""
+        """Return the names of the other blocks in these leaves' stacks, where the top piece is cached."""
         tops = [self._vault.cache.get(tree.split(leaf)[1]) for leaf in leaves if tree.is_stacked(leaf)]
         return [name for top in tops if top is not None for _, name in tree.named_by(top, tree.STACKED)]
 
     async def store(
         self, size: int | None = None, *, cached: bool = True, whole: dict[int, bytes] | None = None
     ) -> Version:
-        """Have the servers keep the file as it is here, cut or extended to ``size``.  Raises OSError.
+        """Store the draft on the block servers, truncated or extended to ``size``, and return the new version.
 
-        ``whole`` gets the names of the blocks that owe nothing to the base, and saves a further attempt sending them.
+        ``whole`` collects the names of completely overwritten blocks, by index.  They do not depend on the base, so a
+        retry with the same dictionary does not send them again.  Raises OSError on failure.
         """
-        whole = None if self.has_appends else whole  # they lie elsewhere at each attempt
+        whole = None if self.has_appends else whole  # Appended data may have another offset on each attempt.
         names = dict(whole or {})
         written, is_cut = self._patches, size is not None and size < self.size
         version, batch = await self.seal(size, cached, names)
@@ -182,7 +195,7 @@ class Draft:
     async def seal(
         self, size: int | None = None, cached: bool = True, leaves: dict[int, bytes] | None = None
     ) -> tuple[Version, Batch]:
-        """The first half of :meth:`store`: the version, and the blocks that the servers need for it."""
+        """Build the new version without sending it.  Return it with the encrypted blocks that must be stored."""
         base, written, batch = self.base, self._patches, Batch(self._vault)
         size = self.size if size is None else size
         is_cut = size < self.size
@@ -199,11 +212,13 @@ class Draft:
         return Version(root, size), batch
 
     async def _on_top(self, batch: Batch, base: Version, written: Mapping[int, Patch], size: int) -> bytes | None:
-        """The root with what was written as one more piece; None if the tree has to change."""
+        """Return the root with the writes stacked on it as one more piece, or None if the tree must be rewritten."""
         if not written:
             return base.root
         root = await _with_piece(batch, base.root, written, size) if base.root else None
-        if root is not None:  # a piece over a lost block would fail the merge, and with it other people's writes
+        # Check that the blocks below are readable.  A piece over a lost block would make the later merge fail, and
+        # other clients' writes with it.
+        if root is not None:
             for index in await self._fetch_below(base, written, list(written)):
                 await tree.read(self._vault, base.root, index, 0, BLOCK_BYTES)
         return root
@@ -218,7 +233,10 @@ class Draft:
         leaves: dict[int, bytes],
         cached: bool,
     ) -> bytes:
-        """The root of a tree that has taken in its stack and what was written.  It adds to ``leaves``."""
+        """Merge the base's stack and the writes into the tree, and return the new root.
+
+        The leaves of the changed blocks are added to ``leaves``.
+        """
         root, stack = await tree.unstacked(self._vault, base.root)
         patches, below = layered(stack.patches, written), Version(root, base.size)
         edge = size // BLOCK_BYTES if is_cut else None
@@ -227,7 +245,7 @@ class Draft:
             if done % _FETCHED_TOGETHER == 0:
                 await self._fetch_below(below, patches, changed[done : done + _FETCHED_TOGETHER])
             if done:
-                await trio.lowlevel.checkpoint()  # sealing takes a while, and other requests must not wait for all
+                await trio.lowlevel.checkpoint()  # Encrypting takes a while, so let other requests run between blocks.
             length = min(BLOCK_BYTES, size - index * BLOCK_BYTES)
             leaves[index] = await self._leaf(batch, below, index, patches[index], length, index == edge, cached)
         if size < base.size:
@@ -237,14 +255,14 @@ class Draft:
     async def _leaf(
         self, batch: Batch, base: Version, index: int, patch: Patch, length: int, is_cut: bool, cached: bool
     ) -> bytes:
-        """For a changed block: its stack with one more piece, or else the whole block."""
+        """Return the new leaf of a changed block: its stack with one more piece, or else the rewritten block."""
         block, leaf = without_zeros(await self._range(base, patch, index, 0, length)), None
         if not is_cut and pieces.is_small({0: patch}, len(block)):
             leaf = await _with_piece(batch, await tree.name_at(self._vault, base.root, index), {0: patch}, len(block))
         return leaf or batch.add(block, cached=cached)
 
     async def _fetch_below(self, base: Version, patches: Mapping[int, Patch], indices: list[int]) -> list[int]:
-        """Which of these blocks are only partly written over.  Several are fetched together."""
+        """Return the indices of the blocks that are only partly overwritten.  Prefetch them if there are several."""
         partly = [index for index in indices if _shows_through(base, patches[index], index, 0, BLOCK_BYTES)]
         if len(partly) > 1:
             await self.prefetch(partly)
@@ -252,7 +270,7 @@ class Draft:
 
 
 async def _with_piece(batch: Batch, root: bytes, patches: Mapping[int, Patch], size: int) -> bytes | None:
-    """A root or a leaf with patches on its stack; None if they are to be merged."""
+    """Return a root or leaf with ``patches`` added to its stack, or None if they must be merged instead."""
     if not pieces.is_small(patches, size):
         return None
     _, stack = await tree.unstacked(batch.vault, root)
@@ -261,5 +279,6 @@ async def _with_piece(batch: Batch, root: bytes, patches: Mapping[int, Patch], s
 
 
 def _shows_through(base: Version, patch: Patch, index: int, start: int, end: int) -> bool:
+    """Return whether a range of a block includes bytes of the base version that ``patch`` does not overwrite."""
     end = min(end, base.size - index * BLOCK_BYTES)
     return start < end and not patch.covers(start, end)

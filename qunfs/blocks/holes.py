@@ -1,4 +1,4 @@
-"""Which blocks of a file are holes.  One that a piece or an uncommitted write touches counts as data."""
+"""Find the holes of a sparse file.  A block touched by a piece or an uncommitted write counts as data."""
 
 from collections.abc import Iterable
 
@@ -8,9 +8,9 @@ from qunfs.blocks.vault import Vault
 
 
 async def first_data(vault: Vault, root: bytes, written: Iterable[int], blocks: range) -> range:
-    """The first run of data among some blocks; at their end, and empty, if there is none.  Raises OSError.
+    """Return the first run of data blocks within ``blocks``, or an empty range at its end if there is none.
 
-    ``written``: the blocks that are changed since that root.
+    ``written`` has the indices of the blocks that were changed since ``root``.  May raise OSError.
     """
     touched = set(written)
     below, stack = await tree.unstacked(vault, root)
@@ -28,9 +28,10 @@ async def first_data(vault: Vault, root: bytes, written: Iterable[int], blocks: 
 async def _first(
     vault: Vault, depth: int, top: bytes, start: int, stop: int, passed: set[tuple[int, bytes]], *, is_hole: bool
 ) -> int:
-    """The first hole, or the first block that is none, in a range of a tree; ``stop`` if there is no such.
+    """Return the index of the first hole, or first data block, in a range of a tree.  Return ``stop`` if none.
 
-    ``passed``: nodes that have no such.  A few nodes that name each other can make billions of blocks.
+    ``passed`` memoises the nodes that have no match, because a few nodes with repeated children can describe billions
+    of blocks.
     """
     width = tree.FAN_OUT**depth
     if top == HOLE or start >= min(stop, width):

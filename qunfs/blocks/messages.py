@@ -1,9 +1,10 @@
-"""What clients and block servers say to each other.
+"""The wire format between clients and block servers.
 
-A frame is a kind, one more byte, and a body.  In a reply that byte is a status.  Requests of one kind are answered in
-their order, so they need no numbers.  A put carries a name and a block, a get a name; all else is a question.
+A frame has a kind byte, a second byte and a body.  In a reply, the second byte is a status.  Requests of one kind are
+answered in order, so they need no ids.  A PUT carries a name and a block, and a GET carries a name.  Every other
+request is a query (``QUESTION``), whose second byte is a ``Verb``.
 
-A server sends one thing unasked, to clients that watch: a *notice* of the space that it has left for them.
+The only unsolicited message is a *notice*, which reports the remaining space to a client that has subscribed.
 """
 
 from collections.abc import Sequence
@@ -21,20 +22,20 @@ from qunfs.protocol.model.news import CURSOR_BYTES, News, news_untrusted
 PUT, GET, QUESTION = KINDS = range(3)
 NOTICE: Final = 3
 WATCH: Final = 1
-"""As the time in USAGE: send notices."""
+"""Value of the time field in a USAGE query that subscribes to free-space notices."""
 NOTICES_MAX: Final = 256
-"""Between two answers to USAGE."""
+"""Maximum number of free-space notices between two replies to USAGE."""
 MORE: Final = 1
-"""In the second byte of a put that others follow at once: the server may sync them together."""
+"""Flag in the second byte of a PUT: more PUTs follow at once, so the server may sync them together."""
 HEAD_BYTES: Final = 2
 NAMES_MAX: Final = 512
-"""In one question or one page of a listing: some milliseconds of a server's time."""
+"""Maximum number of names in a query or a page of a listing.  This takes a server a few milliseconds."""
 ROWS_MAX: Final = 4096
-"""A whole catalog fits into one reply, so no liar can make it endless."""
+"""Maximum number of rows in a snapshot catalog.  It fits into one reply, so a liar cannot make it endless."""
 LIMITS: Final = replace(DEFAULT_LIMITS, frame_bytes_max=HEAD_BYTES + NAME_BYTES + SEALED_BYTES_MAX)
 NETWORK: Final = NetworkLimits(receive_bytes=LIMITS.frame_bytes_max + 4)
 CLIENT_NETWORK: Final = NetworkLimits(receive_bytes=NETWORK.receive_bytes - NAME_BYTES)
-"""On either side one recv(2) is the frame of one full block, which then need not be pieced together."""
+"""Receive sizes such that one recv(2) returns exactly the frame of a full block, which avoids reassembly."""
 SOCKET_BYTES: Final = 1 << 20
 
 _TIME: Final = Struct(">q")
@@ -50,7 +51,7 @@ NEWS_ROW_BYTES: Final = NAME_BYTES + PROMISE.size
 
 
 class Status(IntEnum):
-    """What became of a request."""
+    """The result code of a request."""
 
     OK = 0
     MISSING = 1
@@ -62,7 +63,7 @@ class Status(IntEnum):
 
 
 class Verb(IntEnum):
-    """The second byte of a question, whose body is a time and some names."""
+    """The operation of a query, sent as its second byte.  The query's body is a time and a list of names."""
 
     USAGE = 0
     HAS = 1
@@ -73,44 +74,44 @@ class Verb(IntEnum):
     PIN = 6
     PINNED = 7
     ENTER = 8
-    """The names are a snapshot's head, and the last drop that the client knows the server to have done."""
+    """Add a snapshot to the catalog.  The names hold its head, and the server's last drop as the client knows it."""
     ENTER_COPY = 9
-    """This is ENTER by a scrub, whose client has not taken the snapshot."""
+    """Like ENTER, but from a client that did not take the snapshot, such as a scrub."""
     CATALOG = 10
     CONDITION = 11
     SCRUBBED = 12
     NEWS = 13
-    """This and the following are only for a resize.  The two names are a cursor."""
+    """Read the change feed.  The two names hold a cursor.  NEWS, CARRY and CARRY_ROW are only for a resize."""
     CARRY = 14
-    """Each block's name is followed by another name that holds its :class:`Promise`."""
+    """Import block metadata.  Each block's name is followed by a name-sized field with its :class:`Promise`."""
     CARRY_ROW = 15
-    """The two names hold a row of the catalog."""
+    """Import a row of the snapshot catalog, which is packed into two name-sized fields."""
     RETAIN = 16
-    """PIN, and exempt the blocks from the coming drop of the oldest snapshots.  Needs protocol 14."""
+    """Like PIN, but also exempt the blocks from the upcoming drop of the oldest snapshots.  Needs protocol 14."""
 
 
 STATUS_VERBS: Final = (Verb.USAGE, Verb.CONDITION, Verb.CATALOG)
-"""The questions that another server may ask too, so that its operator can see the cluster's health."""
+"""The queries that other servers may also send, so that their operators can see the cluster's health."""
 
 
 class Draw(IntEnum):
-    """In the second byte of a put: how far it may go beyond a limit."""
+    """How far a PUT may exceed a quota or use reserved disk space.  Sent in its second byte."""
 
     NOTHING = 0
     ACCEPTED = 2
-    """For writes that a program was told had succeeded."""
+    """For writes that have already been acknowledged to the application."""
     SHORTENING = 4
 
 
 class Left(NamedTuple):
-    """What a notice says: the refusal that comes next, and after how many bytes."""
+    """A free-space notice: how many more bytes the client may store, and the status that it gets after that."""
 
     refusal: int
     bytes: int
 
 
 class Request(NamedTuple):
-    """Of any kind; ``detail`` is its second byte."""
+    """A parsed request of any kind.  ``detail`` is the frame's second byte."""
 
     kind: int
     detail: int
@@ -120,7 +121,7 @@ class Request(NamedTuple):
 
 
 class Usage(NamedTuple):
-    """What a server says of its store.  Sizes are bytes on its disk; ``free`` and ``total`` leave the reserve out."""
+    """A server's report of its disk usage.  Sizes are bytes on disk; ``free`` and ``total`` exclude the reserve."""
 
     now_ns: int
     blocks: int
@@ -128,20 +129,20 @@ class Usage(NamedTuple):
     free: int
     total: int
     clients: dict[int, int]
-    """Bytes by the number of the client whose quota they count against."""
+    """Map from client number to the bytes charged to that client's quota."""
 
 
 class Listed(NamedTuple):
-    """A block in a listing."""
+    """One block in a server's listing."""
 
     name: bytes
     size: int
     condemned_ns: int
-    """Since when by the server's clock; 0 if it is not condemned."""
+    """Time on the server's clock at which the block was marked as garbage, or 0 if it is unmarked."""
 
 
 class Entered(NamedTuple):
-    """This is a row of a server's catalog.  The server has filled in who entered it, and when."""
+    """A row of a server's snapshot catalog.  The server itself fills in ``client`` and ``at_ns``."""
 
     head: bytes
     client: int
@@ -151,7 +152,7 @@ class Entered(NamedTuple):
 
 
 class Promise(NamedTuple):
-    """A server keeps this with a block: whose quota it counts against, the times of its pin, and its gc mark."""
+    """The metadata that a server keeps for a block: its quota owner, the period of its pin, and its gc mark."""
 
     owner: int
     since_ns: int
@@ -160,7 +161,7 @@ class Promise(NamedTuple):
 
 
 class Condition(NamedTuple):
-    """A server tells its time, how many losses wait for a scrub, and the ``drop_version`` of its last drop."""
+    """A server's health report: its time, its losses that await a scrub, and its last applied ``drop_version``."""
 
     now_ns: int
     losses: int
@@ -168,12 +169,12 @@ class Condition(NamedTuple):
 
 
 def pack_question(names: Sequence[bytes] = (), time_ns: int = 0) -> bytes:
-    """The body of a question."""
+    """Encode the body of a query."""
     return _TIME.pack(time_ns) + b"".join(names)
 
 
 def parse_request_untrusted(payload: bytes) -> Request:
-    """Raises MalformedMessage."""
+    """Parse a request frame.  Raise MalformedMessage if it is invalid."""
     if len(payload) < HEAD_BYTES + _TIME.size:
         raise MalformedMessage("a request that is too short")
     kind, detail, end = payload[0], payload[1], HEAD_BYTES + NAME_BYTES
@@ -192,51 +193,51 @@ def parse_request_untrusted(payload: bytes) -> Request:
 
 
 def parse_reply_untrusted(payload: bytes) -> tuple[int, int, memoryview]:
-    """Kind, status and body.  Raises MalformedMessage."""
+    """Return the kind, status and body of a reply frame.  Raise MalformedMessage if it is invalid."""
     if len(payload) < HEAD_BYTES or payload[0] not in KINDS or payload[1] > Status.WRONG_NAME:
         raise MalformedMessage("no reply about blocks")
     return payload[0], payload[1], memoryview(payload)[HEAD_BYTES:]
 
 
 def pack_notice(left: Left) -> bytes:
-    """The whole frame."""
+    """Encode the whole frame of a free-space notice."""
     return _NOTICE.pack(NOTICE, *left)
 
 
 def parse_notice_untrusted(payload: bytes) -> Left:
-    """Raises MalformedMessage."""
+    """Parse the frame of a free-space notice.  Raise MalformedMessage if it is invalid."""
     if len(payload) != _NOTICE.size or payload[1] not in (Status.FULL, Status.OVER_QUOTA):
         raise MalformedMessage("no notice of space")
     return Left(*_NOTICE.unpack(payload)[1:])
 
 
 def pack_usage(usage: Usage) -> bytes:
-    """The answer to USAGE."""
+    """Encode the reply to USAGE."""
     return _DISK.pack(*usage[:-1]) + b"".join(_SHARE.pack(*share) for share in usage.clients.items())
 
 
 def pack_listing(page: Sequence[Listed]) -> bytes:
-    """The answer to LIST."""
+    """Encode the reply to LIST."""
     return b"".join(_LISTED.pack(*listed) for listed in page)
 
 
 def pack_catalog(rows: Sequence[Entered]) -> bytes:
-    """Return the answer to CATALOG."""
+    """Encode the reply to CATALOG."""
     return b"".join(_ENTERED.pack(*row) for row in rows)
 
 
 def pack_condition(condition: Condition) -> bytes:
-    """Return the answer to CONDITION."""
+    """Encode the reply to CONDITION."""
     return _CONDITION.pack(*condition)
 
 
 def pack_news(news: News) -> bytes:
-    """Return the answer to NEWS, whose rows are names with their promises."""
+    """Encode the reply to NEWS, in which each row is a block's name followed by its :class:`Promise`."""
     return news.cursor + bytes((news.more,)) + news.rows
 
 
 def parse_answer_untrusted(verb: int, question: bytes, body: memoryview) -> Usage | Condition | News | list[Any]:
-    """The answer to a question: for most verbs, yes or no for each name.  Raises MalformedMessage."""
+    """Parse the reply to a query, for most verbs into one boolean per name.  Raise MalformedMessage if invalid."""
     names = question[_TIME.size :]
     if verb == Verb.USAGE:
         return _usage_untrusted(body)

@@ -1,4 +1,4 @@
-"""What clients and servers agree on: a block's name is the hash of what is stored, so anybody can check a copy."""
+"""Block sizes and names.  A block's name is the hash of its encrypted bytes, so anybody can verify a copy."""
 
 from typing import Final
 
@@ -6,12 +6,12 @@ from blake3 import blake3
 
 NAME_BYTES: Final = 32
 BLOCK_BYTES: Final = 256 * 1024
-"""Of a file in one block.  Larger blocks make small changes dear, and smaller ones large files."""
+"""Bytes of a file per block.  Larger blocks make small changes expensive, and smaller ones large files."""
 SEALED_BYTES_MAX: Final = BLOCK_BYTES + 32
 HOLE: Final = bytes(NAME_BYTES)
-"""In place of a name: nothing but zeros, and stored nowhere."""
+"""The placeholder name of a block of all zeros, which is never stored."""
 
 
 def name_of(sealed: bytes | memoryview) -> bytes:
-    """The name of a stored block."""
+    """Return the name of an encrypted block, which is its BLAKE3 hash."""
     return blake3(sealed).digest()

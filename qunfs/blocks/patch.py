@@ -1,4 +1,4 @@
-"""Written bytes, kept apart from what they were written over."""
+"""Written byte ranges, kept separately from the data that they overwrite."""
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping
@@ -6,11 +6,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from qunfs.blocks.names import BLOCK_BYTES
 
 Run = tuple[int, bytes]
-"""An offset, and the bytes from there on."""
+"""An offset and the bytes written there."""
 
 
 class Patch:
-    """What was written into one block: ranges in order, none of which overlap."""
+    """The ranges written to one block, sorted and without overlaps."""
 
     __slots__ = ("_parts", "_starts")
 
@@ -20,7 +20,7 @@ class Patch:
 
     @property
     def written(self) -> int:
-        """How many bytes."""
+        """The total length of the written ranges."""
         return sum(map(len, self._parts))
 
     def write(self, start: int, data: bytes) -> None:
@@ -35,20 +35,21 @@ class Patch:
         self._starts[first:last], self._parts[first:last] = starts, parts
 
     def covers(self, start: int, end: int) -> bool:
-        """Whether nothing of the old block shows in a range."""
+        """Return whether every byte from ``start`` to ``end`` has been overwritten."""
         return sum(len(part) for _, part in self._within(start, end)) >= end - start
 
     def over(self, old: bytes, start: int, end: int, origin: int = 0) -> bytes:
-        """A range of the block.  ``old`` is what it had from ``origin`` on."""
+        """Return a range of the block with the patch applied.  ``old`` is the old data from offset ``origin`` on."""
         parts = []
         for at, part in self._within(start, end):
             parts += [_padded(old, start - origin, at - origin), part]
             start = at + len(part)
         parts.append(_padded(old, start - origin, end - origin))
-        return b"".join(filter(None, parts))  # a single part is not copied
+        # Without the empty parts, join() returns a single part without copying it.
+        return b"".join(filter(None, parts))
 
     def runs(self) -> list[Run]:
-        """The ranges, with those joined that touch."""
+        """Return the written ranges, with adjacent ones joined."""
         runs: list[tuple[int, list[bytes]]] = []
         end = -1
         for start, part in zip(self._starts, self._parts, strict=True):
@@ -66,7 +67,7 @@ class Patch:
 
 
 def write(patches: dict[int, Patch], offset: int, data: bytes) -> None:
-    """Write to a file of which there is a patch for each changed block."""
+    """Record a write at a file offset in ``patches``, which maps each changed block's index to its patch."""
     done = 0
     for index, start, end in ranges(offset, offset + len(data)):
         patches.setdefault(index, Patch()).write(start, data[done : done + end - start])
@@ -74,7 +75,7 @@ def write(patches: dict[int, Patch], offset: int, data: bytes) -> None:
 
 
 def patches_of(runs: Iterable[Run]) -> dict[int, Patch]:
-    """Later runs lie over earlier ones."""
+    """Return the patches, by block index, for a sequence of writes.  Later writes overwrite earlier ones."""
     patches: dict[int, Patch] = {}
     for offset, data in runs:
         write(patches, offset, data)
@@ -82,18 +83,18 @@ def patches_of(runs: Iterable[Run]) -> dict[int, Patch]:
 
 
 def runs_of(patches: Mapping[int, Patch]) -> list[Run]:
-    """In order, and none across the end of a block."""
+    """Return the patches as writes in order of file offset.  No write crosses a block boundary."""
     return [(index * BLOCK_BYTES + at, data) for index in sorted(patches) for at, data in patches[index].runs()]
 
 
 def layered(lower: Mapping[int, Patch], upper: Mapping[int, Patch]) -> dict[int, Patch]:
-    """Both as one.  Neither is changed."""
+    """Return the patches that result from applying ``upper`` over ``lower``.  Neither argument is modified."""
     both = {index: patches_of(lower[index].runs() + upper[index].runs())[0] for index in lower.keys() & upper.keys()}
     return {**lower, **upper, **both}
 
 
 def ranges(start: int, end: int) -> Iterator[tuple[int, int, int]]:
-    """A range of a file as index, start and end for each block."""
+    """Split a byte range of a file into blocks.  Yield each block's index, and the start and end within it."""
     while start < end:
         index, within = divmod(start, BLOCK_BYTES)
         length = min(BLOCK_BYTES - within, end - start)

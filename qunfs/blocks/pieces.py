@@ -1,11 +1,12 @@
-"""Small writes as blocks of their own, so that they cost about their size.
+"""Delta blocks, which store a small write at about its own size instead of rewriting a whole block.
 
-A *piece* is a block with written ranges.  A *stack* of pieces lies over a whole tree or over one of its blocks.  It
-goes by the name of its top piece, which names all the others and what is below them.  So it is fetched in two steps,
-and the collector reads the top alone.
+A *piece* is a block that holds only written ranges.  A *stack* of pieces overlays a whole tree or one of its blocks.  A
+stack is identified by the name of its top piece, which names all the other pieces and the data below them.  So a stack
+is fetched in two round trips, and the garbage collector reads only the top piece.
 
-A piece has the name of what is below, one byte that counts the earlier pieces, and their names, oldest first.  Then
-come its runs, each as offset, length and bytes.  It ends with a byte 1, because blocks lose the zeros at their end.
+A piece starts with the name of the data below, a one-byte count of the earlier pieces, and their names, oldest first.
+Its written ranges (*runs*) follow, each as offset, length and bytes.  The last byte is 1, because trailing zeros are
+stripped from blocks.
 """
 
 from collections.abc import Mapping, Sequence
@@ -17,21 +18,21 @@ from qunfs.blocks.patch import Patch, Run, layered, patches_of, runs_of
 from qunfs.blocks.sealing import Damaged
 
 PIECES_MAX: Final = 16
-"""In a stack.  With more, merging would cost less for each write, and reading more."""
+"""Maximum number of pieces in a stack.  More would make merges rarer, but reads more expensive."""
 STACK_BYTES_MAX: Final = BLOCK_BYTES
 BLOCKS_MAX: Final = 64
-"""That a stack changes: merging it may hold them all in memory."""
+"""Maximum number of blocks that a stack may change, because a merge may hold them all in memory."""
 RUNS_MAX: Final = 64
-"""In a piece."""
+"""Maximum number of written ranges in a piece."""
 _PAGE_BYTES: Final = 4096
 _WRAPPING_BYTES: Final = 80
-"""A block server stores whole pages, of which the seal and its own header take this much."""
+"""Bytes that encryption and the block server's record header add to a block, which is stored in whole pages."""
 _RUN: Final = Struct(">QI")
 _END: Final = b"\1"
 
 
 class Piece(NamedTuple):
-    """What a piece says."""
+    """A parsed delta block: the names of the underlying data and the earlier pieces, and the written ranges."""
 
     below: bytes
     earlier: Sequence[bytes]
@@ -43,7 +44,7 @@ class Piece(NamedTuple):
 
 
 class Stack(NamedTuple):
-    """Pieces, oldest first, and what they amount to."""
+    """A parsed stack of pieces, oldest first, with their combined effect in ``patches``."""
 
     below: bytes
     names: Sequence[bytes] = ()
@@ -53,7 +54,7 @@ class Stack(NamedTuple):
 
 
 def parse(plain: bytes) -> Piece:
-    """Raises Damaged."""
+    """Decode a piece.  Raise Damaged if it is malformed."""
     end = len(plain) - len(_END)
     if end <= NAME_BYTES or not plain.endswith(_END) or plain[NAME_BYTES] >= PIECES_MAX:
         raise Damaged("a piece is malformed")
@@ -70,7 +71,7 @@ def parse(plain: bytes) -> Piece:
 
 
 def stack_of(names: Sequence[bytes], plains: Sequence[bytes]) -> Stack:
-    """Of all its pieces.  Raises Damaged."""
+    """Build a stack from the names and contents of all its pieces.  Raise Damaged if it is invalid."""
     sizes = [len(plain) for plain in plains]
     if sum(sizes) > STACK_BYTES_MAX:
         raise Damaged("a stack of pieces is too large")
@@ -82,14 +83,14 @@ def stack_of(names: Sequence[bytes], plains: Sequence[bytes]) -> Stack:
 
 
 def is_small(patches: Mapping[int, Patch], size: int) -> bool:
-    """Whether a piece is much cheaper than storing anew the ``size`` bytes that were written to."""
+    """Return whether storing ``patches`` as a piece is much cheaper than rewriting all ``size`` bytes."""
     return _pages(size) > 1 and 2 * sum(patch.written for patch in patches.values()) <= min(size, BLOCK_BYTES)
 
 
 def next_top(stack: Stack, patches: Mapping[int, Patch], size: int) -> bytes | None:
-    """The piece that adds patches to a stack over ``size`` bytes.  None if it is time to merge the stack.
+    """Encode the piece that adds ``patches`` to a stack over ``size`` bytes.  Return None if it is time to merge.
 
-    It takes the place of the old top where the bytes of both need no more pages than its own.
+    The new piece absorbs and replaces the old top piece if that needs no additional disk page.
     """
     piece, sizes = Piece(stack.below, stack.names, runs_of(patches)), stack.sizes
     plain = piece.encode()

@@ -1,4 +1,4 @@
-"""The rules for where blocks go, and for what servers' refusals prove."""
+"""Rules for which servers store a block, how much space is left, and when refusals are conclusive."""
 
 import errno
 import math
@@ -21,12 +21,15 @@ _ERRORS: Final[dict[int, tuple[int, str]]] = {
 
 
 def copies(quorums: QuorumSystem) -> int:
-    """How many servers get a block: b+1 correct ones remain when t are faulty."""
+    """Return the number of copies of each block, t+b+1, so that b+1 correct ones remain if t servers fail."""
     return quorums.t + quorums.b + 1
 
 
 def preference(name: bytes, n: int) -> list[int]:
-    """All servers, those first that a block belongs on.  A shuffle, so that all share the load of one that is away."""
+    """Return all servers in order of preference for a block.
+
+    The order is a permutation derived from the name, so all servers share the load of one that is down.
+    """
     number, left, order = int.from_bytes(name), list(range(n)), []
     while left:
         number, place = divmod(number, len(left))
@@ -35,56 +38,69 @@ def preference(name: bytes, n: int) -> list[int]:
 
 
 def is_gone(quorums: QuorumSystem, denials: int) -> bool:
-    """Any n-t servers include b+1 that took the block, and one of those tells the truth."""
+    """Return whether enough servers deny having a block to conclude that it is lost.
+
+    Any n-t servers include b+1 that stored the block, and at least one of those is honest.
+    """
     return denials >= quorums.n - quorums.t
 
 
 def is_refused(quorums: QuorumSystem, taken: int, refusals: int) -> bool:
-    """Whether a put that lacks copies may fail: too few servers are left, or all that are left may be faulty."""
+    """Return whether a PUT that still lacks copies should fail.
+
+    It should if too few servers are left to try, or if all that have not replied may be faulty.
+    """
     return quorums.n - refusals < copies(quorums) or taken + refusals >= quorums.n - quorums.t
 
 
 def believed_refusal(quorums: QuorumSystem, refusals: Iterable[int]) -> int:
-    """The reason that most give, if they are more than can lie."""
+    """Return the most common refusal status if more than b servers gave it, and otherwise FULL."""
     status, count = Counter(refusals).most_common(1)[0]
     return status if count > quorums.b else Status.FULL
 
 
 def believed_denial(quorums: QuorumSystem, denials: Iterable[int]) -> int:
-    """Why a block cannot be had.  Nobody is told to remove a file whose holders merely cannot read it now."""
+    """Return the status of a failed GET: DISK_FAILED if more than b servers gave it, and otherwise MISSING.
+
+    The distinction avoids advising a user to replace a file that is only temporarily unreadable.
+    """
     return Status.DISK_FAILED if Counter(denials)[Status.DISK_FAILED] > quorums.b else Status.MISSING
 
 
 def error_of(status: int) -> OSError:
-    """A refusal as programs get it."""
+    """Return the OSError that applications get for a refusal status."""
     return OSError(*_ERRORS[status])
 
 
 def share_of(quorums: QuorumSystem, quota_bytes: int) -> int:
-    """What one server allows of a quota."""
+    """Return the part of a client's quota that each server allows it to use."""
     return quota_bytes * copies(quorums) // quorums.n
 
 
 def space_left(quorums: QuorumSystem, told: Sequence[Left | None]) -> float:
-    """The bytes whose copies fit on the servers that can be reached; None is one that has not told.
+    """Return how many bytes can be stored, with all their copies, on the reachable servers.
 
-    Whatever liars say, it is no less than fits on the others, and nothing if those are full.
+    ``told`` has each reachable server's notice, or None if it has sent none.  Whatever liars report, the result is at
+    least what fits on the other servers, and is zero if those are full.
     """
-    if len(told) < quorums.n - quorums.t:  # a put would wait
+    if len(told) < quorums.n - quorums.t:  # With so few servers a PUT would wait, not fail.
         return math.inf
     spaces, count = sorted(math.inf if left is None else left.bytes for left in told), copies(quorums)
-    # Each of the largest takes one copy at most, and the rest share the other copies.
+    # Each of the ``largest`` emptiest servers takes at most one copy, and the rest share the other copies.
     return min(sum(spaces[: len(spaces) - largest]) / (count - largest) for largest in range(count))
 
 
 def lack_of_space(quorums: QuorumSystem, told: Sequence[Left | None]) -> OSError:
-    """The error by those servers that have least."""
+    """Return the out-of-space error, choosing disk or quota by the notices of the servers with least space."""
     least = sorted(filter(None, told), key=lambda left: left.bytes)[: quorums.n - copies(quorums) + 1]
     return error_of(believed_refusal(quorums, [left.refusal for left in least] or [Status.FULL]))
 
 
 def usable_room(quorums: QuorumSystem, disks: int, told: Sequence[Usage]) -> tuple[int, int] | None:
-    """Total and free bytes for contents, by the median server: liars cannot move that beyond what correct ones say."""
+    """Return the total and free bytes for file contents, or None if at most 2b servers have reported.
+
+    The figures come from the median report, which liars cannot move outside the range of the correct reports.
+    """
     if len(told) <= 2 * quorums.b:
         return None
     total, free = median_low(usage.total for usage in told), median_low(usage.free for usage in told)

@@ -1,4 +1,4 @@
-"""Fetches the blocks that a program is about to read, the more the longer it has read in order."""
+"""Prefetch blocks for sequential reads, with a window that grows with the length of the run."""
 
 import contextlib
 from collections import OrderedDict, deque
@@ -14,30 +14,30 @@ from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.protocol.model.errors import QunfsError
 
 AHEAD_MAX: Final = 32
-"""Blocks, which streams share: 8 MiB keep a gigabit link busy up to a round trip of 60 ms."""
+"""Read-ahead window in blocks, shared by all files. 8 MiB fill a gigabit link up to a round trip of 60 ms."""
 STREAM_FROM: Final = 32
-"""Blocks in order after which the rest is taken for a stream."""
+"""Number of sequentially read blocks after which further ones are released from the cache once read."""
 _AHEAD_MIN: Final = 4
 _DISORDER: Final = 8
-"""By how many blocks the kernel's reads may overtake each other."""
+"""Distance in blocks by which the kernel's reads may be out of order and still count as sequential."""
 _RUNS_MAX: Final = 256
 _LATELY: Final = 64
-"""Reads in order, of files with more to fetch, by which streams are counted."""
+"""Number of recent sequential reads that are used to count the files being streamed concurrently."""
 
 
 @dataclass(slots=True)
 class _Run:
-    """Reads in order, as indices of blocks."""
+    """A run of sequential reads of one file.  All fields are block indices."""
 
     first: int
     last: int
     asked: int
     passed: int
-    """The first that the cache has not been told to let go of."""
+    """The first block that has not yet been released from the cache."""
 
 
 class ReadAhead:
-    """For all files of a mount."""
+    """The read-ahead state for all files of a mount."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
@@ -45,7 +45,7 @@ class ReadAhead:
         self._lately: deque[int] = deque(maxlen=_LATELY)
 
     def reading(self, obj: int, draft: Draft, offset: int, size: int) -> None:
-        """A read is about to begin."""
+        """Record that a read is about to start.  If it is sequential, prefetch ahead of it and release old blocks."""
         if draft.base.size <= BLOCK_BYTES:
             return
         first, last = offset // BLOCK_BYTES, (offset + size - 1) // BLOCK_BYTES
@@ -62,7 +62,8 @@ class ReadAhead:
             self._lately.append(obj)
         share = max(_AHEAD_MIN, AHEAD_MAX // len({obj, *self._lately}))
         ahead = min(share, 2 * (run.last - run.first))
-        together = max(1, min(ahead, share // 2))  # several for each server, which is then woken less often
+        # Request several blocks from each server at once, so that it is woken less often.
+        together = max(1, min(ahead, share // 2))
         while run.asked < min(run.last + ahead, end):
             self._nursery.start_soon(_quietly, draft.prefetch, range(run.asked + 1, run.asked + 1 + together))
             run.asked += together
@@ -71,5 +72,5 @@ class ReadAhead:
 
 
 async def _quietly(work: Callable[[range], Awaitable[None]], indices: range) -> None:
-    with contextlib.suppress(OSError, QunfsError):  # the read itself is going to fail
+    with contextlib.suppress(OSError, QunfsError):  # The actual read will report the error.
         await work(indices)

@@ -1,4 +1,4 @@
-"""Keeps the blocks of a version that no file names from being collected: storing a block takes its mark away."""
+"""Protect the blocks of an unreferenced version from gc.  Storing a block again clears its garbage mark."""
 
 from typing import Final
 
@@ -10,7 +10,7 @@ _TOGETHER: Final = 16
 
 
 async def renew(vault: Vault, root: bytes) -> None:
-    """Store all blocks below a root again.  They pass the cache by.  Raises OSError."""
+    """Fetch and store again all blocks reachable from ``root``, bypassing the cache.  Raise OSError on failure."""
     found = {tree.split(root)}
     waiting = [one for one in found if one[1] != HOLE]
     while waiting:

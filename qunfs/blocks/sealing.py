@@ -1,7 +1,8 @@
-"""Deterministic encryption: equal blocks stay equal, and a server learns their sizes and nothing else.
+"""Deterministic encryption of blocks: equal blocks stay equal, and a server learns only their sizes.
 
-A sealed block is a *salt*, which is a keyed hash of the plain bytes, and their AES-256-GCM encryption under a key that
-follows from the salt.  So no key ever encrypts two different blocks, and the nonce can be constant.
+An encrypted (*sealed*) block is a *salt*, which is a keyed hash of the plaintext, followed by the AES-256-GCM
+ciphertext under a key derived from the salt.  So no key ever encrypts two different blocks, and the nonce can be
+constant.
 """
 
 import errno
@@ -17,26 +18,26 @@ _NONCE: Final = bytes(12)
 
 
 class Damaged(OSError):
-    """A root names something that no correct client writes."""
+    """A file's root refers to a block that no correct client would have written."""
 
     def __init__(self, what: str) -> None:
         super().__init__(errno.EIO, f"{what}: whoever wrote the file last has damaged it; restore or remove it")
 
 
 class Seal:
-    """The clients' key."""
+    """The cipher for blocks, keyed with the contents key that the clients share."""
 
     def __init__(self, key: bytes) -> None:
         self._for_salts = blake3(key, derive_key_context="qunfs blocks 1 salts").digest()
         self._for_keys = blake3(key, derive_key_context="qunfs blocks 1 keys").digest()
 
     def seal(self, plain: bytes) -> bytes:
-        """What servers store."""
+        """Encrypt a block into the form that servers store."""
         salt = blake3(plain, key=self._for_salts).digest(_SALT_BYTES)
         return salt + self._cipher(salt).encrypt(_NONCE, plain, None)
 
     def open(self, sealed: bytes | memoryview) -> bytes:
-        """The plain bytes.  Raises Damaged."""
+        """Decrypt a block.  Raise Damaged if it fails authentication."""
         view = memoryview(sealed)
         try:
             return self._cipher(bytes(view[:_SALT_BYTES])).decrypt(_NONCE, view[_SALT_BYTES:], None)

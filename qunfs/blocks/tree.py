@@ -1,12 +1,13 @@
-"""A file as a hash tree, so that a change costs the same whatever the size of the file.
+"""Files as hash trees, so that the cost of a change hardly depends on the size of the file.
 
-A *node* is a block that lists the names of up to 256 others.  A *root* is one byte, the number of levels of nodes, and
-the name at the top; it is empty for a file of nothing but zeros.  Whatever a tree lacks reads as zeros, and it holds
-nothing else behind the end of its file.
+A *node* is a block that lists the names of up to 256 other blocks.  A *root* is one byte with the number of node
+levels, followed by the name of the top block.  The root of a file of only zeros is empty.  Anything missing from a tree
+reads as zeros, and a tree holds only zeros beyond the end of its file.
 
-Stacks of pieces (pieces.py) lie in two places.  With STACKED in its first byte, a root names a stack over the tree.
-And a lowest node may have 256 bits behind its names, which say where it names a stack over a block.  A *leaf* is what
-such a node has for a block: a name, or else STACKED and a name, which is the root of a file of that one block.
+Stacks of pieces (delta blocks, see pieces.py) occur in two places.  A root with STACKED in its first byte names a stack
+over the whole tree.  And a lowest-level node may have a 256-bit bitmap after its names, which marks the names that are
+stacks over one block.  A *leaf* is such a node's entry for a block: either a name, or STACKED and a name, which is the
+root of a one-block file.
 """
 
 from collections import defaultdict
@@ -27,7 +28,7 @@ _MARKS_BYTES: Final = FAN_OUT // 8
 
 
 def split(root: bytes) -> tuple[int, bytes]:
-    """Of a root or a leaf: the depth, with STACKED if it is a stack, and the name at the top."""
+    """Split a root or leaf into its depth, with the STACKED bit if it is a stack, and the name of its top block."""
     return (root[0], root[1:]) if len(root) > NAME_BYTES else (0, root or HOLE)
 
 
@@ -38,17 +39,17 @@ def _join(depth: int, top: bytes) -> bytes:
 
 
 def is_stacked(root: bytes) -> bool:
-    """Whether a root or a leaf names a stack."""
+    """Return whether a root or leaf names a stack of pieces."""
     return len(root) > NAME_BYTES and root[0] >= STACKED
 
 
 def stacked(root: bytes, top: bytes) -> bytes:
-    """A root or a leaf with this piece at the top of its stack."""
+    """Return ``root``, which may be a leaf, with the piece named ``top`` as the top of its stack."""
     return bytes([split(root)[0] | STACKED]) + top
 
 
 async def unstacked(vault: Vault, root: bytes) -> tuple[bytes, pieces.Stack]:
-    """Of a root or a leaf: the root of what is below its stack, and the stack, which may be empty."""
+    """Split a root or leaf into the root of the data below its stack, and the stack, which may be empty."""
     depth, name = split(root)
     if depth < STACKED:
         return _join(depth, name), pieces.Stack(name)
@@ -57,7 +58,7 @@ async def unstacked(vault: Vault, root: bytes) -> tuple[bytes, pieces.Stack]:
 
 
 def children(node: bytes, depth: int = 1) -> list[bytes]:
-    """The 256 names or leaves in a node.  Raises Damaged."""
+    """Return the 256 names or leaves in a node.  Raise Damaged if the node is malformed."""
     return [_child(node, place, depth) for place in range(FAN_OUT)]
 
 
@@ -79,7 +80,7 @@ def _node(below: list[bytes]) -> bytes:
 
 
 def named_by(plain: bytes, depth: int) -> list[tuple[int, bytes]]:
-    """All that a node or the top of a stack names, each as from :func:`split`.  Raises Damaged."""
+    """Return the blocks that a node or top piece refers to, in the form of :func:`split`.  May raise Damaged."""
     if depth >= STACKED:
         top = pieces.parse(plain)
         return [(depth - STACKED, top.below), *[(0, name) for name in top.earlier]]
@@ -87,12 +88,15 @@ def named_by(plain: bytes, depth: int) -> list[tuple[int, bytes]]:
 
 
 def downwards(deepest: int) -> list[int]:
-    """The depths of the blocks that name others, each before all that it can name."""
+    """Return the depth values of nodes and stacks, ordered so that a block comes before all that it can refer to."""
     return [one for depth in range(deepest, -1, -1) for one in (depth | STACKED, depth) if one]
 
 
 async def read(vault: Vault, root: bytes, index: int, start: int, end: int) -> bytes:
-    """A range of a block below a root or a leaf.  Zeros at its end may be left out.  Raises OSError."""
+    """Return a byte range of block ``index`` under a root or leaf, possibly without trailing zeros.
+
+    Raises OSError if a block cannot be read.
+    """
     if not is_stacked(root):
         leaf = await name_at(vault, root, index)
         return await (read(vault, leaf, 0, start, end) if is_stacked(leaf) else vault.part(leaf, start, end))
@@ -103,7 +107,7 @@ async def read(vault: Vault, root: bytes, index: int, start: int, end: int) -> b
 
 
 async def name_at(blocks: Vault | Batch, root: bytes, index: int) -> bytes:
-    """The leaf of a block.  Here and below, the root is not that of a stack."""
+    """Return the leaf for block ``index``.  The root must not name a stack, here or in the functions below."""
     depth, name = split(root)
     if index >> _BITS * depth:
         return HOLE
@@ -113,7 +117,7 @@ async def name_at(blocks: Vault | Batch, root: bytes, index: int) -> bytes:
 
 
 async def replaced(batch: Batch, root: bytes, names: Mapping[int, bytes]) -> bytes:
-    """The root of the tree with other blocks at some indices."""
+    """Return the root of a copy of the tree in which the blocks at the indices in ``names`` are replaced."""
     if not names:
         return root
     depth, top = split(root)
@@ -136,7 +140,7 @@ async def _replaced(batch: Batch, depth: int, top: bytes, names: Mapping[int, by
 
 
 async def truncated(batch: Batch, root: bytes, size: int) -> bytes:
-    """The root of the tree without what lies behind a size."""
+    """Return the root of a copy of the tree that is truncated to ``size`` bytes."""
     depth, top = split(root)
     return _join(depth, await _truncated(batch, depth, top, size))
 

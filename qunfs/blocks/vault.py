@@ -1,4 +1,4 @@
-"""Plain blocks for a client: sealed on the way to the servers, opened and cached on the way back."""
+"""Plaintext access to blocks: encrypt them on the way to the servers, and decrypt and cache them on return."""
 
 import contextlib
 from collections import OrderedDict
@@ -15,26 +15,26 @@ from qunfs.blocks.sealing import Seal
 from qunfs.protocol.model.errors import QunfsError
 
 _PATIENCE_S: Final = 1.0
-"""With a fetch of another task's.  Then a task asks for itself, because only such a wait can be given up."""
+"""How long a task waits for another task's fetch.  It then fetches the block itself, since only that can be aborted."""
 _FETCHING_MAX: Final = 64
-"""Blocks under way beyond which none are fetched ahead: they would push each other out of the cache."""
+"""Number of blocks in flight at which prefetching stops, because they would evict each other from the cache."""
 _STACKS_MAX: Final = 32
-"""That are kept parsed."""
+"""Maximum number of parsed stacks of pieces that are cached."""
 _ZEROS: Final = bytes(4096)
 
 
 class Servers(Protocol):
-    """Where sealed blocks are kept.  Both methods wait while too few servers answer, and raise OSError."""
+    """Storage for encrypted blocks.  Both methods wait while too few servers reply, and raise OSError on failure."""
 
     async def put(self, blocks: Mapping[bytes, bytes], /) -> None:
-        """Return when t+b+1 servers have each block on disk."""
+        """Store blocks, and return once t+b+1 servers have each on disk."""
 
     async def get(self, names: Sequence[bytes], /) -> Sequence[bytes | memoryview]:
-        """The blocks of these names, checked."""
+        """Fetch blocks and verify them against their names."""
 
 
 class Gauge(Protocol):
-    """What the block servers have said of their space."""
+    """A source of information about the free space on the block servers."""
 
     def space(self) -> float:
         """Return how many bytes can still be stored."""
@@ -43,11 +43,11 @@ class Gauge(Protocol):
         """Return the error for a write that does not fit."""
 
     async def ask_for_space(self) -> None:
-        """Ask the block servers for their space again."""
+        """Request fresh free-space reports from the block servers."""
 
 
 class Vault:
-    """Blocks come back without the zeros at their end."""
+    """A client's decrypted, cached view of the block servers.  Blocks are returned without trailing zeros."""
 
     def __init__(
         self,
@@ -57,19 +57,19 @@ class Vault:
         for_shortening: Servers | None = None,
         unstored: Callable[[bytes], bytes | None] | None = None,
     ) -> None:
-        """``for_shortening``: the same servers, for puts that may use all of their reserve."""
+        """Wrap ``servers``.  ``for_shortening`` is for truncations, whose PUTs may use the servers' whole reserve."""
         self.servers: Final = servers
         self.for_shortening: Final = for_shortening or servers
         self.seal: Final = seal
         self.cache: Final = BlockCache() if cache is None else cache
         self.unstored = unstored or (lambda _: None)
-        """Finds a sealed block that is still on its way to the servers."""
+        """Function that returns an encrypted block which has not yet reached the servers, or None."""
         self._fetching: dict[bytes, tuple[trio.Event, float]] = {}
-        """For each block in transit, the end of its batch and how long another task may wait for that."""
+        """Map from each block being fetched to its batch's completion event and how long other tasks wait for it."""
         self._stacks: OrderedDict[bytes, pieces.Stack] = OrderedDict()
 
     async def get(self, name: bytes) -> bytes:
-        """One block.  Raises OSError."""
+        """Return a decrypted block from the cache or the servers.  Raise OSError on failure."""
         if name == HOLE:
             return b""
         if name in self._fetching:
@@ -80,12 +80,12 @@ class Vault:
         return (await self._fetch([name]))[0] if plain is None else plain
 
     async def part(self, name: bytes, start: int, end: int) -> bytes:
-        """A range of one block.  Raises OSError."""
+        """Return a byte range of a decrypted block.  Raise OSError on failure."""
         part = self.cache.part(name, start, end)
         return (await self.get(name))[start:end] if part is None else part
 
     async def stack(self, name: bytes) -> pieces.Stack:
-        """The stack with this top.  Raises OSError."""
+        """Return the stack of pieces whose top piece is ``name``.  Raise OSError on failure."""
         stack = self._stacks.get(name)
         if stack is None:
             top = await self.get(name)
@@ -126,9 +126,9 @@ class Vault:
 
 
 class Batch:
-    """New blocks that go to the servers together.
+    """A set of new blocks that are sent to the servers together.
 
-    All are sent, even those that were before: only that keeps them from being collected as garbage meanwhile.
+    Even blocks that were stored before are sent, because only a new PUT protects them from garbage collection.
     """
 
     def __init__(self, vault: Vault) -> None:
@@ -136,7 +136,7 @@ class Batch:
         self.sealed: Final[dict[bytes, bytes]] = {}
 
     def add(self, plain: bytes, *, cached: bool = True) -> bytes:
-        """The name of a block."""
+        """Encrypt a block, add it to the batch and return its name.  A block of zeros yields ``HOLE``."""
         plain = without_zeros(plain)
         if not plain:
             return HOLE
@@ -148,19 +148,19 @@ class Batch:
         return name
 
     async def get(self, name: bytes) -> bytes:
-        """A block of this batch, or an older one."""
+        """Return a decrypted block from this batch, or else from the cache or the servers."""
         sealed = self.sealed.get(name)
         return await self.vault.get(name) if sealed is None else self.vault.seal.open(sealed)
 
     async def store(self, *, shortens: bool = False) -> None:
-        """Return when enough servers have all on disk.  Raises OSError."""
+        """Send the batch, and return once enough servers have every block on disk.  Raise OSError on failure."""
         if self.sealed:
             await (self.vault.for_shortening if shortens else self.vault.servers).put(self.sealed)
 
 
 def without_zeros(plain: bytes) -> bytes:
-    """A block as it is stored."""
+    """Return a block without its trailing zeros, which are never stored."""
     end = len(plain)
-    while plain.endswith(_ZEROS, 0, end):  # rstrip alone goes byte by byte
+    while plain.endswith(_ZEROS, 0, end):  # Skip whole pages first, because rstrip() checks one byte at a time.
         end -= len(_ZEROS)
     return plain[:end].rstrip(b"\0")
