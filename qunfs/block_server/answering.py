@@ -1,4 +1,4 @@
-"""What a block server answers, and who may ask what."""
+"""Permission checks and handlers for a block server's requests."""
 
 import errno
 import sqlite3
@@ -32,7 +32,7 @@ _KEEPING: Final = (Verb.PIN, Verb.RETAIN, Verb.ENTER, Verb.ENTER_COPY)
 
 
 def may_ask(client: Client, request: Request) -> bool:
-    """Whether a client has the right to a request.  Lists are not for all: a name is enough to read a block."""
+    """Return whether a client may make a request.  Listing is restricted, since a name suffices to read a block."""
     if request.kind == PUT:
         return client.rights == "rw"
     if request.kind == QUESTION and request.detail in _MOVING:
@@ -41,12 +41,15 @@ def may_ask(client: Client, request: Request) -> bool:
 
 
 def shown_head(client: Client, head: bytes) -> bytes:
-    """Return a head as a client may see it.  It opens all files, so others than root only get to count the heads."""
+    """Return a snapshot's head block name, masked unless the client may act for root.
+
+    The head gives access to all files of the snapshot, so other clients can only count the heads.
+    """
     return head if client.may_act_for_root else name_of(b"hidden head" + head)
 
 
 class Answerer:
-    """A disk that refuses makes a request fail, and not the server."""
+    """The handler that applies requests to a block store.  A disk error fails the request, not the server."""
 
     def __init__(self, store: BlockStore, quorums: QuorumSystem) -> None:
         self.store: Final = store
@@ -54,7 +57,11 @@ class Answerer:
         self._keep_max_ns = 0
 
     def answer(self, client: Client, request: Request) -> Answer | None:
-        """A put's answer holds only after :meth:`commit`.  None, for no answer, is left to servers that lie."""
+        """Execute a request, and return the status and body of the reply.
+
+        The reply to a PUT is valid only after :meth:`commit`.  Only malevolent subclasses return None, to send no
+        reply.
+        """
         if not may_ask(client, request) or self._keeps_too_long(request):
             return Status.FORBIDDEN, b""
         try:
@@ -68,7 +75,7 @@ class Answerer:
             return _failure(error), b""
 
     def commit(self) -> Status:
-        """Make all puts durable; what is to be said of them."""
+        """Make all PUTs durable, and return the status with which to acknowledge them."""
         try:
             self.store.commit()
         except (OSError, sqlite3.OperationalError) as error:
@@ -76,16 +83,16 @@ class Answerer:
         return Status.OK
 
     def left(self, client: Client, disk_bytes: int) -> Left:
-        """What a client can still put, if so much of the disk can be had."""
+        """Return how much more a client may store, given its quota and ``disk_bytes`` of available disk space."""
         return self.store.left(client.index, disk_bytes)
 
     def follow(self, cluster: Cluster, server: int = 0) -> None:
-        """Apply a version of cluster.toml as the server with this number."""
+        """Apply the quotas, limits and snapshot drops of a cluster.toml.  ``server`` is this server's number."""
         if cluster.resize is None:
             self.store.change_log.stop()
         self._keep_max_ns = int(cluster.times.keep_max_s * 1e9) + cluster.limits.client_time_window_ns
         for version, time_s, clocks_ns in cluster.snapshots.drops:
-            if clocks_ns:  # An order from before a resize may name fewer servers.
+            if clocks_ns:  # A drop ordered before a resize may have clock readings for fewer servers.
                 self.store.drop_oldest(time_s * 10**9, version, clocks_ns[server] if server < len(clocks_ns) else 0)
             else:
                 self.store.drop(time_s * 10**9, version)
@@ -103,6 +110,7 @@ class Answerer:
         return status
 
     def _keeps_too_long(self, request: Request) -> bool:
+        """Return whether a request would keep a pin or a snapshot for longer than ``keep_max`` allows."""
         keeps = request.kind == QUESTION and request.detail in _KEEPING
         return keeps and request.time_ns > self.store.now() + self._keep_max_ns
 

@@ -1,4 +1,4 @@
-"""A block server's folder says whose it is and in which format, and is brought up to the present one."""
+"""The format file of a block server's directory, which records the cluster and format, and format upgrades."""
 
 import contextlib
 import os
@@ -18,10 +18,13 @@ FILE_NAME: Final = "format"
 
 
 class Folder:
-    """A new folder begins in the first format, which promises no other file.  Methods raise OSError."""
+    """A block server's data directory.  Methods may raise OSError.
+
+    A new directory starts in format 1, which does not require the databases to exist.
+    """
 
     def __init__(self, directory: Path, identity: bytes) -> None:
-        """Raises StorageError for a folder that is not this cluster's."""
+        """Read or create the format file.  Raise StorageError if the directory does not belong to this cluster."""
         self._directory, self._path = directory, directory / FILE_NAME
         if not self._path.exists():
             if any(directory.glob(f"*{_FIRST_SUFFIX}")) or any(directory.glob(f"*{SUFFIX}")):
@@ -37,17 +40,18 @@ class Folder:
             raise StorageError(f"{self._path} is of another cluster or release, or damaged: {remedy}")
         self._is_current, self._text = found[1] == FORMAT, found[0].replace(_FIRST_FORMAT, FORMAT)
         self.secret: Final = bytes.fromhex(found[2])
-        """The log's headers are checked with this."""
+        """Key for the checksums of the log's record headers."""
 
     def lacks(self, name: str) -> bool:
-        """Return whether a database is missing or empty that the folder has had."""
+        """Return whether a database file is missing or empty although the directory's format requires it."""
         path = self._directory / name
         return self._is_current and not (path.exists() and path.stat().st_size)
 
     def require(self, *names: str) -> None:
-        """Raises StorageError if an open database was removed, since what is written to it would be lost in silence.
+        """Raise StorageError if an open database file was deleted, since writes to it would be silently lost.
 
-        The next start then knows of the loss.  It needs the file with the secret, so that is written again.
+        The next start then detects the loss.  That start needs the secret in the format file, so the file is written
+        again if it was deleted too.
         """
         if not self._path.exists():
             with contextlib.suppress(FileNotFoundError):
@@ -56,10 +60,14 @@ class Folder:
             raise StorageError(f"{self._directory / name} was removed, and will be made anew")
 
     def upgrade(self) -> None:
-        """Change the format once the databases exist.  Older programs refuse the folder before a segment is renamed."""
+        """Upgrade the directory to the current format.  Call this once the databases exist.
+
+        The format file changes first, so that older releases refuse the directory before any segment is renamed.
+        """
         if not self._is_current:
             sync_directory(self._directory)
-            with self._path.open("r+b", buffering=0) as file:  # One byte changes, and that needs no room.
+            # Overwrite in place: only one byte changes, which works on a full disk.
+            with self._path.open("r+b", buffering=0) as file:
                 file.write(FORMAT.encode())
                 os.fsync(file.fileno())
             self._is_current = True

@@ -1,4 +1,4 @@
-"""Where each block is in the log: an SQLite database, which can be made anew from the log."""
+"""The SQLite index of each block's position in the log.  It can be rebuilt from the log."""
 
 import sqlite3
 from collections.abc import Iterable, Mapping
@@ -56,7 +56,7 @@ CREATE TRIGGER IF NOT EXISTS lengthened AFTER INSERT ON blocks BEGIN
 END;
 CREATE TABLE IF NOT EXISTS losses (name BLOB PRIMARY KEY, at) WITHOUT ROWID;
 COMMIT;
-"""  # noqa: S608 - of constants
+"""  # noqa: S608 - built from constants
 _SAVE: Final = """INSERT INTO blocks VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (name)
     DO UPDATE SET owner = excluded.owner, put_ns = excluded.put_ns, condemned_ns = excluded.condemned_ns"""
 
@@ -64,11 +64,11 @@ _SAVE: Final = """INSERT INTO blocks VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (name
 _BEYOND: Final = f"""
 DELETE FROM blocks
 WHERE place + {_FOOTPRINT.format("blocks")} > (SELECT reach FROM ends WHERE segment = place / {SEGMENT_BYTES})
-"""  # noqa: S608 - of constants
+"""  # noqa: S608 - built from constants
 
 
 def open_database(path: Path, schema: str) -> sqlite3.Connection:
-    """Return a database with its tables.  After a failure it holds no lock, so that it can be tried again with room."""
+    """Open a database and create its tables.  On failure, release its lock so that the caller can retry."""
     db = sqlite3.connect(path)
     try:
         db.executescript(schema)
@@ -79,12 +79,12 @@ def open_database(path: Path, schema: str) -> sqlite3.Connection:
 
 
 def is_damage(error: sqlite3.DatabaseError) -> bool:
-    """Return whether an error says that the file is spoilt, and not that the disk refuses."""
+    """Return whether an error means that the database file is corrupt, as opposed to a full or failing disk."""
     return error.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
 class Entry(NamedTuple):
-    """A block, when it was last put, and since when it is condemned (0: it is not)."""
+    """An index entry: a block's log record, the time of its last PUT, and the time of its garbage mark or 0."""
 
     record: Record
     put_ns: int
@@ -92,60 +92,60 @@ class Entry(NamedTuple):
 
 
 class Index:
-    """Methods raise sqlite3.Error; a change happens durably or not at all."""
+    """The block index.  Each change is atomic and durable.  Methods may raise sqlite3.Error."""
 
     def __init__(self, directory: Path) -> None:
         self._db = open_database(directory / FILE_NAME, _SCHEMA)
         self.end: int = self._db.execute("SELECT place FROM indexed").fetchone()[0]
-        """Up to which place it knows the log."""
+        """Log position up to which records are indexed."""
 
     def find(self, name: bytes) -> Entry | None:
-        """The entry of a name."""
+        """Return a block's entry, or None if it is not indexed."""
         row = self._db.execute("SELECT * FROM blocks WHERE name = ?", (name,)).fetchone()
         return None if row is None else Entry(Record(*row[:4]), *row[4:])
 
     def page(self, after: bytes) -> list[Listed]:
-        """The blocks that follow a name."""
+        """Return the next page of blocks in name order, starting after the name ``after``."""
         query = "SELECT name, size, condemned_ns FROM blocks WHERE name > ? ORDER BY name LIMIT ?"
         return [Listed(*row) for row in self._db.execute(query, (after, NAMES_MAX))]
 
     def owners(self) -> list[tuple[int, int, int]]:
-        """Each client with its blocks and its bytes on the disk."""
+        """Return each owner's client number, number of blocks and bytes on disk."""
         return self._db.execute("SELECT * FROM owners WHERE blocks").fetchall()
 
     def condemned(self) -> list[tuple[int, int]]:
-        """Each client with the bytes of its condemned blocks on the disk."""
+        """Return each owner's client number and the bytes on disk of its blocks that are marked as garbage."""
         return self._db.execute("SELECT * FROM marks").fetchall()
 
     def is_empty(self, segment: int) -> bool:
-        """Whether no block is left in a segment."""
+        """Return whether a segment has no blocks left."""
         return self._db.execute("SELECT 1 FROM segments WHERE segment = ? AND blocks", (segment,)).fetchone() is None
 
     def save(self, entries: Iterable[Entry], end: int) -> None:
-        """Add or change entries; with them the log is known up to a place."""
+        """Insert or update entries, and record that the log is indexed up to position ``end``."""
         with self._db:
             self._db.executemany(_SAVE, [(*entry.record, entry.put_ns, entry.condemned_ns) for entry in entries])
             self._db.execute("UPDATE indexed SET place = ?", (end,))
         self.end = end
 
     def delete(self, records: Iterable[Record]) -> None:
-        """Forget blocks."""
+        """Remove the entries of these records."""
         with self._db:
             self._db.executemany("DELETE FROM blocks WHERE name = ?", [(record.name,) for record in records])
             self._forget_empty_segments()
 
     def expect(self, segments: Iterable[int]) -> None:
-        """Note that these segments have records, which the index may not know yet."""
+        """Record that these segment files must exist and be non-empty, even before their records are indexed."""
         upsert = "INSERT INTO ends VALUES (?1, ?2) ON CONFLICT (segment) DO UPDATE SET reach = ?2 WHERE reach < ?2"
         with self._db:
             self._db.executemany(upsert, [(segment, segment * SEGMENT_BYTES + 1) for segment in segments])
 
     def lengths(self) -> dict[int, int]:
-        """Return how long the file of each segment must be."""
+        """Return the minimum length that each segment's file must have."""
         return {segment: reach - segment * SEGMENT_BYTES for segment, reach in self._db.execute("SELECT * FROM ends")}
 
     def cut(self, lengths: Mapping[int, int]) -> None:
-        """Forget the blocks that do not fit into segments of these lengths."""
+        """Remove the entries of blocks that extend beyond the given lengths of their segments."""
         ends = [(segment * SEGMENT_BYTES + length, segment) for segment, length in lengths.items()]
         with self._db:
             self._db.executemany("UPDATE ends SET reach = ? WHERE segment = ?", ends)
@@ -153,11 +153,11 @@ class Index:
             self._forget_empty_segments()
 
     def losses(self) -> dict[bytes, int]:
-        """Return what :meth:`save_losses` has saved."""
+        """Return the map that :meth:`save_losses` has saved, from block name to the time of the loss."""
         return dict(self._db.execute("SELECT * FROM losses"))
 
     def save_losses(self, times: Mapping[bytes, int | None]) -> None:
-        """Save when each loss was noticed.  None removes one."""
+        """Save the time at which each loss was detected.  A time of None removes the loss."""
         with self._db:
             self._db.executemany("INSERT OR REPLACE INTO losses VALUES (?, ?)", times.items())
             self._db.executemany("DELETE FROM losses WHERE name = ? AND at IS NULL", [(name,) for name in times])
@@ -167,5 +167,5 @@ class Index:
         self._db.execute("DELETE FROM segments WHERE NOT blocks")
 
     def close(self) -> None:
-        """Let go of the file."""
+        """Close the database."""
         self._db.close()

@@ -1,8 +1,8 @@
-"""The blocks themselves: records one behind the other, in numbered segment files.
+"""The append-only log that holds the blocks, as records in numbered segment files.
 
-Each record begins on a page of its own.  So a torn write cannot reach an older record, and a deleted one becomes a hole
-in its file: room comes back without anything being copied, on a full disk too.  A *place* counts bytes through all
-segments.  Headers are checked with a secret, so that nothing inside a client's block can pass for a record.
+Each record starts on a page boundary.  So a torn write cannot damage an older record, and a deleted record becomes a
+hole in its file: space is reclaimed without copying, even on a full disk.  A *place* is a byte position counted across
+all segments.  Headers carry a keyed checksum, so that data inside a client's block cannot be mistaken for a record.
 """
 
 import contextlib
@@ -26,7 +26,7 @@ SEGMENT_BYTES: Final = 64 << 20
 SEGMENTS: Final = "[0-9a-f]" * 8
 SUFFIX: Final = ".segment"
 _FIELDS: Final = Struct(">32sII")
-"""Name, size and owner."""
+"""The fields of a record header: the block's name, size and owner."""
 _CHECK_BYTES: Final = 8
 HEADER_BYTES: Final = _FIELDS.size + _CHECK_BYTES
 _SMALL_BYTES: Final = 32 << 10
@@ -35,14 +35,14 @@ _STRIDE_BYTES: Final = 2 << 20
 _SYNC_FILE_RANGE_WRITE: Final = 2
 _OPEN_MAX: Final = 128
 _PASSING: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EPERM, errno.EROFS)
-"""Errors that say nothing of a block."""
+"""Errors from a read that do not indicate a damaged block."""
 _PUNCH_HOLE: Final = 3
 """FALLOC_FL_PUNCH_HOLE with FALLOC_FL_KEEP_SIZE (fallocate(2))."""
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
 class Record(NamedTuple):
-    """Where a block is, how long, and whose quota it counts against."""
+    """A block's name, position in the log and size, and the client whose quota it counts against."""
 
     name: bytes
     place: int
@@ -51,28 +51,31 @@ class Record(NamedTuple):
 
 
 def footprint(size: int) -> int:
-    """What a block takes on the disk."""
+    """Return the disk space that a block of this size takes, including its header and padding."""
     return -(-(HEADER_BYTES + size) // PAGE_BYTES) * PAGE_BYTES
 
 
 class Log:
-    """Methods raise OSError when the disk refuses, and StorageError when it may have lost what it took."""
+    """The segment files of one block server.
+
+    Methods raise OSError if a disk operation fails, and StorageError if written data may have been lost.
+    """
 
     def __init__(self, directory: Path, secret: bytes, durable: bool) -> None:
         self._directory, self._secret, self._durable = directory, secret, durable
         self._files: dict[int, int] = {}
         self._unsynced: set[int] = set()
         self._streamed: list[tuple[int, int]] = []
-        """File and start of the strides of large files that the next sync covers."""
+        """Descriptor and offset of each stride of streamed data to drop from the page cache after the next sync."""
         self._adopted: set[int] = set()
         self._has_new_file = True
         self._zeros_end = 0
         self._uncached = Uncached(footprint(SEALED_BYTES_MAX))
         self.end = 0
-        """The place behind the last record."""
+        """Log position just after the last record."""
 
     def recover(self, start: int) -> Iterator[Record]:
-        """The sound records from a place on; the log goes on behind the last."""
+        """Yield the intact records from position ``start`` on, and set :attr:`end` to just after the last one."""
         self.end = start
         for segment in sorted(int(path.stem, 16) for path in self._directory.glob(SEGMENTS + SUFFIX)):
             if segment >= start // SEGMENT_BYTES:
@@ -81,13 +84,13 @@ class Log:
                 yield from self._scan(segment, max(0, start - segment * SEGMENT_BYTES))
 
     def adopt(self, segment: int) -> None:
-        """Have the next sync cover what an earlier process wrote there: it may have left that to the kernel."""
+        """Include a segment in the next sync, once, because an earlier process may have left unsynced writes in it."""
         if segment not in self._adopted:
             self._unsynced.add(self._file(segment))
             self._adopted.add(segment)
 
     def append(self, name: bytes, block: bytes | memoryview, owner: int) -> Record:
-        """Write one more record."""
+        """Append a block to the log without syncing, and return its record."""
         length, left = footprint(len(block)), SEGMENT_BYTES - self.end % SEGMENT_BYTES
         record = Record(name, self.end if length <= left else self.end + left, len(block), owner)
         self.write(record, block)
@@ -99,7 +102,7 @@ class Log:
         return record
 
     def write(self, record: Record, block: bytes | memoryview) -> None:
-        """Write a record at its place."""
+        """Write a block and its header at the position that ``record`` gives."""
         segment, at = divmod(record.place, SEGMENT_BYTES)
         fields, length = _FIELDS.pack(record.name, record.size, record.owner), footprint(record.size)
         file = self._file(segment, os.O_CREAT)
@@ -109,7 +112,7 @@ class Log:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def read(self, record: Record) -> bytes | None:
-        """A block; None when it is damaged."""
+        """Return a record's block, or None if it is damaged."""
         segment, at = divmod(record.place, SEGMENT_BYTES)
         try:
             block = os.pread(self._file(segment), record.size, at + HEADER_BYTES)
@@ -120,7 +123,7 @@ class Log:
         return block if name_of(block) == record.name else None
 
     def is_erased(self, record: Record) -> bool:
-        """Return whether a record's header is gone."""
+        """Return whether a record no longer has a valid header on disk."""
         segment, at = divmod(record.place, SEGMENT_BYTES)
         try:
             return self._record(os.pread(self._file(segment), HEADER_BYTES, at), record.place) is None
@@ -128,7 +131,7 @@ class Log:
             return True
 
     def length(self, segment: int) -> int:
-        """Return the size of a segment's file by its name.  One that was removed behind our back is closed."""
+        """Return the size of a segment's file, or 0 if it has been deleted, in which case close its descriptor."""
         try:
             return self._path(segment).stat().st_size
         except FileNotFoundError:
@@ -136,20 +139,24 @@ class Log:
             return 0
 
     def serve(self, record: Record) -> bytes | None:
-        """The same for a client.  Without syncs a block is most likely in the cache, and not yet on the disk."""
+        """Read a block for a client like :meth:`read`, but bypass the page cache for a full block not read recently.
+
+        A log that is not durable never bypasses the cache, because its blocks are probably there and not yet on disk.
+        """
         length = footprint(record.size)
         if self._durable and length > BLOCK_BYTES and self._uncached.is_new(record.place):
             segment, at = divmod(record.place, SEGMENT_BYTES)
-            with contextlib.suppress(OSError):  # the ordinary read knows what that means
+            with contextlib.suppress(OSError):  # Fall back to the ordinary read, which classifies the error.
                 whole = self._uncached.read(self._file(segment), at, length)
                 block = bytes(whole[HEADER_BYTES : HEADER_BYTES + record.size])
                 if name_of(block) == record.name:
                     return block
-                os.posix_fadvise(self._file(segment), 0, 0, os.POSIX_FADV_DONTNEED)  # a good copy there hides it
+                # The copy on disk is damaged.  Drop the cached pages, or a good copy there would hide that.
+                os.posix_fadvise(self._file(segment), 0, 0, os.POSIX_FADV_DONTNEED)
         return self.read(record)
 
     def erase(self, records: Iterable[Record]) -> None:
-        """Give the room of records back, where the file system can make holes."""
+        """Free the disk space of records by punching holes, if the file system supports that."""
         for record in records:
             segment, at = divmod(record.place, SEGMENT_BYTES)
             with contextlib.suppress(FileNotFoundError):
@@ -158,33 +165,37 @@ class Log:
         self.sync()
 
     def remove(self, segment: int) -> None:
-        """Remove a segment that has no records any more."""
+        """Delete the file of a segment that has no records left."""
         self._close(segment)
         self._path(segment).unlink(missing_ok=True)
 
     def sync(self) -> None:
-        """Have all that was written survive a power cut, if the log is to be durable."""
+        """Flush all writes to stable storage, unless the log was opened with ``durable=False``."""
         try:
             for file in self._unsynced if self._durable else ():
                 os.fdatasync(file)
             if self._has_new_file and self._durable:
                 sync_directory(self._directory)
-        except OSError as error:  # a second try would succeed without having written anything
+        except OSError as error:  # This is fatal, because a second fsync would succeed without writing the lost data.
             raise StorageError(f"cannot sync {self._directory} ({error.strerror}): check the disk") from error
         self._unsynced.clear()
         self._has_new_file = False
-        while self._streamed:  # or large files would push the replica's data out of memory
+        while self._streamed:  # Drop streamed data from the page cache, or large files would evict the replica's data.
             os.posix_fadvise(*self._streamed.pop(), _STRIDE_BYTES, os.POSIX_FADV_DONTNEED)
 
     def close(self) -> None:
-        """Let go of all files."""
+        """Close all segment files."""
         while self._files:
             os.close(self._files.popitem()[1])
 
     def _scan(self, segment: int, at: int) -> Iterator[Record]:
-        """Damage is stepped over page by page: what lies behind it may have been acknowledged."""
+        """Yield a segment's intact records from offset ``at`` on.
+
+        Damaged pages are skipped one by one, because the records after them may have been acknowledged.
+        """
         file = self._file(segment)
-        os.posix_fadvise(file, at, 0, os.POSIX_FADV_DONTNEED)  # after a failed sync, memory has what the disk lacks
+        # Read from the disk, because after a failed sync the page cache may hold data that the disk lacks.
+        os.posix_fadvise(file, at, 0, os.POSIX_FADV_DONTNEED)
         while header := os.pread(file, HEADER_BYTES, at):
             record = self._record(header, segment * SEGMENT_BYTES + at)
             if record is None or self.read(record) is None:
@@ -201,7 +212,7 @@ class Log:
         return Record(name, place, size, owner)
 
     def _write_zeros(self) -> None:
-        """Syncing what was written over zeros changes no metadata, which makes small puts much cheaper."""
+        """Write zeros ahead of the log's end.  Overwriting them changes no metadata, so small PUTs sync much faster."""
         segment, at = divmod(self.end, SEGMENT_BYTES)
         pages = min(_AHEAD_BYTES, SEGMENT_BYTES - at) // PAGE_BYTES
         self._zeros_end = self.end + pages * PAGE_BYTES
@@ -209,9 +220,9 @@ class Log:
             os.pwrite(self._file(segment), bytes(pages * PAGE_BYTES), at)
 
     def _start_writing(self, place: int, is_stream: bool) -> None:
-        """Let the disk work on the stride around a place while more blocks come in."""
+        """Start writing back the stride that contains ``place``, so that the disk works while more blocks arrive."""
         segment, at = divmod(place - place % _STRIDE_BYTES, SEGMENT_BYTES)
-        if segment not in self._files:  # the last one, which may have been removed
+        if segment not in self._files:  # The previous segment may have been removed.
             return
         span = ctypes.c_int64(at), ctypes.c_int64(_STRIDE_BYTES)
         _LIBC.sync_file_range(self._file(segment), *span, _SYNC_FILE_RANGE_WRITE)

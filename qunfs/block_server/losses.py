@@ -1,4 +1,4 @@
-"""A block server remembers what it has lost, until a scrub has made up for it."""
+"""A block server's record of the data that it has lost, kept until a scrub has repaired the loss."""
 
 import contextlib
 import logging
@@ -11,36 +11,39 @@ from qunfs.block_server.index import Index
 log = logging.getLogger("qunfs.blocks")
 
 _UNKNOWN: Final = b""
-"""This stands for blocks and pins whose names are not known."""
+"""Placeholder name for lost blocks and pins whose names are unknown."""
 
 
 class Losses:
-    """Losses are kept in the index if it has room, and else only in memory."""
+    """The set of a server's losses.  It is saved in the index, or kept only in memory if the disk is full."""
 
     def __init__(self, index: Index, clock: Callable[[], int]) -> None:
         self._index, self._clock = index, clock
         self._noticed_ns = index.losses()
-        """This says when each damaged copy was found.  It is 0 once a scrub has seen to it."""
+        """Map from the name of each damaged block to the time of detection, or 0 once a scrub has handled it."""
 
     def __contains__(self, name: bytes) -> bool:
         return name in self._noticed_ns
 
     def count(self) -> int:
-        """Return how many losses wait for a scrub."""
+        """Return the number of losses that no scrub has handled yet."""
         return sum(map(bool, self._noticed_ns.values()))
 
     def note(self, what: str, name: bytes = _UNKNOWN) -> None:
-        """Record and log a loss.  ``name`` is that of a damaged copy."""
+        """Record and log a loss.  ``name`` is the name of the damaged block, if known."""
         log.error("%s: check the disk; upkeep will scrub, or run: qunfs contents scrub", what)
         if name == _UNKNOWN or name not in self._noticed_ns:
             self._set({name: self._clock()})
 
     def forget(self, names: Iterable[bytes]) -> None:
-        """Forget copies that are whole again, or deleted."""
+        """Remove the losses of blocks that have been repaired or deleted."""
         self._set({name: None for name in names if name in self._noticed_ns})
 
     def scrubbed(self, began_ns: int) -> None:
-        """Accept that a scrub has seen to all that was lost before it began.  What is still damaged stays so."""
+        """Mark the losses detected before ``began_ns``, or dated in the future, as handled by a scrub.
+
+        Blocks that are still damaged stay in the set, but :meth:`count` no longer includes them.
+        """
         now = self._clock()
         self._set({name: 0 for name, at in self._noticed_ns.items() if 0 < at < began_ns or at > now})
 

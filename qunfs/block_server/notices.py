@@ -1,4 +1,4 @@
-"""Tells the clients that watch how much space is left for them, whenever that has changed by an eighth."""
+"""Notify subscribed clients of their remaining space whenever it has changed by an eighth."""
 
 from dataclasses import dataclass
 
@@ -8,14 +8,17 @@ from qunfs.net.connection import Connection
 
 @dataclass(slots=True)
 class Watch:
-    """Of one connection, since its last USAGE."""
+    """One connection's subscription to free-space notices, since its last USAGE query."""
 
     connection: Connection
     told: int = -1
     count: int = 0
 
     def tell(self, left: Left) -> None:
-        """Queue a notice if one is due.  The last that may be sent is kept for the question that renews the watch."""
+        """Queue a notice if the space has changed enough and the limit on notices allows it.
+
+        The last permitted notice is reserved for the USAGE query that renews the subscription.
+        """
         if 8 * abs(left.bytes - self.told) > self.told and self.count < NOTICES_MAX - 1:
             self.connection.send(pack_notice(left))
             self.told = left.bytes

@@ -1,6 +1,6 @@
-"""Pins and the catalog are what a block server has promised for snapshots (docs/internals/snapshots.md).
+"""A block server's database of pinned blocks and its snapshot catalog (docs/internals/snapshots.md).
 
-Unlike the index, they cannot be made anew from the log, so they have a database of their own.
+Unlike the index, these cannot be rebuilt from the log, so they have their own database.
 """
 
 import contextlib
@@ -15,7 +15,7 @@ from qunfs.protocol.model.errors import StorageError
 
 FILE_NAME: Final = "pins.db"
 _DROPPED_TOGETHER: Final = 4096
-"""A transaction of this size fits into the room that the ballast leaves on a full disk."""
+"""Pins per transaction in a drop.  On a full disk, this fits into the space freed by deleting the ballast file."""
 _SCHEMA: Final = """
 PRAGMA locking_mode = EXCLUSIVE;
 PRAGMA journal_mode = TRUNCATE;
@@ -39,14 +39,17 @@ _UNRETAINED: Final = "NOT EXISTS (SELECT 1 FROM retained WHERE retained.name = {
 
 
 def has_room(own: int, total: int) -> bool:
-    """Return whether a client may have another row.  It may hold no more than remain free, so others get in too."""
+    """Return whether a client with ``own`` of the ``total`` catalog rows may add another.
+
+    A client may hold no more rows than remain free, so that it cannot crowd out other clients.
+    """
     return own < ROWS_MAX - total
 
 
 class Pins:
-    """No method that a client can reach makes a time earlier.
+    """The database of pins and catalog rows.  No client request can shorten a pin or a snapshot's lifetime.
 
-    Methods raise sqlite3.OperationalError when the disk refuses, and StorageError when the file is damaged.
+    Methods raise sqlite3.OperationalError if a disk operation fails, and StorageError if the file is damaged.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -54,7 +57,7 @@ class Pins:
         with self._minding_damage():
             self._db = open_database(self._path, _SCHEMA)
             self.dropped: int = self._db.execute("SELECT version FROM dropped").fetchone()[0]
-            """This is the version of cluster.toml that ordered the last drop, or 0."""
+            """Version of the cluster.toml that ordered the last drop of snapshots, or 0."""
 
     def until(self, name: bytes) -> int:
         """Return when a block's pin ends, or 0 if it has none."""
@@ -63,35 +66,38 @@ class Pins:
         return row[0] if row else 0
 
     def extend(self, names: Iterable[bytes], now_ns: int, until_ns: int) -> None:
-        """Pin blocks at least until a time."""
+        """Pin blocks until at least ``until_ns``."""
         with self._transaction():
             self._db.executemany(_EXTEND, [(name, now_ns, until_ns) for name in sorted(names)])
 
     def retain(self, names: Iterable[bytes], now_ns: int) -> None:
-        """Exempt blocks from the drops of old snapshots whose preparation has begun."""
+        """Exempt blocks from any drop of the oldest snapshots that is already being prepared."""
         upsert = "INSERT INTO retained VALUES (?1, ?2) ON CONFLICT (name) DO UPDATE SET at = max(at, ?2)"
         with self._transaction():
             self._db.executemany(upsert, [(name, now_ns) for name in sorted(names)])
 
     def of(self, name: bytes, now_ns: int) -> tuple[int, int]:
-        """Return since and until when a block is pinned, or two zeros if it is not."""
+        """Return the start and end times of a block's pin, or two zeros if it is not pinned."""
         with self._minding_damage():
             query = "SELECT since, until FROM pins WHERE name = ? AND until >= ?"
             return self._db.execute(query, (name, now_ns)).fetchone() or (0, 0)
 
     def carry(self, pins: Iterable[tuple[bytes, int, int]]) -> None:
-        """Take over pins that other servers have made, each with the times since and until when it holds."""
+        """Import pins from the old servers of a resize, each as block name, start time and end time."""
         with self._transaction():
             self._db.executemany(_CARRY, pins)
 
     def forget(self, deleted: Collection[bytes]) -> None:
-        """Remove the ended pins of blocks that were deleted."""
+        """Remove the expired pins of deleted blocks."""
         with self._transaction():
             self._db.executemany("DELETE FROM pins WHERE name = ?", [(name,) for name in deleted])
             self._db.executemany("DELETE FROM retained WHERE name = ?", [(name,) for name in deleted])
 
     def enter(self, row: Entered) -> bool:
-        """Write a row, and return whether there was room.  A head that is listed already keeps its time."""
+        """Add a catalog row, and return False if the client may not have another.
+
+        A snapshot that is already in the catalog keeps its original time.
+        """
         counting = "SELECT count(*), total(client = ?1), total(client = ?1 AND head = ?2) FROM catalog"
         with self._transaction():
             self._db.execute("DELETE FROM catalog WHERE until < ?", (row.at_ns,))
@@ -102,21 +108,22 @@ class Pins:
         return True
 
     def catalog(self, now_ns: int) -> list[Entered]:
-        """Return the rows that have not run out."""
+        """Return the catalog rows that have not expired."""
         with self._transaction():
             return [Entered(*row) for row in self._db.execute("SELECT * FROM catalog WHERE until >= ?", (now_ns,))]
 
     def drop(self, since_ns: int, version: int, now_ns: int) -> None:
-        """Remove the rows from a time on, and end the pins that were first made since then."""
+        """Remove the catalog rows entered since ``since_ns``, and end the pins that were first made since then."""
         with self._transaction():
             self._db.execute("DELETE FROM catalog WHERE at >= ?", (since_ns,))
         self._shorten("since >= ?1", since_ns, now_ns)
         self._note_drop(version)
 
     def drop_oldest(self, before_ns: int, version: int, began_ns: int, now_ns: int) -> None:
-        """Remove the rows and pins from before ``began_ns``, except those that were retained since.
+        """Remove the catalog rows and end the pins from before ``began_ns``, except those retained since then.
 
-        A server that has missed the preparation keeps all pins, and removes the rows from before ``before_ns``.
+        A server that has missed the preparation (:meth:`retain`) keeps all pins, and removes the rows from before
+        ``before_ns``.
         """
         with self._transaction():
             is_prepared = began_ns and self._db.execute("SELECT 1 FROM retained WHERE at >= ?", (began_ns,)).fetchone()
@@ -128,6 +135,7 @@ class Pins:
         self._note_drop(version)
 
     def _shorten(self, condition: str, time_ns: int, until_ns: int) -> None:
+        """Make the pins that match an SQL condition, in which ``?1`` is ``time_ns``, end by ``until_ns``."""
         query = f"SELECT name FROM pins WHERE {condition} AND name > ?2 AND until > ?3 ORDER BY name LIMIT ?4"  # noqa: S608
         page = [(b"",)]
         while page:
@@ -141,7 +149,7 @@ class Pins:
         self.dropped = version
 
     def close(self) -> None:
-        """Let go of the file."""
+        """Close the database."""
         self._db.close()
 
     @contextlib.contextmanager
@@ -151,7 +159,7 @@ class Pins:
 
     @contextlib.contextmanager
     def _minding_damage(self) -> Iterator[None]:
-        """Move a damaged file aside.  The next start misses it, and so knows of the loss."""
+        """On corruption, move the file aside and raise StorageError.  The next start then records a loss."""
         try:
             yield
         except sqlite3.DatabaseError as error:

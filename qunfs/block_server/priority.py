@@ -1,7 +1,8 @@
-"""Names must not wait behind contents, so a block server gives way to its replica and to everybody else.
+"""Lower a block server's CPU priority, so that metadata requests do not wait behind file contents.
 
-Where Linux groups processes by session (autogroup, sched(7)), a niceness counts only within the session, and the
-replica would be charged for what its block server uses.  So that is started in a session of its own, and lowers both.
+Where Linux groups processes by session (autogroup, sched(7)), niceness applies only within a session, and the replica
+would be charged for its block server's CPU time.  So the block server is started in its own session, and lowers the
+priority of both its process and its session.
 """
 
 import os
@@ -13,12 +14,15 @@ _NICENESS_MAX: Final = 19
 
 
 def lower_process() -> None:
-    """Once, when the start is over."""
+    """Lower this process's priority.  Call this once, after startup."""
     os.nice(NICENESS)
 
 
 def lower_session() -> bool:
-    """False if it is to be tried again: the kernel lets ordinary users do it ten times a second, all together."""
+    """Lower the priority of this session's autogroup, and return False if the caller should retry.
+
+    The kernel allows unprivileged users only ten such changes a second, system-wide.
+    """
     try:
         if os.getsid(0) == os.getpid():
             replicas = int(Path(f"/proc/{os.getppid()}/autogroup").read_text().rpartition(" ")[2] or 0)

@@ -1,4 +1,4 @@
-"""The life of a block server's process."""
+"""Startup, main loop and fatal error handling of a block server's process."""
 
 import contextlib
 import fcntl
@@ -62,7 +62,7 @@ def run(
 
 
 def _open(cluster: Cluster, server: int, durable: bool) -> BlockStore:
-    """Open the store.  An empty folder is a loss if this server, or the one that it replaces, has had another."""
+    """Open the store.  Record a loss if the directory is new, but this server or its predecessor had one before."""
     directory = cluster.blocks_directory(server)
     witness = cluster.blocks_marker(server)
     is_new = not (directory / folder.FILE_NAME).exists()
@@ -75,7 +75,7 @@ def _open(cluster: Cluster, server: int, durable: bool) -> BlockStore:
 
 
 def _lock(directory: Path) -> None:
-    """Have the store for as long as this process lives."""
+    """Lock the directory for the lifetime of this process, waiting if another block server holds it."""
     with contextlib.suppress(FileExistsError):
         directory.mkdir(mode=0o700)
     opened = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
@@ -87,7 +87,7 @@ def _lock(directory: Path) -> None:
 
 
 def _announce(path: Path) -> None:
-    """Over the old number, which needs no room on a full disk."""
+    """Write the pid file.  It is overwritten in place, which works even on a full disk."""
     with contextlib.suppress(OSError):
         path.parent.mkdir(exist_ok=True)
         with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o644), "w") as file:

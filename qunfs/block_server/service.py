@@ -1,10 +1,11 @@
-"""The loop of a block server: clients in turn, one sync for the puts of all, then their acknowledgements.
+"""A block server's event loop: serve clients round-robin, sync all their PUTs at once, then acknowledge them.
 
-A connection is not read while requests of it wait, and these wait while it has not taken its last reply.  So a client
-holds little of the server's memory, whatever it sends.
+A connection is not read while it has queued requests, and those are not served until its last reply has been sent.  So
+a client can occupy little of the server's memory, whatever it sends.
 
-A replica's scheduler (server/turns.py) does not fit here.  Its one queue for all connections of a client would let
-one that takes no replies stop the others, and it counts processor time, while a block costs a wait for the disk.
+The replica's scheduler (server/turns.py) does not fit here.  It has one queue for all connections of a client, so a
+connection that reads no replies would stall the others.  It also counts CPU time, whereas the cost of a block is disk
+wait.
 """
 
 import contextlib
@@ -30,18 +31,18 @@ from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError, MalformedMessage
 
 _TURN_S: Final = 0.002
-"""For all connections of a client together."""
+"""Time slice per round for each client, shared by all its connections."""
 _GROUP_MAX: Final = 32
-"""Puts in one sync: half of a client's window, so that it sends on meanwhile."""
+"""Number of PUTs that triggers a sync.  It is half a client's window, so the client keeps sending meanwhile."""
 _GROUP_S: Final = 0.05
-"""How long a put waits for those that were said to follow."""
+"""Maximum time by which a sync is delayed for a PUT that announces more PUTs."""
 _SEGMENTS_LOOK_S: Final = 60.0
 _OTHER_SERVER: Final = Client(0, "a server", b"", rights="ro", squash="all")
-"""The rights of a server that asks for the status.  They keep the heads of snapshots hidden."""
+"""The rights given to another server that queries the status.  They keep the heads of snapshots hidden."""
 
 
 class BlockService:
-    """One block server on its sockets."""
+    """The network service of one block server."""
 
     def __init__(self, cluster: Cluster, server: int, answerer: Answerer) -> None:
         self._server, self._answerer = server, answerer
@@ -60,17 +61,17 @@ class BlockService:
         self._use(cluster)
 
     def listen(self) -> None:
-        """Take calls.  Raises LocalError for an address that cannot be had."""
+        """Start accepting connections.  Raise LocalError if the address cannot be bound."""
         mine, local = self._cluster.servers[self._server], self._cluster.local_blocks_directory(self._server)
         if local is not None:
-            with contextlib.suppress(OSError):  # there is TCP as well
+            with contextlib.suppress(OSError):  # The local socket is optional, since clients can use TCP.
                 local.mkdir(mode=0o700, exist_ok=True)
         host = self._cluster.listen_host(self._server)
         self.reactor.listen(host, mine.block_port, local)
         log.info("block server %d listens on %s:%d", self._server, host, mine.block_port)
 
     def step(self) -> None:
-        """One wake-up."""
+        """Run one iteration of the event loop: poll, serve each client, and sync if that is due."""
         has_work = any(not connection.backlog() for connection in self._waiting)
         self.reactor.poll(0 if has_work else max(0, min(LOOK_S, self._sync_at - time.monotonic())))
         self._follow_file()
@@ -81,24 +82,25 @@ class BlockService:
             self._pause(connection, connection in self._waiting)
         if len(self._unsynced) >= _GROUP_MAX or time.monotonic() >= self._sync_at:
             self._acknowledge()
-        elif time.monotonic() >= self._tell_at:  # others use the disk too
+        # Other processes use the disk too, so free space changes even without PUTs.
+        elif time.monotonic() >= self._tell_at:
             self._tell_all()
         if time.monotonic() >= self._look_at:
             self._look_at = time.monotonic() + _SEGMENTS_LOOK_S
-            with contextlib.suppress(OSError, sqlite3.OperationalError):  # puts say what is wrong with the disk
+            with contextlib.suppress(OSError, sqlite3.OperationalError):  # Disk errors are reported when a PUT fails.
                 self._answerer.store.condition()
 
     def figures(self) -> dict[str, Any]:
-        """For the metrics of its replica."""
+        """Return the usage and request counts that the replica publishes in its metrics."""
         usage, served = self._answerer.store.usage(), self._served
         sizes = {"blocks": usage.blocks, "bytes": usage.bytes, "free": usage.free, "total": usage.total}
         sizes["losses"] = self._answerer.store.losses.count()
         return {**sizes, "requests": {"put": served[PUT], "get": served[GET], "question": served[QUESTION]}}
 
-    # ---- what the reactor tells
+    # ---- Reactor callbacks
 
     def on_connected(self, connection: Connection) -> None:
-        """Somebody has called."""
+        """Handle a new connection, and close those of clients that are no longer admitted."""
         connection.widen(messages.SOCKET_BYTES)
         if connection.peer.kind != "client":
             return
@@ -116,12 +118,12 @@ class BlockService:
                 connection.close("it is not admitted any more")
 
     def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
-        """Requests wait for their turn."""
+        """Queue received requests until their connection's next time slice."""
         for connection, payload in batch:
             self._waiting.setdefault(connection, deque()).append(payload)
 
     def on_closed(self, connection: Connection, reason: str) -> None:
-        """What was asked there is moot."""
+        """Discard the queued requests and other state of a closed connection."""
         log.debug("connection to %s ended: %s", connection.peer, reason)
         self._waiting.pop(connection, None)
         self._watches.pop(connection, None)
@@ -129,12 +131,12 @@ class BlockService:
         self._callers.discard(connection)
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
-        """A block server calls nobody."""
+        """Do nothing, because a block server makes no outgoing connections."""
 
-    # ---- serving
+    # ---- Serving requests
 
     def _turn(self, connection: Connection, length_s: float) -> float:
-        """Serve a connection, which then comes last; how long that took."""
+        """Serve a connection for up to ``length_s``, move it to the end of the queue, and return the time used."""
         frames = self._waiting.pop(connection)
         began = now = time.monotonic()
         while frames and not connection.closed and not connection.backlog() and now - began < length_s:
@@ -173,8 +175,10 @@ class BlockService:
         connection.send_now(bytes((request.kind, status)), body)
 
     def _acknowledge(self) -> None:
+        """Sync the pending PUTs and send their replies."""
         committed = self._answerer.commit()
-        self._tell_all()  # first: when a put has used the space up, others know before it returns
+        # Send notices first, so that other clients learn that the space is used up before the PUT returns.
+        self._tell_all()
         for connection, status in self._unsynced:
             connection.send(bytes((PUT, committed if status is Status.OK else status)))
         self.reactor.flush()
@@ -185,7 +189,8 @@ class BlockService:
         self._tell(self._watches.values())
 
     def _tell(self, watches: Collection[Watch]) -> None:
-        with contextlib.suppress(OSError):  # puts say what is wrong with the disk
+        """Send a free-space notice to each of these subscribers whose space has changed enough."""
+        with contextlib.suppress(OSError):  # Disk errors are reported when a PUT fails.
             disk_bytes = self._answerer.store.free() // self._sharing if watches else 0
             for watch in list(watches):
                 if not watch.connection.closed:
@@ -197,10 +202,10 @@ class BlockService:
             self._paused ^= {connection}
             connection.pause(paused)
 
-    # ---- another cluster.toml
+    # ---- Reloading cluster.toml
 
     def _follow_file(self) -> None:
-        """Before any request is served: a removed client is out as soon as the file says so."""
+        """Reload cluster.toml if it has changed.  This precedes serving, so a removed client is locked out at once."""
         if self._watcher.is_due(self._cluster):
             addresses = self._cluster.servers[self._server].addresses
             self._watcher.reload(self._cluster)
@@ -221,5 +226,5 @@ class BlockService:
         self._hang_up_on_others()
         self._answerer.follow(cluster, self._server)
         self._sharing = sum(other.host == cluster.servers[self._server].host for other in cluster.servers)
-        """Servers of one host are taken to share a disk."""
+        """Number of servers on this host, which are assumed to share a disk."""
         self._tell_at = 0.0

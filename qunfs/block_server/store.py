@@ -1,7 +1,8 @@
-"""A server's blocks: the log, its index, and the rules for taking and deleting a block.
+"""A server's block store: the log, its index, and the rules for accepting and deleting blocks.
 
-A put writes to the log alone.  The index catches up now and then, so a start reads only the log's tail.  There is no
-clean shutdown: every start is a recovery.
+A PUT writes only to the log.  The index is updated in batches, so startup reads only the tail of the log.  There is no
+clean shutdown: every start is a recovery.  To *condemn* a block is to mark it as garbage, and to *pardon* it is to
+remove the mark.
 """
 
 import contextlib
@@ -30,11 +31,11 @@ from qunfs.protocol.model.news import ChangeLog, News
 log = logging.getLogger("qunfs.blocks")
 
 RECENT_MAX: Final = 1024
-"""Entries that the index may lack."""
+"""Maximum number of new entries that are held in memory before they are written to the index."""
 BALLAST_BYTES: Final = 8 << 20
-"""A file that is given up when others have filled the disk, so that the index can still note garbage."""
+"""Size of the ballast file, which is deleted when the disk is full so that the index can still mark garbage."""
 OVERDRAFT_BYTES: Final[dict[int, int]] = {Draw.NOTHING: 0, Draw.ACCEPTED: 8 << 20, Draw.SHORTENING: 32 << 20}
-"""How far puts may go beyond a quota, or into what is kept free on the disk."""
+"""Bytes by which each class of PUT may exceed a quota or use the disk's reserve."""
 
 
 _DATABASES: Final = (index.FILE_NAME, pins.FILE_NAME)
@@ -43,35 +44,44 @@ T = TypeVar("T")
 
 
 def may_condemn(entry: Entry, began_ns: int, opened_ns: int) -> bool:
-    """Not if it was put since the collector began; a store that was opened since may have forgotten that."""
+    """Return whether an unmarked block may be marked as garbage by a collection that began at ``began_ns``.
+
+    It may not if it was put since then, or if the store was opened since then and may have forgotten such a PUT.
+    """
     return not entry.condemned_ns and max(entry.put_ns, opened_ns) < began_ns
 
 
 def may_delete(entry: Entry, before_ns: int) -> bool:
-    """Only what has been condemned for long enough, with no put and no pardon since."""
+    """Return whether a block has been marked as garbage, without interruption, since before ``before_ns``."""
     return 0 < entry.condemned_ns < before_ns
 
 
 def is_spared(pinned_until_ns: int, before_ns: int, now_ns: int) -> bool:
-    """Return whether a pin keeps a block.  The grace begins when the pin ends, so that a restore can still commit."""
+    """Return whether a pin protects a block from deletion.
+
+    The grace period starts only when the pin ends, so that a restore in progress can still commit.
+    """
     return pinned_until_ns >= min(before_ns, now_ns)
 
 
 def is_charged(entry: Entry | None, owner: int) -> bool:
-    """Whether a put counts against its client's quota.  Who brings another's garbage back pays for it."""
+    """Return whether a PUT adds to its client's quota usage: the block is new, or is another client's garbage."""
     return entry is None or (entry.condemned_ns > 0 and entry.record.owner != owner)
 
 
 class BlockStore:
-    """For one process at a time.  It stays usable after OSError and sqlite3.OperationalError, and no other error."""
+    """The blocks, pins and quota accounting of one server.  Only one process at a time may open a store.
+
+    The store remains usable after OSError and sqlite3.OperationalError, but not after any other error.
+    """
 
     def __init__(
         self, directory: Path, identity: bytes, durable: bool = True, clock: Callable[[], int] = time.time_ns
     ) -> None:
-        """``identity`` is the cluster's."""
+        """Open or create the store, and recover its log.  ``identity`` identifies the cluster."""
         self.reserve_bytes = 0
         self.quotas: dict[int, int] = {}
-        """This server's share of each client's quota, by the client's number."""
+        """Map from client number to this server's share of that client's quota."""
         self._directory, self._clock, self._opened_ns = directory, clock, clock()
         self._folder = folder = Folder(directory, identity)
         missing = [name for name in _DATABASES if folder.lacks(name)]
@@ -91,12 +101,12 @@ class BlockStore:
         self._owes_pardon = False
         self._segment = -1
         self._new_segments: set[int] = set()
-        """The index hears of these before puts are acknowledged, or the loss of such a file could go unnoticed."""
+        """New segments to record in the index before PUTs are acknowledged, so that their loss would be noticed."""
         self._awaited: dict[int, set[bytes]] = {}
-        """These are the blocks that each client's last PIN did not find."""
+        """Map from client number to the blocks that its last PIN did not find."""
         self._count()
         self._overdrawn = 0
-        """Since the disk last had space."""
+        """Bytes taken from the disk's reserve since a block last fitted without it."""
         self._cut_to_segments()
         self._recover()
         self._take_ballast()
@@ -109,7 +119,10 @@ class BlockStore:
         quota_bytes: int | None = None,
         draw: int = Draw.NOTHING,
     ) -> Status:
-        """Take a block; it is safe after the next :meth:`commit`.  One that is there is pardoned and mended."""
+        """Store a block, which is durable after the next :meth:`commit`.
+
+        If the block exists already, remove its garbage mark and rewrite it if it is damaged.
+        """
         if name_of(block) != name:
             return Status.WRONG_NAME
         if len(self._recent) >= RECENT_MAX or self._log.end - self._index.end >= SEGMENT_BYTES:
@@ -143,7 +156,7 @@ class BlockStore:
             self._catch_up()
 
     def get(self, name: bytes) -> bytes | None:
-        """A block.  A damaged copy counts as none: to send it would be taken for a lie."""
+        """Return a block, or None if it is missing or damaged.  Sending a damaged copy would look like a lie."""
         entry = self._find(name)
         block = None if entry is None else self._log.serve(entry.record)
         if entry is not None and block is None:
@@ -153,55 +166,56 @@ class BlockStore:
         return block
 
     def has(self, name: bytes) -> bool:
-        """Return whether a block is here, without reading it."""
+        """Return whether a block is stored, without reading its data."""
         entry = self._find(name)
         return entry is not None and self._is_here(entry)
 
     def condition(self) -> Condition:
-        """Look whether files have been removed or cut short, and return what waits for a scrub."""
+        """Check for deleted or truncated files, and return the server's health report."""
         self._folder.require(*_DATABASES)
         self._catch_up()
         self._cut_to_segments()
         return Condition(self._clock(), self.losses.count(), self._pins.dropped)
 
     def usage(self) -> Usage:
-        """How much is stored, by whom, and how much more fits."""
+        """Return the space used, in total and by client, and the space left."""
         charged = {owner: self._charged(owner, self.quotas.get(owner, 0)) for owner in +self._bytes}
         return Usage(self._clock(), self._blocks, self._bytes.total(), *self._room(), charged)
 
     def left(self, owner: int, disk_bytes: int) -> Left:
-        """For a client, if so much of the disk can be had."""
+        """Return how much more a client may store, given its quota and ``disk_bytes`` of available disk space."""
         quota = self.quotas.get(owner)
         quota_left = disk_bytes if quota is None else max(0, quota - self._charged(owner, quota))
         return Left(Status.OVER_QUOTA, quota_left) if quota_left < disk_bytes else Left(Status.FULL, disk_bytes)
 
     def free(self) -> int:
-        """The bytes on the disk beyond the reserve."""
+        """Return the free bytes on the disk, excluding the reserve."""
         return self._room()[0]
 
     def page(self, after: bytes) -> list[Listed]:
-        """The blocks that follow a name."""
+        """Return the next page of blocks in name order, starting after the name ``after``."""
         self._catch_up()
         return self._index.page(after)
 
     def condemn(self, names: Sequence[bytes], began_ns: int) -> set[bytes]:
-        """Mark blocks as garbage; which are newly marked."""
+        """Mark blocks as garbage unless they were put since ``began_ns``.  Return the newly marked names."""
         now, entries = self._clock(), self._entries(names)
-        if now < began_ns:  # the clock was set back: new puts look old, and so would the mark
+        if now < began_ns:  # The clock was set back, so new PUTs look old, and a new mark would too.
             return set()
         self._forget_the_future(entries, now)
         return self._mark([entry for entry in entries if may_condemn(entry, began_ns, self._opened_ns)], now)
 
     def pardon(self, names: Sequence[bytes]) -> set[bytes]:
-        """Take the mark away; which had it."""
+        """Remove the garbage mark from blocks, and return the names of those that had one."""
         return self._mark([one for one in self._entries(names) if one.condemned_ns and self._is_here(one)], 0)
 
     def delete(self, names: Sequence[bytes], before_ns: int) -> set[bytes]:
-        """Delete what was condemned before a time; which that is."""
+        """Delete the blocks that were marked before ``before_ns`` and are not pinned.  Return their names."""
         due = [entry.record for entry in self._entries(names) if may_delete(entry, before_ns)]
         records = [record for record in due if not self._is_kept(record.name, before_ns)]
         deleted = {record.name for record in records}
-        self._with_room(lambda: self._log.erase(records))  # first: after a crash they are listed and deleted again
+        # Erase the data first, so that after a crash the blocks are still listed and get deleted again.
+        self._with_room(lambda: self._log.erase(records))
         self._with_room(lambda: self._index.delete(records))
         self._blocks -= len(records)
         for record in records:
@@ -217,9 +231,10 @@ class BlockStore:
         return deleted
 
     def pin(self, names: Sequence[bytes], until_ns: int, client: int, retain: bool = False) -> set[bytes]:
-        """Keep blocks until a time, and return those that are here.
+        """Pin blocks until ``until_ns``, and return the names of those that are stored here.
 
-        The others are not deleted before the client's next PIN.  So it can put them, and nobody gets in between.
+        The missing blocks are protected from deletion until the client's next PIN, so it can put and pin them without a
+        race.
         """
         self._folder.require(*_DATABASES)
         here = {entry.record.name for entry in self._entries(names) if self._is_here(entry)}
@@ -232,33 +247,37 @@ class BlockStore:
         return here
 
     def is_pinned(self, name: bytes) -> bool:
-        """Return whether a block has a pin that has not ended."""
+        """Return whether a block has an unexpired pin."""
         return self._pins.until(name) >= self._clock()
 
     def enter(self, head: bytes, until_ns: int, client: int, dropped: int, is_copy: bool = False) -> bool:
-        """List a snapshot whose head is pinned here, unless a drop has ended some of its pins meanwhile."""
+        """Add a snapshot to the catalog, and return whether that succeeded.
+
+        Its head must be pinned here until ``until_ns``.  ``dropped`` must match the last drop, because a newer drop may
+        have ended some of the snapshot's pins.
+        """
         if dropped != self._pins.dropped or not self._clock() <= until_ns <= self._pins.until(head):
             return False
         return self._with_room(lambda: self._pins.enter(Entered(head, client, is_copy, self._clock(), until_ns)))
 
     def catalog(self) -> list[Entered]:
-        """Return the snapshots that have not run out."""
+        """Return the catalog rows of the snapshots that have not expired."""
         return self._pins.catalog(self._clock())
 
     def drop(self, since_ns: int, version: int) -> None:
-        """Give up the snapshots from a time on, once for each version of cluster.toml that orders it."""
+        """Drop the snapshots taken since ``since_ns``, unless this version of cluster.toml was already applied."""
         if version > self._pins.dropped:
             self._with_room(lambda: self._pins.drop(since_ns, version, self._clock()))
             log.warning("the snapshots since %s are dropped", time.ctime(since_ns // 10**9))
 
     def drop_oldest(self, before_ns: int, version: int, began_ns: int) -> None:
-        """Give up the snapshots that were not retained since ``began_ns``, once for each order."""
+        """Drop the old snapshots that were not retained since ``began_ns``, unless ``version`` was already applied."""
         if version > self._pins.dropped:
             self._with_room(lambda: self._pins.drop_oldest(before_ns, version, began_ns, self._clock()))
             log.warning("the snapshots before %s are dropped", time.ctime(before_ns // 10**9))
 
     def news(self, cursor: bytes) -> News:
-        """Tell a resize of the blocks that were put, pinned, condemned or pardoned since a cursor."""
+        """Return a page of the change feed for a resize: blocks put, pinned, marked or unmarked since ``cursor``."""
 
         def listing(after: bytes) -> list[bytes]:
             return [self._news_of(listed.name) for listed in self.page(after)]
@@ -266,9 +285,9 @@ class BlockStore:
         return self.change_log.news(cursor, self._clock(), listing, self._news_of)
 
     def carry(self, promises: Mapping[bytes, Promise]) -> set[bytes]:
-        """Take over what the old servers have promised for some blocks, and return those that are here.
+        """Import blocks' owners, pins and garbage marks during a resize.  Return the names that are stored here.
 
-        An owner of 0 leaves a block's owner as it is.  A mark gets the present time, since it may have missed a put.
+        An owner of 0 leaves a block's owner unchanged.  A mark gets the current time, because it may have missed a PUT.
         """
         self._folder.require(*_DATABASES)
         here = {entry.record.name: entry for entry in self._entries(list(promises)) if self._is_here(entry)}
@@ -284,7 +303,7 @@ class BlockStore:
         return set(here)
 
     def carry_row(self, row: Entered) -> bool:
-        """List a snapshot with the taker and the times that the old servers had.  Return whether there was room."""
+        """Import a catalog row during a resize, keeping its client and times.  Return whether it was accepted."""
         return self._with_room(lambda: self._pins.enter(row))
 
     def now(self) -> int:
@@ -292,7 +311,7 @@ class BlockStore:
         return self._clock()
 
     def close(self) -> None:
-        """Let go of the files, as a killed process would."""
+        """Close the files without flushing anything, as if the process had been killed."""
         self._index.close()
         self._pins.close()
         self._log.close()
@@ -302,17 +321,22 @@ class BlockStore:
         return b"" if entry is None else name + PROMISE.pack(entry.record.owner, *pin, entry.condemned_ns > 0)
 
     def _is_here(self, entry: Entry) -> bool:
-        """A crash during a deletion leaves entries of erased blocks.  Those are marked, and have no pin."""
+        """Return whether an indexed block is neither known to be damaged nor erased.
+
+        A crash during a deletion leaves entries for erased blocks.  These are always marked and unpinned, so only such
+        entries are checked on disk.
+        """
         name = entry.record.name
         may_be_erased = entry.condemned_ns > 0 and not self.is_pinned(name)
         return name not in self.losses and not (may_be_erased and self._log.is_erased(entry.record))
 
     def _is_kept(self, name: bytes, before_ns: int) -> bool:
+        """Return whether a pin, or a PIN that did not find the block, protects it from deletion."""
         is_awaited = any(name in names for names in self._awaited.values())
         return is_awaited or is_spared(self._pins.until(name), before_ns, self._clock())
 
     def _cut_to_segments(self) -> None:
-        """Forget the blocks whose segments are missing or too short."""
+        """Record a loss if segment files are missing or too short, and remove their lost blocks from the index."""
         wanted = self._index.lengths()
         short = {segment: length for segment in wanted if (length := self._log.length(segment)) < wanted[segment]}
         if short:
@@ -329,11 +353,18 @@ class BlockStore:
         self._condemned = Counter(dict(self._index.condemned()))
 
     def _charged(self, owner: int, quota_bytes: int) -> int:
-        """Condemned blocks do not count, up to as much again: so space comes back long before they may be deleted."""
+        """Return the bytes charged to a client's quota.
+
+        Blocks marked as garbage are exempt, up to the size of the quota, so that quota is freed long before they may be
+        deleted.
+        """
         return self._bytes[owner] - min(self._condemned[owner], quota_bytes)
 
     def _take_from_disk(self, size: int, draw: int) -> bool:
-        """Whether a new block may have its space.  Half the ballast's worth is always left to the index."""
+        """Return whether a new block may use ``size`` bytes of disk, and account for any use of the reserve.
+
+        Half the size of the ballast file is always left free for the index.
+        """
         if self.free() >= size:
             self._overdrawn = 0
             return True
@@ -377,7 +408,10 @@ class BlockStore:
         self.losses.forget([record.name])
 
     def _forget_the_future(self, entries: list[Entry], now: int) -> None:
-        """Times from a clock that was years ahead would keep garbage for years."""
+        """Reset PUT times and garbage marks that lie in the future.
+
+        Times from a clock that was years ahead would otherwise keep garbage for years.
+        """
         self._opened_ns = min(self._opened_ns, now)
         early = [entry for entry in entries if max(entry.put_ns, entry.condemned_ns) > now]
         self._save([Entry(entry.record, now) for entry in early])
@@ -395,11 +429,12 @@ class BlockStore:
         return {entry.record.name for entry in entries}
 
     def _count_marks(self, entries: list[Entry], condemned_ns: int) -> None:
-        """These have got another mark, or with 0 none."""
+        """Update the per-owner totals of marked bytes for entries whose mark becomes ``condemned_ns`` (0 for none)."""
         for record, _, before_ns in entries:
             self._condemned[record.owner] += (bool(condemned_ns) - bool(before_ns)) * footprint(record.size)
 
     def _catch_up(self) -> None:
+        """Sync the log, and write the recent entries to the index."""
         self._log.sync()
         self._save(self._recent.values())
         self._recent.clear()
@@ -412,13 +447,14 @@ class BlockStore:
             self._take_ballast()
 
     def _room(self, kept: int = 0) -> tuple[int, int]:
-        """Free and total bytes beyond the reserve, or beyond what is to be kept instead."""
+        """Return the disk's free and total bytes, less the reserve, or less ``kept`` if that is given."""
         disk = os.statvfs(self._directory)
         free, total = disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
         kept = kept or max(self.reserve_bytes, BALLAST_BYTES)
         return max(0, free - kept), max(0, total - kept)
 
     def _with_room(self, change: Callable[[], T]) -> T:
+        """Call ``change``.  If it fails with a disk error, delete the ballast file and retry once."""
         try:
             return change()
         except (OSError, sqlite3.OperationalError):
@@ -426,6 +462,7 @@ class BlockStore:
             return change()
 
     def _take_ballast(self) -> None:
+        """Allocate the ballast file, if the disk has enough free space."""
         if self._room()[0] >= BALLAST_BYTES:
             with contextlib.suppress(OSError), (self._directory / "ballast").open("ab") as file:
                 if file.tell() < BALLAST_BYTES:

@@ -1,4 +1,4 @@
-"""A replica's process keeps its block server running, and the kernel ends that with it."""
+"""Keep a block server running as a child of its replica.  The kernel kills the child when the replica exits."""
 
 import ctypes
 import logging
@@ -27,10 +27,10 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 class Supervisor:
-    """Starts a block server, and again whenever it ends."""
+    """A thread that runs a block server process and restarts it whenever it exits."""
 
     def __init__(self, cluster: Cluster, server: int, durability: str, line: socket.socket | None = None) -> None:
-        """``line`` becomes its standard input, on which it is asked for its figures."""
+        """Start the block server.  ``line`` becomes its standard input, over which its metrics are requested."""
         self._server, self._input = server, line.fileno() if line else subprocess.DEVNULL
         arguments = [
             str(cluster.directory),
@@ -46,7 +46,7 @@ class Supervisor:
         self._thread.start()
 
     def stop(self) -> None:
-        """End it.  It has nothing to finish: all that it has acknowledged is written."""
+        """Kill the block server.  That is safe, because everything that it has acknowledged is already written."""
         with self._lock:
             self._stopping.set()
             self._child.kill()
@@ -74,7 +74,10 @@ class Supervisor:
 
 
 def serve_alone(cluster: Cluster) -> None:
-    """Run those block servers of this machine that do not run, until SIGINT or SIGTERM.  Raises LocalError."""
+    """Run this machine's stopped block servers, without replicas, until SIGINT or SIGTERM.
+
+    Raises LocalError if there is none to start.
+    """
     servers = [server for server in range(cluster.n) if cluster.is_here(server) and not block_pid(cluster, server)]
     if not servers:
         raise LocalError("all block servers of this machine run already, or it has none; see: qunfs status")
@@ -88,19 +91,19 @@ def serve_alone(cluster: Cluster) -> None:
 
 
 def end_with(parent: int) -> None:
-    """Have this process killed when its parent ends, however that happens."""
+    """Make the kernel kill this process when its parent exits, for whatever reason."""
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
     if os.getppid() != parent:
         sys.exit()
 
 
 def pid_file(cluster: Cluster, server: int) -> Path:
-    """Where a block server writes its number once it listens."""
+    """Return the path of the file to which a block server writes its pid once it is listening."""
     return cluster.run_directory / f"blocks-{cluster.label(server)}.pid"
 
 
 def block_pid(cluster: Cluster, server: int) -> int | None:
-    """The process of a block server that listens on this machine, or None."""
+    """Return the pid of a block server if it is listening on this machine, and otherwise None."""
     try:
         pid = int(read_small(pid_file(cluster, server)))
     except (OSError, ValueError):
@@ -110,7 +113,7 @@ def block_pid(cluster: Cluster, server: int) -> int | None:
 
 
 def require_running(cluster: Cluster, servers: Sequence[int]) -> None:
-    """Wait until block servers listen.  Raises LocalError for one that fails meanwhile or takes too long."""
+    """Wait until these block servers are listening.  Raise LocalError if one fails or takes too long."""
     end = time.monotonic() + processes.START_SECONDS_MAX
     for server in servers:
         path = processes.server_log(cluster, server)
