@@ -1,9 +1,12 @@
-"""Garbage collection deletes the blocks that no file names.
+"""Garbage collection: delete the blocks that no file refers to.
 
-A new root consists of blocks of the old one and of blocks that were put a short while before: at most FRESH_NS, and at
-most half the cluster's grace.  A put removes a block's mark.  So when a block has stayed marked for the grace, no file
-can come to name it any more.  If a survey that *begins* after this does not find it, it is garbage for good.  All times
-are those of the server that has the block.  Nothing here depends on who made a mark, so collectors need no lock.
+A new root consists of blocks of the old root and blocks that were put recently: at most FRESH_NS ago, and at most half
+the cluster's grace period ago.  A PUT clears a block's garbage mark.  So once a block has stayed marked for the grace
+period, no file can gain a reference to it.  If a scan that *begins* after that finds no reference, the block is garbage
+for good.
+
+All times are on the clock of the server that stores the block.  It does not matter who made a mark, so collectors need
+no lock.
 """
 
 import time
@@ -22,13 +25,13 @@ from qunfs.upkeep.survey import Survey
 
 REGISTER: Final = "contents/pinned"
 NOTICE: Final = {"bytes": int}
-"""This tells status how much room only snapshots held at the last gc."""
+"""Fields of the notice from which ``qunfs status`` shows the space that only snapshots used at the last gc."""
 _WHENEVER: Final = 1 << 62
 
 
 @dataclass(slots=True)
 class Swept:
-    """This counts the copies on one server by what became of them."""
+    """One server's block counts from a gc run: referenced, waiting out the grace period, deleted and pinned."""
 
     server: int
     named: int = 0
@@ -37,14 +40,14 @@ class Swept:
     deleted: int = 0
     deleted_bytes: int = 0
     pinned: int = 0
-    """Only snapshots hold so many copies."""
+    """Number of copies that are kept only for snapshots."""
     pinned_bytes: int = 0
-    """They take so much of the disk."""
+    """Disk space used by those copies."""
 
 
 @dataclass(slots=True)
 class Collected:
-    """This says what a collection did, or would do."""
+    """The result of a garbage collection, or of a dry run."""
 
     files: int
     blocks: int
@@ -54,19 +57,19 @@ class Collected:
     litter: dict[int, int] = field(default_factory=dict)
 
     def pinned_bytes(self, b: int) -> int:
-        """Return the room that only snapshots hold.  The b highest figures are cut down, since they may be lies."""
+        """Return the space that only snapshots use.  The b highest reports may be lies, so they are capped."""
         told = sorted(swept.pinned_bytes for swept in self.servers)
         return sum(min(one, told[-1 - b]) for one in told)
 
     def undone(self) -> str:
-        """Return what is left for the operator to do, or an empty string."""
+        """Return a description of the problems that need the operator's attention, or an empty string."""
         return "; ".join(left_out_lines(self.left_out))
 
 
 async def collect(survey: Survey, grace_ns: int, dry_run: bool = False) -> Collected:
-    """Mark the blocks that no file names, and delete those whose grace is over.
+    """Mark the blocks that no file refers to, and delete those whose grace period has passed.
 
-    With a grace of 0, they go in the same run.  A LocalError comes before anything is marked.
+    With a grace period of 0, blocks are deleted in the same run.  Any LocalError is raised before a block is marked.
     """
     holders, inventory = survey.holders, survey.inventory
     sweep = _Sweep(survey, grace_ns, dry_run)
@@ -80,9 +83,9 @@ async def collect(survey: Survey, grace_ns: int, dry_run: bool = False) -> Colle
 
 
 def _require_that_no_node_returns(survey: Survey) -> None:
-    """Stop if a node is missing while servers are away.
+    """Raise LocalError if a tree node is missing while some servers are excluded.
 
-    One of them may have the last copy, and then the file can still be saved.
+    An excluded server may have the last copy of the node, in which case the file can still be saved.
     """
     if survey.lacks_nodes and survey.holders.left_out:
         raise LocalError(
@@ -92,9 +95,9 @@ def _require_that_no_node_returns(survey: Survey) -> None:
 
 
 def require_right_clock(now_ns: int) -> None:
-    """Refuse a server with a wrong clock.
+    """Raise OSError if a server's clock reading, ``now_ns``, is too far from this machine's time.
 
-    Marks by a clock that is behind, and deletions by one that is ahead, would cut the grace short.
+    Marking with a slow clock, or deleting with a fast one, would shorten the grace period.
     """
     off_ns = abs(now_ns - time.time_ns())
     if off_ns > DEFAULT_LIMITS.client_time_window_ns:

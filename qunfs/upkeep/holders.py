@@ -1,4 +1,4 @@
-"""This module asks all block servers at once, and leaves out those that fail."""
+"""Send requests to all block servers in parallel, and exclude the servers that fail or are too slow."""
 
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -13,17 +13,20 @@ from qunfs.protocol.model.errors import LocalError
 
 READ_TOGETHER: Final = 32
 CONNECT_S: Final = 10.0
-"""The timeout for the first connection.  A server that misses it is left out, and block servers have a low priority."""
+"""Timeout for the first connection.  It is generous, because block servers have a low priority.
+
+A server that misses it is excluded.
+"""
 PATIENCE_S: Final = 60.0
-"""A server may fall behind by so much.  Delays add up, so a liar gains nothing by answering each time just in time."""
+"""Total lag after which a server is excluded.  Delays accumulate, so a liar gains nothing by stalling each reply."""
 _SLOWER_MAX: Final = 4
-"""A server falls behind when it takes so many times as long as all but b, and a round trip more."""
+"""A server lags once it takes this many times as long as all but b servers did, plus a round trip."""
 _ROUND_TRIP_S: Final = 0.25
 
 
 @dataclass(slots=True)
 class Copies:
-    """This says which servers have a block, and has its bytes if it was read."""
+    """The servers that have a copy of a block, and the block's encrypted bytes if it was read."""
 
     name: bytes
     servers: set[int] = field(default_factory=set)
@@ -31,34 +34,34 @@ class Copies:
 
 
 def left_out_lines(reasons: Mapping[int, str]) -> list[str]:
-    """Return a line for each server that was left out."""
+    """Return one line of text for each excluded server, with the reason."""
     return [f"block server {server} was left out: {why}" for server, why in sorted(reasons.items())]
 
 
 class Holders:
-    """These are a cluster's block servers.
+    """The group of a cluster's block servers, for sending the same request to all of them.
 
-    ``source`` has those of another cluster with the same key, which are asked for blocks that none of these has.
+    ``source`` is the group of another cluster with the same key.  It is asked for blocks that no server here has.
     """
 
     def __init__(self, blocks: BlockClient, source: "Holders | None" = None) -> None:
         self.blocks: Final = blocks
         self.quorums: Final = blocks.cluster.quorums
         self.left_out: Final[dict[int, str]] = {}
-        """This says why each of these servers is asked no more."""
+        """Map from each excluded server to the reason.  Excluded servers get no further requests."""
         self._source = source
         self._behind_s = [0.0] * self.quorums.n
         self._hurried_s: float | None = None
 
     def hurry(self, patience_s: float) -> None:
-        """From now on, leave out up to t servers that fall so far behind, since others wait for this work."""
+        """From now on, exclude up to t servers that lag by ``patience_s``, because others are waiting for this work."""
         self._behind_s = [0.0] * self.quorums.n
         self._hurried_s = patience_s
 
     async def each(self, work: Callable[[int], Awaitable[None]], allowed_s: float = 0.0) -> None:
-        """Do something with each server.  One that raises OSError or falls too far behind is left out from now on.
+        """Run ``work`` for each server in parallel.  Exclude any server that raises OSError or lags too much.
 
-        If the work is not shared evenly, a server may take ``allowed_s`` even if the others take no time.
+        For unevenly distributed work, ``allowed_s`` is extra time that a server may take however fast the others are.
         """
         busy = {server: trio.CancelScope() for server in range(self.quorums.n) if server not in self.left_out}
         began, due = trio.current_time(), math.inf
@@ -92,20 +95,20 @@ class Holders:
         return (PATIENCE_S if self._hurried_s is None else self._hurried_s) - self._behind_s[server]
 
     def _spare(self) -> int:
-        """Return how many servers may be left out for being slow."""
+        """Return how many servers may be excluded for being slow."""
         return self.quorums.b if self._hurried_s is None else self.quorums.t - len(self.left_out)
 
     def reasons(self) -> str:
-        """Return one line that says which servers are left out, and why."""
+        """Return one line that lists the excluded servers and the reasons."""
         return "; ".join(f"{server}: {why}" for server, why in sorted(self.left_out.items()))
 
     def require_enough(self) -> None:
-        """Raises LocalError when so many are left out that the others need not know of a block."""
+        """Raise LocalError if so many servers are excluded that the others could miss a stored block."""
         if not is_gone(self.quorums, self.quorums.n - len(self.left_out)):
             raise LocalError(f"too few block servers answer ({self.reasons()}); see: qunfs status")
 
     async def claims(self, names: Sequence[bytes]) -> list[Copies]:
-        """Return which servers say that they have each block."""
+        """Return, for each block, the servers that claim to have it.  The blocks are not read."""
         found = [Copies(name) for name in names]
 
         async def ask(server: int) -> None:
@@ -117,9 +120,10 @@ class Holders:
         return found
 
     async def read(self, names: Sequence[bytes]) -> list[Copies]:
-        """Read each block from all servers.
+        """Read each block from all servers, and return which servers have a valid copy.
 
-        One that is returned without bytes is gone for certain.  In doubt this raises LocalError.
+        A result without bytes means that the block is certainly lost.  Raises LocalError if too few servers reply to be
+        sure.
         """
         found = [Copies(name) for name in names]
 

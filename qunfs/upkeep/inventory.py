@@ -1,11 +1,11 @@
-"""A temporary database lists the blocks that files name, so that memory stays bounded.
+"""A temporary database of the blocks that files refer to, kept on disk to bound memory use.
 
-A block is noted once for each depth at which it occurs.  So a tree whose children are all alike costs one node for each
-level, and a block that is one file's data still has its children found where it is another file's node.  The top of a
-stack of pieces has a depth of its own (``tree.split``).
+A block is recorded once for each depth at which it occurs.  So a tree whose children are all identical costs one node
+per level, and a block that is data in one file still has its children followed where it is a node of another file.  The
+top of a stack of pieces has its own depth value (``tree.split``).
 """
 
-# ruff: noqa: S608 - only our own names of tables go into statements
+# ruff: noqa: S608 - only constant table names are interpolated into statements
 
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -32,7 +32,7 @@ _IDS_TOGETHER: Final = 1024
 
 
 class Inventory(Book):
-    """An inventory is a scan's database with roots and blocks added."""
+    """A scan database with additional tables for the files' roots and blocks."""
 
     def __init__(self, n: int) -> None:
         super().__init__(n)
@@ -45,7 +45,7 @@ class Inventory(Book):
         self.take_blocks([name], depth, HOLE)
 
     def take_local(self, obj: int) -> None:
-        """Record a file whose contents are in some client's folder."""
+        """Record a file whose contents are in a client's contents folder."""
         self._db.execute("INSERT OR IGNORE INTO local VALUES (?)", (obj,))
 
     def take_unsettled(self, obj: int) -> None:
@@ -56,27 +56,27 @@ class Inventory(Book):
         self.take_named([(depth, name) for name in names], parent, depth + 1)
 
     def take_named(self, named: Iterable[tuple[int, bytes]], parent: bytes, above: int) -> None:
-        """Record the depths and names of the blocks that a parent at the depth ``above`` names."""
+        """Record the children, each as depth and name, of the block ``parent`` at depth ``above``."""
         rows = [(name, depth, parent, above) for depth, name in set(named) if name != HOLE]
         self._db.executemany("INSERT OR IGNORE INTO block VALUES (?, ?, ?, ?)", rows)
 
     def take_lost(self, name: bytes) -> None:
-        """Record a block that is of no use to any file."""
+        """Record that a block is lost, for all files that refer to it."""
         self._db.execute("INSERT OR IGNORE INTO lost SELECT name, depth FROM block WHERE name = ?", (name,))
 
     def take_bad_node(self, name: bytes, depth: int) -> None:
-        """Record a block that is no valid node, although it may be good data of another file."""
+        """Record that a block is unusable at one depth.  It may still be valid data in another file."""
         self._db.execute("INSERT OR IGNORE INTO lost VALUES (?, ?)", (name, depth))
 
     def ids(self, table: str, together: int = _IDS_TOGETHER) -> Iterator[list[int]]:
-        """Yield pages of the objects that are ``listed``, ``local`` or ``unsettled``."""
+        """Yield pages of the object ids in the table ``listed``, ``local`` or ``unsettled``."""
         after = 0
         while page := self.rows(f"SELECT id FROM {table} WHERE id > ? ORDER BY id LIMIT ?", after, together):
             (after,) = page[-1]
             yield [obj for (obj,) in page]
 
     def names(self, together: int, depth: int | None = None) -> Iterator[list[bytes]]:
-        """Yield pages of all blocks, or of the nodes at a depth."""
+        """Yield pages of the names of all blocks, or only of the tree nodes at ``depth``."""
         which = "" if depth is None else f"depth > 0 AND depth = {depth} AND"
         query, after = f"SELECT DISTINCT name FROM block WHERE {which} name > ? ORDER BY name LIMIT ?", b""
         while page := self.rows(query, after, together):
@@ -84,6 +84,7 @@ class Inventory(Book):
             yield [name for (name,) in page]
 
     def is_named(self, name: bytes) -> bool:
+        """Return whether any file refers to a block."""
         return bool(self.rows("SELECT 1 FROM block WHERE name = ? LIMIT 1", name))
 
     def depth(self) -> int:
@@ -97,5 +98,5 @@ class Inventory(Book):
         return self.number("SELECT count(DISTINCT name) FROM block")
 
     def hurt(self, most: int) -> list[int]:
-        """Return at most so many of the files that lack a block, or all of them for -1."""
+        """Return the ids of up to ``most`` files that have lost a block, or of all such files if ``most`` is -1."""
         return [obj for (obj,) in self.rows(_HURT, most)]

@@ -1,7 +1,8 @@
-"""A mount or NFS server deletes from its folder the contents of files that other clients have removed.
+"""Garbage collection of a contents folder: delete the data of files that other clients have removed.
 
-As with blocks, one run marks and a run after the grace deletes.  ``FOLDER/garbage`` has a line for each mark, with the
-file's id and the time.  Its own mtime is the end of the last run.
+Each mount or NFS server does this for its own contents folder.  As with blocks, one run marks a file, and a run after
+the grace period deletes it.  ``FOLDER/garbage`` has one line per mark, with the file's id and the time.  The mtime of
+that file is the end of the last run.
 """
 
 import logging
@@ -29,19 +30,20 @@ log = logging.getLogger("qunfs.mount")
 
 MARKS: Final = "garbage"
 _MARKS_MAX: Final = 200_000
-"""So many marks take some 20 MB during a run.  Other garbage waits for a later run."""
+"""Maximum number of marks, which take about 20 MB during a run.  Further garbage waits for a later run."""
 _TOGETHER: Final = 64
 _REST: Final = 4
-"""A run pauses for so many times as long as it has worked."""
+"""Ratio of pause time to working time, which throttles a run."""
 
 
 async def keep_clean(core: QuClient, folder: Path) -> None:
-    """Collect every ``gc_every`` until cancelled, whatever goes wrong with that."""
+    """Run :func:`collect` every ``gc_every`` until cancelled.  Log failures and continue."""
     failed = 0.0
     while True:
         times = core.cluster.times
         try:
-            is_due = abs(time.time() - max(failed, _ended(folder))) >= times.gc_every_s  # clocks may be set back
+            # The clock may have been set back.
+            is_due = abs(time.time() - max(failed, _ended(folder))) >= times.gc_every_s
             if is_due and (deleted := await collect(core, folder, times.gc_grace_s)):
                 log.info("%s: deleted the contents of %d files that others have removed", folder, deleted)
         except* (QunfsError, OSError) as errors:
@@ -51,6 +53,7 @@ async def keep_clean(core: QuClient, folder: Path) -> None:
 
 
 def _ended(folder: Path) -> float:
+    """Return the time at which the last run ended, or the mtime of the folder's ownership file if none has run."""
     try:
         return (folder / MARKS).stat().st_mtime
     except FileNotFoundError:
@@ -58,10 +61,10 @@ def _ended(folder: Path) -> float:
 
 
 async def collect(core: QuClient, folder: Path, grace_s: float) -> int:
-    """Mark and delete garbage, and return how many files' contents were deleted.  Raises OSError and QunfsError.
+    """Mark and delete garbage, and return the number of files deleted.  May raise OSError or QunfsError.
 
-    The contents of a file that the replicas have never had stay, since they are all that is left if its creation was
-    lost.
+    The contents of a file that the replicas never had are kept, because they are all that is left if the file's
+    creation was lost.
     """
     old, new = await trio.to_thread.run_sync(_read_marks, folder), dict[int, int]()
     who, deleted = Credentials(os.getuid(), os.getgid()), 0

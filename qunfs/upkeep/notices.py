@@ -1,7 +1,7 @@
-"""A *notice* is a signed JSON object in a register.
+"""Status notices: signed JSON objects that are published in registers.
 
-Any client that may write can write any register, and a read does not tell who did.  So a notice begins with a signature
-of its own, over the register's name and the text.  Even then its client may be lying.
+Any client with write access can write any register, and a read does not reveal the writer.  So a notice starts with its
+own signature, over the register's name and the JSON text.  The signing client may still be lying.
 """
 
 import json
@@ -21,7 +21,7 @@ Notice = dict[str, Any]
 
 
 async def post(registers: Registers, name: str, client: str, fields: Mapping[str, Any]) -> None:
-    """Write a notice, with the fields ``client`` and ``at`` added.  Raises QunfsError."""
+    """Sign a notice and write it to a register, adding the fields ``client`` and ``at``.  May raise QunfsError."""
     text = json.dumps({"client": client, "at": int(time.time()), **fields}).encode()
     await registers.write(name, registers.signatures.sign(_signed(name, text)) + text)
 
@@ -29,14 +29,14 @@ async def post(registers: Registers, name: str, client: str, fields: Mapping[str
 async def read(
     registers: Registers, name: str, shape: Mapping[str, type], defaults: Mapping[str, Any] | None = None
 ) -> Notice | None:
-    """Return a notice, or None if the register was never written.
+    """Return the notice in a register, or None if the register was never written.
 
-    The result is empty if the register holds no genuine notice of this shape.  ``defaults`` has the fields that earlier
-    releases did not write.
+    Return an empty dictionary unless the notice is authentic and has the fields and types in ``shape``.  ``defaults``
+    supplies the fields that earlier releases did not write.
     """
     try:
         value = await registers.read(name)
-    except Unsettled:  # as when its writer has got other keys
+    except Unsettled:  # This happens, for example, after the writer's keys were replaced.
         return {}
     if value is None:
         return None
@@ -51,14 +51,14 @@ async def read(
 
 
 def is_past(seconds: int) -> bool:
-    """Return whether a correct clock can have shown this time."""
+    """Return whether a timestamp is not in the future, allowing for the permitted clock skew."""
     return seconds <= time.time() + DEFAULT_LIMITS.client_time_window_ns / 1e9
 
 
 def shaped(untrusted: object, shape: Mapping[str, type]) -> Notice:
-    """Return just the fields of a shape, with texts fit for a terminal.
+    """Return only the fields that ``shape`` lists, with strings truncated and made safe to print.
 
-    The result is empty if a field is missing or of another type.
+    Return an empty dictionary if a field is missing, has the wrong type or is out of range.
     """
     if not isinstance(untrusted, dict) or any(type(untrusted.get(name)) is not kind for name, kind in shape.items()):
         return {}

@@ -1,8 +1,8 @@
-"""Mounts and NFS servers publish records, so that every machine sees them.
+"""Heartbeat records that make running mounts and NFS servers visible to every machine.
 
-A client has the registers ``mounts/NAME/0``, ``mounts/NAME/1`` and so on.  A mount takes the first that no other is
-using, so readers can stop at the first that was never written.  If two take the same, the loser notices and moves on.
-A mount writes nothing at its end, since a record that is not renewed ages out.
+Each client has the registers ``mounts/NAME/0``, ``mounts/NAME/1`` and so on.  A mount takes the first one that no other
+mount is using, so readers can stop at the first that was never written.  If two mounts take the same register, the
+loser notices and takes another.  A mount writes nothing when it exits, because a record expires unless it is renewed.
 """
 
 import logging
@@ -24,11 +24,11 @@ from qunfs.upkeep.notices import Notice
 
 RENEW_S: Final = 30.0
 LOOK_S: Final = 2.0
-"""Within this time news is published, and a newly taken register is checked."""
+"""Polling interval: important changes are published, and a newly taken register is verified, within this time."""
 AGE_MAX_S: Final = 120.0
 PLACES: Final = 64
 OPEN_FILES: Final = "open files"
-"""This is the name of one of a mount's counters."""
+"""Name of the mount's statistics counter for open files."""
 
 _SUSPECTS_MAX: Final = 16
 _WHO: Final = {"host": str, "directory": str, "pid": int, "mountpoint": str, "since": int}
@@ -39,7 +39,7 @@ log = logging.getLogger("qunfs.mount")
 
 
 async def publish(cluster: Callable[[], Cluster], record: Callable[[], MountRecord]) -> None:
-    """Keep a mount's record in a register until cancelled, whatever goes wrong with that."""
+    """Keep a mount's record published in a register until cancelled.  Log failures and retry."""
     while True:
         pause_s = RENEW_S
         try:
@@ -65,16 +65,17 @@ async def _publish(cluster: Cluster, record: Callable[[], MountRecord]) -> None:
             await notices.post(registers, _register(client, place), client, fields)
             with trio.move_on_after(RENEW_S):
                 await trio.sleep(LOOK_S)
-                while place == before and _news(record()) == _news(told):  # noqa: ASYNC110 - records are made anew
+                while place == before and _news(record()) == _news(told):  # noqa: ASYNC110 - no event exists
                     await trio.sleep(LOOK_S)
 
 
 def _news(record: MountRecord) -> object:
+    """Return the parts of a record whose change must be published promptly."""
     return bool(record.waiting), {(suspect["server"], suspect["evidence"]) for suspect in record.suspects}
 
 
 def fields_of(cluster: Cluster, record: MountRecord) -> Notice:
-    """Return the fields that are published of a mount."""
+    """Return the fields of a mount's record that are published."""
     fields = {
         **_here(cluster),
         "pid": record.pid,
@@ -95,23 +96,24 @@ def _here(cluster: Cluster) -> Notice:
 
 
 def is_here(cluster: Cluster, notice: Notice) -> bool:
-    """Return whether a mount also keeps a record in this cluster directory."""
+    """Return whether a published record is from a mount on this host that uses this cluster directory."""
     return _here(cluster).items() <= notice.items()
 
 
 def suspects_to_tell(suspects: Iterable[Mapping[str, Any]]) -> list[Notice]:
-    """Return the gravest suspects in the form in which a notice has them."""
+    """Return a limited number of suspected servers in the form for a notice, proven liars first."""
     gravest = sorted(suspects, key=lambda one: not one["proof"])[:_SUSPECTS_MAX]
     return [notices.shaped({**one, "first": int(one["first"]), "last": int(one["last"])}, _SUSPECT) for one in gravest]
 
 
 def suspects_in(notice: Notice, n: int) -> list[Notice]:
-    """Return those of a notice's suspects that make sense."""
+    """Return the well-formed, plausible entries in a notice's list of suspected servers."""
     told = [notices.shaped(one, _SUSPECT) for one in notice["suspects"][:_SUSPECTS_MAX]]
     return [one for one in told if one and one["server"] < n and notices.is_past(max(one["first"], one["last"]))]
 
 
 async def _find_place(registers: Registers, client: str, own: Notice, last: int | None) -> int:
+    """Return the number of a register that is free or already this mount's, trying ``last`` first."""
     for place in range(PLACES) if last is None else (last, *range(PLACES)):
         there = await _record_at(registers, client, place)
         if not there or all(there[name] == own[name] for name in _WHO):
@@ -120,7 +122,7 @@ async def _find_place(registers: Registers, client: str, own: Notice, last: int 
 
 
 async def mounts_of(registers: Registers, client: str) -> list[Notice]:
-    """Return the records that a client's mounts have renewed lately.  This waits while too few servers answer."""
+    """Return the unexpired records of a client's mounts.  Wait while too few servers reply."""
     found = []
     for place in range(PLACES):
         notice = await _record_at(registers, client, place)

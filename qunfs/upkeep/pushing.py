@@ -1,7 +1,7 @@
-"""A push moves the files of a contents folder to the block servers.
+"""Push: move the files of a contents folder to the block servers.
 
-It stores the blocks, then sets the root, and only then deletes the local copy.  So it may be killed anywhere and run
-again.
+For each file, a push stores the blocks, then sets the root, and only then deletes the local copy.  So it can be killed
+at any point and run again.
 """
 
 import errno
@@ -39,24 +39,25 @@ _FILES_AT_ONCE: Final = 8
 
 @dataclass(slots=True)
 class Pushed:
-    """This says what a push did, or would do."""
+    """The result of a push, or of a dry run."""
 
     files: int = 0
     bytes: int = 0
     elsewhere: int = 0
-    """So many files have their contents in other folders."""
+    """Number of files whose contents are in other contents folders."""
     left: dict[str, str] = field(default_factory=dict)
-    """This maps the path of each file that stays local to the reason."""
+    """Map from the path of each file that stays local to the reason."""
 
 
 class _Stays(Exception):
-    """One file cannot be moved."""
+    """A file cannot be pushed and stays local. The push continues with other files."""
 
 
 async def push(survey: Survey, service: MetadataService, vault: Vault, folder: Path, dry_run: bool) -> Pushed:
-    """Push a folder.
+    """Move the files of a contents folder to the block servers.
 
-    Raises LocalError if it is another cluster's, is in use or has unsent updates, or if the servers are full.
+    Raises LocalError if the folder belongs to another cluster, is in use or has unsent updates, or if the servers are
+    full.
     """
     if not os.path.exists(folder / "store"):  # noqa: ASYNC240 - nothing else runs yet
         raise LocalError(f"{folder} is no contents folder: name one with --contents, or its client with --client")
@@ -67,7 +68,7 @@ async def push(survey: Survey, service: MetadataService, vault: Vault, folder: P
 
 
 class _Anchor:
-    """An anchor is a file that names what a long push has stored so far.  Without it, gc could delete those blocks."""
+    """A temporary file that refers to the blocks a long push has stored so far, so that gc does not delete them."""
 
     def __init__(self, service: MetadataService, store: bytes) -> None:
         self._service, self._name = service, b".qunfs-push-" + store.hex().encode()
@@ -82,7 +83,7 @@ class _Anchor:
         _expect(held.status)
 
     async def remove(self) -> None:
-        """Remove the anchor, even one that a killed push has left."""
+        """Remove the anchor file, including one left by a killed push."""
         await self._service.remove(SUPERUSER, ROOT, self._name)
         self._obj = 0
 
@@ -111,13 +112,14 @@ class _Push:
         return self._pushed
 
     def _sort(self, obj: int, attributes: fattr3, _root: bytes) -> None:
+        """Queue a file for pushing if its contents may be in this folder.  Otherwise count it or clean up after it."""
         if self._may_be_here(attributes):
             self._survey.inventory.take_local(obj)
             self._total += attributes.size
         elif attributes.store != REPLICATED:
             self._pushed.elsewhere += bool(attributes.store and attributes.size)
         elif not self._dry_run:
-            self._store.detach(obj)  # a push was killed just before it did so
+            self._store.detach(obj)  # An earlier push may have been killed just before deleting the local copy.
 
     def _may_be_here(self, attributes: fattr3) -> bool:
         return attributes.type is ftype3.NF3REG and attributes.store in (b"", self._store.identity)
@@ -146,7 +148,7 @@ class _Push:
         self._pushed.bytes += attributes.size
 
     async def _recovered(self, obj: int, known: fattr3, fd: int | None) -> fattr3:
-        """Record what a kill or a power cut has left, as the next mount would."""
+        """Reconcile a file's attributes with its local data after a crash, as the next mount would, and return them."""
         found, size = compare(self._store, known, fd)
         if found is Found.DAMAGED and fd is None:
             raise _Stays("its contents are missing from the folder: restore, truncate or remove it")
@@ -210,7 +212,7 @@ def _expect(status: nfsstat3) -> None:
 
 
 def _data_of(fd: int, size: int) -> Iterator[tuple[int, bytes]]:
-    """Yield the offset and bytes of each block of a file that is not all hole."""
+    """Yield the offset and data of each block of a local file, skipping blocks that are entirely holes."""
     offset = 0
     while (offset := _next_data(fd, offset, size)) < size:
         offset -= offset % BLOCK_BYTES

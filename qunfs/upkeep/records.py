@@ -1,6 +1,7 @@
-"""The registers ``upkeep/gc`` and ``upkeep/scrub`` hold a record of each job.
+"""Read and write the shared state of the gc and scrub jobs, in the registers ``upkeep/gc`` and ``upkeep/scrub``.
 
-The records save work and tell how it went.  No file's safety depends on them, since any number of runs may overlap.
+These records avoid duplicate runs and report the outcome of the last one.  Data safety does not depend on them, because
+any number of runs may overlap.
 """
 
 import os
@@ -19,25 +20,27 @@ from qunfs.upkeep.schedule import Record, minute_or
 
 _SHAPE: Final = {"since": int, "has_run": bool, "took_s": int, "failures": int, "trouble": str, "runner": str}
 _RACE_S: Final = 2.0
-"""Within this time, two machines that found a job due have both said that they will do it."""
+"""Time to wait after claiming a job, within which a competing machine will have written its claim too."""
 
 
 async def read(registers: Registers, job: str) -> Record | None:
-    """Return a job's record, or None if there has never been one.
+    """Return a job's record, or None if none was ever written.
 
-    This waits while too few servers answer, and raises QunfsError.
+    Waits while too few servers reply, and may raise QunfsError.
     """
     notice = await notices.read(registers, f"upkeep/{job}", _SHAPE)
     if notice is None:
         return None
     if not notice or not is_keeper(registers.cluster.client(notice["client"])):
-        return Record(int(time.time()), runner="?")  # due at once, or any client could put the job off for ever
+        # Treat an invalid record as if a run had stalled long ago, so that the job is due at once.  Otherwise any
+        # client could defer it for ever.
+        return Record(int(time.time()), runner="?")
     record = Record(at=notice["at"], **{name: notice[name] for name in _SHAPE})
     return record._replace(since=min(record.since, record.at + 1))
 
 
 async def current(registers: Registers, job: str, client: str) -> Record:
-    """Return a job's record.  If there is none, the first period begins now."""
+    """Return a job's record.  If there is none, start the first period now."""
     record = await read(registers, job) or Record(int(time.time()))
     if not record.at and is_keeper(registers.cluster.client(client)):
         await write(registers, job, client, record)
@@ -45,19 +48,19 @@ async def current(registers: Registers, job: str, client: str) -> Record:
 
 
 async def write(registers: Registers, job: str, client: str, record: Record) -> None:
-    """Raises QunfsError."""
+    """Publish a job's record.  May raise QunfsError."""
     await notices.post(registers, f"upkeep/{job}", client, notices.shaped(record._asdict(), _SHAPE))
 
 
 async def note_end(registers: Registers, job: str, client: str, began: float, trouble: str = "") -> Record:
-    """Tell all machines how a run has ended."""
+    """Publish the outcome of a run, and return the job's new record."""
     record = (await read(registers, job) or Record(int(began))).after(began, time.time(), trouble)
     await write(registers, job, client, record)
     return record
 
 
 async def claim(registers: Registers, job: str, client: str, every_s: float) -> tuple[Record, bool]:
-    """Return a job's record, and whether this process is to run the job now."""
+    """Try to claim a job if it is due.  Return its record, and whether this process should run it now."""
     record = await current(registers, job, client)
     if record.due(every_s) > time.time():
         return record, False
@@ -70,7 +73,7 @@ async def claim(registers: Registers, job: str, client: str, every_s: float) -> 
 
 @asynccontextmanager
 async def renewing(registers: Registers, job: str, client: str, every_s: float) -> AsyncIterator[None]:
-    """Within the block, other machines see that the job is being done."""
+    """Keep renewing a job's record during the ``async with`` block, so that other machines see it running."""
 
     async def renew() -> None:
         while True:

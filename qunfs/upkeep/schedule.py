@@ -1,4 +1,4 @@
-"""This module says when gc and scrub are due, and when they are late.  All machines go by one record of each."""
+"""Compute when gc and scrub are due or overdue.  All machines use one shared record for each job."""
 
 import math
 from typing import Final, NamedTuple
@@ -12,23 +12,23 @@ _HURRIED_S: Final = 30.0
 
 
 class Record(NamedTuple):
-    """This is the record of one job.  Times are seconds since the epoch."""
+    """The scheduling state of one job.  Times are seconds since the epoch."""
 
     since: int
-    """The present period began at this time: at the end of the last good run, or when somebody first looked."""
+    """Start of the current period: the end of the last successful run, or else the time of the first check."""
     at: int = 0
-    """The record was written at this time."""
+    """Time at which the record was written."""
     has_run: bool = False
     took_s: int = 0
     failures: int = 0
-    """So many runs in a row have failed."""
+    """Number of consecutive failed runs."""
     trouble: str = ""
-    """This says why the last run failed, or what it left undone."""
+    """The reason that the last run failed, or the work that it left undone."""
     runner: str = ""
-    """This names the process that is running the job.  It keeps renewing the record meanwhile."""
+    """Description of the process that is running the job, which keeps renewing the record meanwhile."""
 
     def due(self, every_s: float) -> float:
-        """Return when the next run is to begin."""
+        """Return the time at which the next run is due.  Failed runs are retried with exponential backoff."""
         if self.runner:
             return self.at + _LATE_PERIODS * minute_or(every_s)
         if self.failures:
@@ -36,18 +36,18 @@ class Record(NamedTuple):
         return self.since + every_s
 
     def hurried(self, every_s: float) -> float:
-        """Return the period to use while space is short.
+        """Return the shorter period to use while disk space or a quota is exhausted.
 
-        A shortage may last, so runs take at most a tenth of the time.
+        A shortage may persist, so the period is only shortened until runs take a tenth of the time.
         """
         return min(every_s, max(_HURRIED_S, 10 * self.took_s))
 
     def late(self, every_s: float) -> float:
-        """Return the time from which it is a fault that no run has ended well."""
+        """Return the time after which the lack of a successful run counts as a fault."""
         return self.since + _LATE_PERIODS * (every_s + self.took_s)
 
     def after(self, began: float, now: float, trouble: str) -> "Record":
-        """Return the record after a run has ended."""
+        """Return the record as updated for a finished run.  ``trouble`` is empty if the run succeeded."""
         ended, took_s = math.ceil(now), math.ceil(now - began)
         if trouble:
             return self._replace(at=ended, took_s=took_s, failures=self.failures + 1, trouble=trouble, runner="")
@@ -55,22 +55,22 @@ class Record(NamedTuple):
 
 
 def period_s(cluster: Cluster, job: str) -> float:
-    """Return a job's period.  It is infinite if the job is turned off or has nothing to look after."""
+    """Return a job's period in seconds, which is infinite if the job is disabled or contents are local."""
     every_s = cluster.times.gc_every_s if job == "gc" else cluster.times.scrub_every_s
     return every_s if cluster.replicates_contents else math.inf
 
 
 def minute_or(every_s: float) -> float:
-    """Return a minute, or the period if that is shorter."""
+    """Return 60 seconds, or ``every_s`` if that is shorter."""
     return min(_MINUTE_S, every_s)
 
 
 def keeper_here(cluster: Cluster, preferred: str | None = None) -> str | None:
-    """Return a client that may do the jobs and has its keys on this machine."""
+    """Return the name of a client that may run gc and scrub and has its keys on this machine, or None."""
     here = [one.name for one in cluster.clients if is_keeper(one) and cluster.client_directory(one.name).is_dir()]
     return preferred if preferred in here else next(iter(here), None)
 
 
 def jobs_on(cluster: Cluster) -> list[str]:
-    """Return the jobs that are turned on."""
+    """Return the names of the enabled jobs."""
     return [job for job in JOBS if math.isfinite(period_s(cluster, job))]

@@ -1,4 +1,4 @@
-"""A scrub counts the copies of every block that a file names, and makes those that are missing."""
+"""Scrub: count the copies of every block that a file refers to, and restore the missing ones."""
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -23,27 +23,27 @@ NOTICE: Final = {
     "suspects": list,
     "damaged_snapshots": int,
 }
-"""These fields tell status of the last scrub."""
+"""Fields of the notice from which ``qunfs status`` shows the result of the last scrub."""
 _BYTES_PER_S_MIN: Final = 1 << 20
-"""A server that takes copies more slowly falls behind."""
+"""Minimum rate at which a server must accept new copies in order not to count as lagging."""
 
 
 @dataclass(slots=True)
 class Held:
-    """This counts the copies on one server."""
+    """One server's counts of good, missing and newly made copies during a scrub."""
 
     server: int
     good: int = 0
     lacking: int = 0
-    """So many copies belong on the server, and were missing or wrong."""
+    """Number of copies that belong on the server but were missing or corrupt."""
     made: int = 0
     trouble: str = ""
-    """This says why the server was given no more copies."""
+    """The reason that the server was given no more copies, or an empty string."""
 
 
 @dataclass(slots=True)
 class Scrubbed:
-    """This says what a scrub found and did."""
+    """The findings and repairs of a scrub."""
 
     servers: list[Held]
     files: int = 0
@@ -51,25 +51,25 @@ class Scrubbed:
     blocks: int = 0
     mended: int = 0
     short: int = 0
-    """So many blocks are left with some copies, but too few."""
+    """Number of blocks that are readable but still have too few copies."""
     lost: list[tuple[int, str]] = field(default_factory=list)
-    """These are the ids and paths of the files that cannot be read in full."""
+    """Ids and paths of the files that cannot be read in full."""
     left_out: dict[int, str] = field(default_factory=dict)
     litter: dict[int, int] = field(default_factory=dict)
     snapshots: int = 0
     damaged_snapshots: list[str] = field(default_factory=list)
-    """These snapshots lack blocks.  Others that share those blocks are not named."""
+    """Snapshots that lack blocks.  Other snapshots that share the same blocks are not listed."""
     lost_snapshot_blocks: int = 0
-    """This also counts those that were lost before a snapshot was taken, as its head says."""
+    """Number of lost snapshot blocks, including those that a snapshot records as lost before it was taken."""
     unpinned: int = 0
-    """So many blocks of snapshots are left with too few pins."""
+    """Number of snapshot blocks that are still pinned on too few servers."""
 
     def troubles(self) -> dict[int, str]:
         """Return the servers that may lack copies, each with the reason."""
         return {held.server: held.trouble for held in self.servers if held.trouble} | self.left_out
 
     def undone(self) -> str:
-        """Return what is left for the operator to do, or an empty string."""
+        """Return a description of the problems that need the operator's attention, or an empty string."""
         lost = [f"{len(self.lost)} files cannot be read in full, such as {path}" for _, path in self.lost[:1]]
         short = [f"{self.short} blocks have too few copies"] * bool(self.short)
         lost += [f"snapshots cannot be read in full, such as {name}" for name in self.damaged_snapshots[:1]]
@@ -78,7 +78,7 @@ class Scrubbed:
 
 
 class Scrub:
-    """This is one scrub.  A ``quick`` one does not read a block if all servers that should have it say that they do."""
+    """One scrub run.  A ``quick`` run does not read a block if all servers that should have it claim to."""
 
     def __init__(self, survey: Survey, *, quick: bool = False, dry_run: bool = False) -> None:
         self._survey, self._holders, self._quick, self._dry_run = survey, survey.holders, quick, dry_run
@@ -87,7 +87,7 @@ class Scrub:
         self._liars: set[int] = set()
 
     async def run(self) -> Scrubbed:
-        """Raises LocalError when too few servers answer."""
+        """Scrub the blocks of all files, and return the result.  Raise LocalError if too few servers reply."""
         inventory, done, seen = self._survey.inventory, self.done, 0
         await self._survey.find_blocks()
         done.files, done.local_files = inventory.count("root"), inventory.count("local")
@@ -101,7 +101,10 @@ class Scrub:
         return done
 
     async def check(self, page: Sequence[bytes], seen: int = 0, total: int = 0) -> set[bytes]:
-        """Count and mend the copies of some blocks, and return those that are lost.  The numbers are for progress."""
+        """Count and repair the copies of some blocks, and return the names of the lost ones.
+
+        ``seen`` and ``total`` are only for the progress report.
+        """
         names, lost = await self._doubtful(page) if self._quick else page, set()
         for start in range(0, len(names), READ_TOGETHER):
             lost |= await self._scrub(names[start : start + READ_TOGETHER])
@@ -110,6 +113,7 @@ class Scrub:
         return lost
 
     async def _doubtful(self, names: Sequence[bytes]) -> list[bytes]:
+        """Count the blocks that the servers' claims suffice for, and return the names of those that must be read."""
         doubtful = []
         for copies in await self._holders.claims(names):
             is_there = len(copies.servers) > self._holders.quorums.b
@@ -159,17 +163,21 @@ class Scrub:
             self.done.servers[server].lacking += server not in copies.servers
 
     def _lacks(self, copies: Copies) -> int:
+        """Return how many more copies a block needs, not counting the copies on proven liars."""
         return self._wanted - len(copies.servers - self._liars)
 
     def _takers(self, copies: Copies) -> list[int]:
-        """Return the servers that are to get a copy: all that readers ask first, and as many others as it takes."""
+        """Return the servers that should get a copy: all preferred ones without one, and others as needed."""
         order = placing.preference(copies.name, self._n)
         unfit = copies.servers | self._holders.left_out.keys()
         able = [server for server in order if server not in unfit and not self.done.servers[server].trouble]
         return able[: max(self._lacks(copies), len(set(able) & set(order[: self._wanted])))]
 
     async def mend(self, blocks: Sequence[Copies]) -> None:
-        """Make missing copies.  The loop ends because a server either takes its share or gets no other."""
+        """Create the missing copies of blocks.
+
+        The loop ends because in each round a server either stores its share or is given no more.
+        """
         while True:
             shares: defaultdict[int, list[Copies]] = defaultdict(list)
             for copies in blocks:
@@ -182,6 +190,7 @@ class Scrub:
             self._note_liars()
 
     async def _give(self, shares: Mapping[int, Sequence[Copies]], server: int) -> None:
+        """Store a server's share of the new copies, and read them back to verify them."""
         held, share = self.done.servers[server], shares.get(server, ())
         blocks = {copies.name: copies.sealed for copies in share if copies.sealed is not None}
         try:
@@ -199,7 +208,7 @@ class Scrub:
 
 
 def add_to_report(report: Report, done: Scrubbed) -> None:
-    """Add a scrub's outcome to the report of a check."""
+    """Add the result of a scrub to an fsck report."""
     report.notes.append(f"{done.files} files have replicated contents, in {done.blocks} blocks")
     report.notes += left_out_lines(done.troubles())
     for obj, path in done.lost:

@@ -1,4 +1,4 @@
-"""This module tells whether the block servers are out of space, in which case gc must not wait for its period."""
+"""Detect whether disk space or a quota is exhausted on the block servers, so that gc can run early."""
 
 import contextlib
 from collections.abc import Sequence
@@ -13,18 +13,18 @@ from qunfs.blocks.placing import share_of, space_left
 from qunfs.cluster import Client, Cluster
 
 _SHORT_BYTES: Final = 4 << 20
-"""With less space than this, the largest write may soon fail."""
+"""Free space below which there is a shortage, because the largest write may soon fail."""
 
 
 class Shortage(NamedTuple):
-    """A shortage says what is used up."""
+    """Flags for the exhausted resources: the block servers' disks, and any client's quota."""
 
     disks: bool = False
     quota: bool = False
 
 
 def shortage_of(cluster: Cluster, usages: Sequence[Usage]) -> Shortage:
-    """Judge the space by the same rule that fails writes, so that liars cannot invent a shortage."""
+    """Return which resources are exhausted.  This uses the rule that fails writes, so liars cannot fake a shortage."""
     sharing = cluster.n // len({server.host for server in cluster.servers})
     disks = _is_short(cluster, [usage.free // sharing for usage in usages])
     return Shortage(disks, any(is_out_of_quota(cluster, usages, client) for client in cluster.clients))
@@ -44,7 +44,7 @@ def _is_short(cluster: Cluster, spaces: list[int]) -> bool:
 
 
 async def ask_for_shortage(cluster: Cluster, client: str) -> Shortage:
-    """Ask the block servers what is used up.  Those that do not answer count as having space."""
+    """Query the block servers, and return which resources are exhausted.  Silent servers count as having space."""
     blocks = BlockClient(cluster, client)
     usages: list[Usage] = []
 

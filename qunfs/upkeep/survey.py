@@ -1,6 +1,7 @@
-"""A survey finds every block that a file names, or fails.
+"""The mark phase of gc and scrub: find every block that any file refers to, or fail.
 
-It finds files by their ids in the replicas' own lists, because a walk by names would miss what is renamed meanwhile.
+Files are found by id in the replicas' object lists, because a directory walk would miss files that are renamed
+meanwhile.
 """
 
 from array import array
@@ -33,14 +34,14 @@ _TOGETHER: Final = DEFAULT_LIMITS.queries_per_message_max
 _SETTLED_TOGETHER: Final = 16
 
 Progress = Callable[[str, int, int], None]
-"""This gets what is counted, how many are done, and the total.  With a total of 0 the text stands alone."""
+"""Progress callback, given a label, the number done and the total. With a total of 0, only the label is shown."""
 OnFile = Callable[[int, fattr3, bytes], None]
-"""This gets a file's id, attributes and root."""
+"""Callback that is given a file's id, attributes and root."""
 
 
 @dataclass(slots=True)
 class Survey:
-    """A survey fills an inventory.  Every method raises LocalError rather than leave something out."""
+    """A scan that records all referenced blocks in ``inventory``.  Methods raise LocalError rather than miss one."""
 
     core: QuClient
     holders: Holders
@@ -48,18 +49,18 @@ class Survey:
     inventory: Inventory
     progress: Progress
     lacks_nodes: bool = False
-    """This is true if a file names a node that no server has served."""
+    """True if a file refers to a tree node that no server has returned."""
     litter: dict[int, int] = field(default_factory=dict)
-    """For each client's number, this says how many objects it has littered at least."""
+    """Map from client number to a lower bound on the objects on which that client has abandoned records."""
     absent: MutableSequence[int] = field(default_factory=lambda: array("Q"))
-    """These objects are removed, and replicas still list them."""
+    """Ids of removed objects that the replicas still list."""
     _has_seen_loss: bool = False
     _mistyped: list[int] = field(default_factory=list)
 
     async def find_files(self, on_file: OnFile, settle: bool = False) -> None:
-        """Call ``on_file`` for each file that exists throughout.
+        """Call ``on_file`` for each file that exists for the whole duration of the scan.
 
-        With ``settle``, half-done updates are decided first.
+        With ``settle``, first complete or cancel all half-done updates.
         """
         await self._require_no_load()
         on_unsettled = self.inventory.take_unsettled if settle else None
@@ -73,18 +74,19 @@ class Survey:
         self.litter = census.litter.by_client()
 
     async def find_blocks(self, settle: bool = False) -> None:
-        """Record all roots and what is below them.
+        """Record the roots of all files, and all blocks reachable from them.
 
-        A node that is gone or makes no sense leads nowhere, as it does for readers.
+        The children of a lost or malformed node are not recorded, since readers cannot reach them either.
         """
         await self.find_files(self._note, settle)
-        await self._read_files("local", self._note)  # a push may have handed blocks from its anchor to one of these
+        # Read the local files again: a concurrent push may have moved blocks from its anchor file to one of them.
+        await self._read_files("local", self._note)
         await self.read_trees()
 
     async def hurt(self, most: int) -> list[int]:
-        """Return the files that lack a block when they are read again.
+        """Return the ids of the files that still lack a block when their roots are read again.
 
-        Old versions may have been collected since their roots were first read.
+        The second read is needed because a file may have changed, and its old blocks been collected, since the first.
         """
         with Inventory(self.holders.quorums.n) as present:
             again = replace(self, inventory=present, progress=lambda *_: None)
@@ -96,7 +98,7 @@ class Survey:
             return present.hurt(most)
 
     async def read_trees(self) -> None:
-        """Record all that is below the roots in the inventory."""
+        """Record all blocks that are reachable from the roots in the inventory."""
         done = 0
         for depth in tree.downwards(self.inventory.depth()):
             for names in self.inventory.names(READ_TOGETHER, depth):
@@ -106,13 +108,16 @@ class Survey:
                 self._say(f"{done} lists of blocks read")
 
     async def paths(self, objects: Sequence[int]) -> list[str]:
-        """Return a path of each file, fit for a terminal."""
+        """Return a printable path for each file."""
         if objects:
             await self._walk()
         return [self.inventory.path(obj) for obj in objects]
 
     async def noted_files(self, most: int) -> list[NotedFile]:
-        """Return the files with a note of lost bytes.  The tree is walked only if :meth:`find_blocks` has seen one."""
+        """Return up to ``most`` files that are flagged as having lost data.
+
+        The directory tree is walked only if :meth:`find_blocks` has seen such a file.
+        """
         if self._has_seen_loss:
             await self._walk()
         return self.inventory.noted_files(most)
@@ -126,10 +131,10 @@ class Survey:
             raise LocalError("there is no root directory before a dump is loaded: wait for qunfs load, or run it again")
 
     async def _settle(self, servers: Sequence[int]) -> None:
-        """Decide all half-done updates (protocol.md, "Settled objects").
+        """Complete or cancel all half-done updates (protocol.md, "Settled objects").
 
-        Otherwise a killed client's commit could escape one quorum and be completed by another days later.  Each object
-        is looked at twice, and lists that agree are as good as the first look.
+        Otherwise a killed client's commit could be missed by one quorum and be completed by another days later.  Each
+        object is checked twice, and agreement in the replicas' object lists counts as the first check.
         """
         self.inventory.take_unsettled(TOPOLOGY)
         self.inventory.note_listed([TOPOLOGY])
@@ -137,9 +142,10 @@ class Survey:
             await self._bring_to_rest(table, servers)
 
     async def _bring_to_rest(self, table: str, servers: Sequence[int]) -> None:
-        """Settle the objects of a table.
+        """Settle each object in an inventory table whose histories show that an update may be half done.
 
-        Directories count too: a commit may be part of a group, and a repair of the directory hides that on its files.
+        This includes directories: a commit may be part of a group of updates, and a repair of the directory hides that
+        on its files.
         """
         quorums, done, total = self.holders.quorums, 0, self.inventory.count(table)
         for page in self.inventory.ids(table, TOGETHER):
@@ -182,7 +188,7 @@ class Survey:
         n, done, total = self.holders.quorums.n, 0, self.inventory.count(table)
         for page in self.inventory.ids(table):
             async with trio.open_nursery() as nursery:
-                for residue in range(n):  # those with one preferred quorum share messages
+                for residue in range(n):  # Group the files by preferred quorum, so that their queries share messages.
                     alike = [obj for obj in page if obj % n == residue and is_file(obj)]
                     for start in range(0, len(alike), _TOGETHER):
                         nursery.start_soon(self._read_some, alike[start : start + _TOGETHER], on_file)
@@ -201,9 +207,9 @@ class Survey:
             on_file(obj, attributes, reply.result)
 
     async def _ask_again(self, obj: int, call: Call) -> Reply | None:
-        """Repeat a query by itself.
+        """Retry a failed query on its own, and return the reply.
 
-        Return None for an object that is no file although its id says so, which any client can make.
+        Return None if the object is not a file although its id says so.  Any client can create such an object.
         """
         try:
             (answer,) = await self.core.query(call)
