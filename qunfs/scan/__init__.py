@@ -1,1 +1,11 @@
-"""A scan goes through all objects of a cluster, by their names and by what each replica holds."""
+"""Scans over all objects of a cluster, for fsck, garbage collection and other maintenance.
+
+There are two ways to find objects.  Read walk.py first.
+
+* ``Walk`` (walk.py) follows directory entries with quorum reads, and records what it finds in a ``Book``, a temporary
+  SQLite database (namespace_database.py).
+* ``Census`` (census.py) merges and compares the object lists of the individual replicas.  With its results, lagging.py
+  updates replicas that are behind, and litter.py attributes abandoned records to clients.
+
+replica_status.py parses a replica's status report, and pace.py throttles long scans.
+"""

@@ -1,11 +1,11 @@
-"""A census merges the object lists of all replicas, one page of each at a time.
+"""Merge and compare the object lists of all replicas, one page of each at a time.
 
-An object counts as being there if more replicas list it than can lie.  An operation needs only a quorum, so most
-replicas lack some versions.  That is normal, and is only counted.  A replica contradicts the others if it gives a
-version another state than more of them do than can lie.
+Up to b replicas may lie, so an object counts as existing if more than b list it.  An operation needs only a quorum, so
+most replicas lack some versions.  That is normal, and is only counted.  A replica contradicts the others if more than b
+of them report a different state for the same version.
 
-The lists are read at the pace of a quorum.  Parts of a much denser list are skipped.  Such a list is a liar's, or full
-of what a client has sent to few replicas, and nobody can tell which.
+The lists are read at the pace of a quorum, and parts of a much denser list are skipped.  Such a list either comes from
+a liar or is full of objects that a client sent to only a few replicas, and the two cannot be told apart.
 """
 
 from array import array
@@ -29,49 +29,49 @@ from qunfs.scan.litter import Litter
 __all__ = ["BUSY_MAX_S", "EXAMPLES_MAX", "PATIENCE_S", "UNVOUCHED_MAX", "Census", "Replicas"]
 
 BUSY_MAX_S: Final = 10.0
-"""A replica may answer BUSY for so long for one page.  A correct one is ready again within moments."""
+"""How long a replica may keep replying BUSY for one page.  A correct replica is ready again within moments."""
 _AGAIN_S: Final = 60.0
-"""A replica that was left out is asked again after so long.
+"""Time after which a replica that has failed is tried again.
 
-Otherwise a quorum could come to need a liar's endless list.
+Without retries, a quorum could come to depend on a liar's endless list.
 """
 
 UNVOUCHED_MAX: Final = 65_536
-"""This has no effect, and is kept for programs that import it."""
+"""Unused, and kept only for programs that import it."""
 
 EXAMPLES_MAX: Final = 5
 _DUE_MAX: Final = 100_000
-"""For at most so many objects it is noted which replicas lack them.  The next check goes on with others."""
+"""Maximum number of objects whose lagging replicas are recorded.  The next check continues with others."""
 
 _UNSEEN_MAX: Final = 10_000
-"""At most so many objects are looked at again because too few replicas have their newest version."""
+"""Maximum number of objects to recheck because too few replicas have their newest version."""
 
 _BUSY_S: Final = 0.05
 _PAGE: Final = DEFAULT_LIMITS.roll_entries_max
 _END: Final = (1 << 64) - 1
-"""This is the last id."""
+"""The largest object id."""
 
 
 @dataclass(slots=True)
 class ReplicaState:
-    """This compares what one replica holds with what more replicas hold than can lie."""
+    """Statistics on how one replica's objects compare with the newest versions that more than b replicas list."""
 
     server: int
     answered: bool = False
     objects: int = 0
     behind: int = 0
-    """The replica has an older version of so many objects, or none.  Mostly it was never asked about them."""
+    """Number of objects of which the replica has an older version or none, usually because it was never asked."""
     due: int = 0
-    """It should have so many of those, because it is in their preferred quorum."""
+    """Number of the ``behind`` objects for which the replica is in the preferred quorum, and so should be current."""
     ahead: int = 0
-    """It has versions of so many objects that nobody has completed."""
+    """Number of objects of which the replica has a newer version, from an update that was not completed."""
     synchronised: int = 0
     examples: list[str] = field(default_factory=list)
-    """These are paths of some objects on which it is behind."""
+    """Paths of some objects on which the replica is behind."""
 
 
 class Contradiction(NamedTuple):
-    """A replica gives a version of an object another state than more replicas do than can lie."""
+    """A replica that disagrees with more than b others on whether an object exists at a given version."""
 
     obj: int
     server: int
@@ -79,7 +79,7 @@ class Contradiction(NamedTuple):
 
 
 async def _answer(replicas: Replicas, server: int, question: Roll) -> RollReply | str:
-    """Return a replica's reply once it is not busy, or else why there is none."""
+    """Request a page of a replica's object list, retrying while it is busy.  Return the reply or an error text."""
     until = trio.current_time() + BUSY_MAX_S
     while True:
         reply = await replicas.ask(server, question, PATIENCE_S)
@@ -93,7 +93,7 @@ async def _answer(replicas: Replicas, server: int, question: Roll) -> RollReply 
 
 
 async def may_have_own_objects(replicas: Replicas, quorums: QuorumSystem) -> bool:
-    """Return whether more replicas list an object of a user's type than can lie, or too few answer to rule that out."""
+    """Return whether objects of user-defined types may exist: more than b replicas list one, or no quorum replies."""
     heard = holders = 0
 
     async def look(server: int) -> None:
@@ -112,35 +112,35 @@ async def may_have_own_objects(replicas: Replicas, quorums: QuorumSystem) -> boo
 
 
 class _Stream:
-    """A stream yields one replica's objects in ascending order of ids."""
+    """A buffered reader of one replica's object list, in ascending order of id."""
 
     def __init__(self, replicas: Replicas, server: int) -> None:
         self._replicas, self.server = replicas, server
         self._ahead: deque[Listed] = deque()
         self.reach = 0
-        """The replica's list is known up to this id."""
+        """Id up to which the replica's list has been fetched or skipped."""
         self.failed: str | None = None
         self._again_at = 0.0
 
     @property
     def end_of_page(self) -> int:
-        """Return the id up to which the next page goes."""
+        """The id at which the next page of buffered objects ends."""
         return self._ahead[_PAGE - 1].obj if len(self._ahead) > _PAGE else self.reach
 
     def take(self, end: int) -> Iterator[Listed]:
-        """Yield the known objects up to an id.  The list then goes on behind that id."""
+        """Yield the buffered objects with ids up to ``end``.  Any unfetched part of the list up to there is skipped."""
         self.reach = max(self.reach, end)
         while self._ahead and self._ahead[0].obj <= end:
             yield self._ahead.popleft()
 
     def stop(self, why: str) -> None:
-        """Leave the replica out for a while."""
+        """Record a failure, and stop querying the replica for ``_AGAIN_S``."""
         self.failed, self._again_at = why, trio.current_time() + _AGAIN_S
 
     async def fill(self) -> None:
-        """Fetch until two pages are at hand.
+        """Fetch until two pages are buffered, the list ends or the replica fails.
 
-        Objects that quorums hold cannot make one list twice as dense as those of a quorum.
+        Two pages suffice: objects that quorums hold cannot make one list twice as dense as the lists of a quorum.
         """
         if trio.current_time() >= self._again_at:
             self.failed = None
@@ -163,7 +163,7 @@ class _Stream:
 
 
 class Census:
-    """A census compares the lists of all replicas."""
+    """A comparison of the object lists of all replicas.  Call :meth:`take` to run it."""
 
     def __init__(
         self,
@@ -173,41 +173,38 @@ class Census:
         on_unsettled: Callable[[int], None] | None = None,
         everything: bool = False,
     ) -> None:
-        """``on_unsettled`` gets each object that is there although no quorum lists the same version of it.
+        """Prepare the comparison.
 
-        With ``everything``, also what is gone or half made counts as being there, unless a quorum has no record of it.
+        ``on_unsettled`` is called with each existing object of which no quorum lists the same version.  With
+        ``everything``, removed and half-created objects also count as existing, unless a quorum has no record of them.
         """
         self._on_unsettled, self._everything = on_unsettled, everything
         self._replicas, self._quorums, self._on_progress = replicas, quorums, on_progress
         self.states = [ReplicaState(server) for server in range(quorums.n)]
         self.due: dict[int, int] = {}
-        """For each object, this is the bitmap of the replicas in its preferred quorum whose lists show them to be
-        behind.
-        """
+        """Map from object id to the bitmap of the replicas in its preferred quorum that are behind on it."""
         self.unseen: list[int] = []
-        """So few replicas list the newest version of these objects that a quorum need not see it."""
+        """Objects whose newest version is on so few replicas that a quorum could miss it."""
         self.doubts: list[tuple[int, int]] = []
-        """In each pair of object and replica, the replica gives a version another state than more replicas do than can
-        lie.
-        """
+        """Pairs of object and replica where more than b others report a different state for the same version."""
         self.examples: list[list[int]] = [[] for _ in range(quorums.n)]
         self.failures: dict[int, str] = {}
-        """This says why each replica is left out now.  When the lists end, the others are a quorum."""
+        """Map from each currently excluded replica to the reason.  When the lists end, the others form a quorum."""
         self.skipped: set[int] = set()
-        """These replicas answer, but parts of their lists were skipped."""
+        """Replicas that reply, but whose lists were partly skipped."""
         self.litter = Litter(replicas, quorums)
         self.on_absent: Callable[[int, bool], None] | None = None
-        """This gets each id that more replicas list without state than can lie, and whether a quorum does."""
+        """Callback for each id that more than b replicas list as removed, with whether a whole quorum does."""
 
     @property
     def answering(self) -> list[int]:
-        """Return the replicas that have not been left out."""
+        """The replicas that are not currently excluded."""
         return [server for server in range(self._quorums.n) if server not in self.failures]
 
     async def take(self, add: Callable[[Sequence[int]], None]) -> None:
-        """Go through all lists; ``add`` gets the ids of objects of the namespace that are there, some at a time.
+        """Read all lists, and call ``add`` with batches of the ids of existing files and directories.
 
-        Raises LocalError when fewer than a quorum of replicas have listed theirs: some objects may be unknown then.
+        Raises LocalError if fewer than a quorum of replicas supply their lists, because objects could then be missed.
         """
         streams = [_Stream(self._replicas, server) for server in range(self._quorums.n)]
         end = count = 0
@@ -235,9 +232,9 @@ class Census:
         self.failures = {stream.server: stream.failed for stream in streams if stream.failed is not None}
 
     def _end_of_step(self, streams: Sequence[_Stream]) -> int:
-        """Return the id up to which the next pages of a quorum go.
+        """Return the highest id that the next pages of a whole quorum reach.
 
-        That uses up a page of a correct replica, so the steps come to an end.
+        Advancing to that id consumes a page of at least one correct replica, so the scan terminates.
         """
         ends = {stream.server: stream.end_of_page for stream in streams if stream.failed is None}
         last = completing(self._quorums.contains_quorum, sorted(ends, key=ends.__getitem__, reverse=True))
@@ -247,9 +244,9 @@ class Census:
         return ends[last]
 
     def _weigh(self, obj: int, listings: dict[int, Listed], heard: Sequence[int]) -> bool:
-        """Count what each replica has of an object.  Return whether the object is there and belongs to the namespace.
+        """Update the statistics for one object, and return whether it exists and is a file or directory.
 
-        ``heard`` are the replicas whose lists are known at this id, which are at least a quorum.
+        ``heard`` has the replicas whose lists cover this id, which are at least a quorum.
         """
         newest = ZERO_TIMESTAMP
         by_version: dict[LogicalTimestamp, int] = {}
@@ -277,13 +274,13 @@ class Census:
         return is_there
 
     def _is_unused(self, listings: Mapping[int, Listed], heard: Sequence[int]) -> bool:
-        """Return whether a quorum has no record of an object.  A replica that was not heard may have one."""
+        """Return whether a quorum has no record of an object.  A replica that is not in ``heard`` may have one."""
         return self._quorums.contains_quorum(mask_of([server for server in heard if server not in listings]))
 
     def _may_be_there(self, listings: Mapping[int, Listed]) -> bool:
-        """Return whether more replicas list an object than can lie, and no quorum says that it is removed.
+        """Return whether an object may exist: more than b replicas list it, and no quorum lists it as removed.
 
-        A removal that is only half done may never take effect.
+        At least one must list it as present.  A half-done removal does not count, because it may never take effect.
         """
         present = mask_of([server for server, listed in listings.items() if listed.present])
         gone = mask_of([server for server, listed in listings.items() if not listed.present])
@@ -294,6 +291,7 @@ class Census:
         )
 
     def _compare(self, obj: int, newest: LogicalTimestamp, listings: dict[int, Listed], heard: Sequence[int]) -> None:
+        """Count each replica as behind or ahead of ``newest``, and record disagreements about that version."""
         preferred = 0
         same: dict[bool, int] = {True: 0, False: 0}
         for server in heard:
@@ -315,7 +313,7 @@ class Census:
                 self.doubts += [(obj, server) for server in servers_of(mask)][: _PAGE - len(self.doubts)]
 
     def preferred(self, obj: int) -> int:
-        """Return the bitmap of the replicas that are asked first about an object."""
+        """Return the bitmap of an object's preferred quorum: the replicas that clients contact first."""
         return next(self._quorums.views_within(self._quorums.rotated(obj), 1))
 
     def _note_due(self, obj: int, server: int) -> None:
@@ -326,7 +324,7 @@ class Census:
             self.examples[server].append(obj)
 
     async def contradictions(self) -> list[Contradiction]:
-        """Return the doubts that a second look confirms."""
+        """Query the replicas again about each entry of :attr:`doubts`, and return the confirmed contradictions."""
         found: list[Contradiction] = []
         for obj, server in self.doubts:
             listings = await self.listings(obj)
@@ -340,8 +338,9 @@ class Census:
         return found
 
     async def holders(self, obj: int) -> list[int]:
-        """Return the replicas that hold a version of an object which is later than its last removal that no liars can
-        have invented.
+        """Return the replicas that hold a version of an object later than its last confirmed absence.
+
+        An absence is confirmed if more than b replicas report it at the same timestamp, so liars cannot invent one.
         """
         listings = await self.listings(obj)
         gone: dict[LogicalTimestamp, int] = {}
@@ -354,7 +353,7 @@ class Census:
         return [server for server, listed in sorted(listings.items()) if listed.present and listed.lt > last]
 
     async def listings(self, obj: int) -> dict[int, Listed]:
-        """Return what each replica that answers says of one object now."""
+        """Query each replica that is not excluded, and return its current list entry for one object."""
         found: dict[int, Listed] = {}
 
         async def look(server: int) -> None:
@@ -373,17 +372,17 @@ class Census:
 
 
 class Listing(NamedTuple):
-    """A listing has the ids of the namespace that replicas list."""
+    """The ids of the files and directories that the replicas list."""
 
     present: Sequence[int]
     absent: Sequence[int]
-    """More replicas list these without state than can lie."""
+    """Ids that more than b replicas list as removed."""
     missed: Sequence[int]
-    """These are absent too, but no quorum lists them so."""
+    """The ids in ``absent`` that fewer than a quorum list as removed."""
 
 
 async def list_namespace(replicas: Replicas, quorums: QuorumSystem, on_progress: Callable[[str], None]) -> Listing:
-    """Take a census for its ids alone.  Raises LocalError when too few replicas answer."""
+    """Return the ids in the replicas' merged object lists.  Raise LocalError if too few replicas reply."""
     present, absent, missed = array("Q"), array("Q"), array("Q")
 
     def note(obj: int, is_at_quorum: bool) -> None:

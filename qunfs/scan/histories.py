@@ -1,6 +1,6 @@
-"""This module asks single replicas for histories.
+"""Query individual replicas for the histories of objects.
 
-Their lists give only the newest version, without barriers and renewals.
+A replica's object list shows only the newest version, whereas a history also shows barriers and renewals.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -17,21 +17,21 @@ from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
 PATIENCE_S: Final = 10.0
-"""A replica may take so long for a page.  After that, one that is stopped or overloaded is left out."""
+"""Timeout for one request to a replica, after which a stopped or overloaded replica is skipped."""
 TOGETHER: Final = DEFAULT_LIMITS.queries_per_message_max
-"""So many histories are asked for at once.  The longest ones then fill half a reply."""
+"""Maximum number of histories per request.  If all have the maximum length, they fill half a reply."""
 _AFTER_QUORUM_S: Final = 1.0
-"""After a quorum has answered, the rest gets so long.
+"""Extra time that the remaining replicas get once a quorum has replied.
 
-Otherwise a liar could make each question last for all of PATIENCE_S.
+Without this limit, a liar could make every request take the whole of PATIENCE_S.
 """
 
 Histories = Mapping[int, ReplicaHistory]
-"""This maps each replica to its history of one object."""
+"""Map from replica number to that replica's history of one object."""
 
 
 class Replicas(Protocol):
-    """The driver implements this to reach the replicas one by one."""
+    """Access to individual replicas, without a quorum.  The client driver implements this protocol."""
 
     async def ask(self, server: int, question: Question, timeout_s: float) -> Reply | None:
         """Return the reply of a server, which may lie, or None if it does not come in time."""
@@ -43,10 +43,10 @@ class Replicas(Protocol):
 async def histories_of(
     replicas: Replicas, quorums: QuorumSystem, servers: Iterable[int], objects: Sequence[int], patient: bool = False
 ) -> list[Histories]:
-    """Return what some servers show of up to TOGETHER objects.  Servers that do not answer in time are missing.
+    """Return the histories that ``servers`` report for up to TOGETHER objects, omitting servers that time out.
 
-    An object that a correct server has buried gets no histories, since what others still show of it does not count.
-    With ``patient``, slow servers are waited for even when a quorum has answered.
+    An object that more than b servers have replaced by a tombstone gets no histories, because what the others still
+    report is obsolete.  With ``patient``, wait for slow servers even after a quorum has replied.
     """
     question = Query(tuple([QueryItem((obj,), (b"",)) for obj in objects]))
     shown: list[dict[int, ReplicaHistory]] = [{} for _ in objects]
@@ -73,7 +73,7 @@ async def histories_of(
 
 
 def is_at_rest(quorums: QuorumSystem, histories: Histories) -> bool:
-    """Return whether a quorum's histories end in one record that is no barrier (protocol.md, "Settled objects")."""
+    """Return whether a quorum's histories end in the same non-barrier record (protocol.md, "Settled objects")."""
     holders: dict[Candidate, int] = {}
     for server, history in histories.items():
         holders[history.latest] = holders.get(history.latest, 0) | 1 << server

@@ -1,7 +1,7 @@
-"""This module finds replicas that are behind although they are in an object's preferred quorum, and updates them.
+"""Find the replicas that are behind on an object although they are in its preferred quorum, and update them.
 
-All replicas are given a new version that changes nothing.  One that lacks the version before must then fetch it from
-the others, as it would for any change.
+All replicas are sent a no-op update.  A replica that lacks the previous version must then fetch it from the others, as
+for any update.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -23,23 +23,23 @@ from qunfs.scan.histories import TOGETHER, Replicas, histories_of
 from qunfs.scan.walk import SUPERUSER
 
 _AT_ONCE: Final = 16
-"""So many updates are under way together."""
+"""Maximum number of concurrent updates."""
 _SETTLE_S: Final = 5.0
-"""Replicas have so long to fetch what they lack, before they are reported as still behind."""
+"""Time that replicas get to fetch missing versions before they are reported as still behind."""
 _LOOK_S: Final = 0.2
 
 Due = dict[int, int]
-"""For each object, this is the bitmap of the replicas that should have its newest version and do not."""
+"""Map from object id to the bitmap of the replicas that should have its newest version but do not."""
 
 
 class Lagging:
-    """This looks again at what a census has noted."""
+    """Rechecks and repairs for the objects on which a :class:`Census` has found replicas to be behind."""
 
     def __init__(self, core: QueryUpdate, replicas: Replicas, quorums: QuorumSystem, census: Census) -> None:
         self._core, self._replicas, self._quorums, self._census = core, replicas, quorums, census
 
     async def still(self, objects: Iterable[int]) -> Due:
-        """Return which replicas are behind on these objects now.  One that does not answer is not counted."""
+        """Return which replicas are still behind on these objects.  Replicas that do not reply are not counted."""
         wanted, found = list(objects), {}
         for start in range(0, len(wanted), TOGETHER):
             for obj, heads in (await self._heads(wanted[start : start + TOGETHER])).items():
@@ -49,9 +49,9 @@ class Lagging:
         return found
 
     async def _heads(self, objects: Sequence[int]) -> dict[int, dict[int, LogicalTimestamp]]:
-        """Return the newest version of each object at each replica that answers.
+        """Return the newest version of each object at each replica that replies.
 
-        This waits for slow replicas, since those are often the ones behind.
+        Wait for slow replicas too, because they are often the ones that are behind.
         """
         shown = await histories_of(self._replicas, self._quorums, self._census.answering, objects, patient=True)
         return {
@@ -60,11 +60,10 @@ class Lagging:
         }
 
     async def unseen(self, objects: Sequence[int], forgetful: int) -> list[int]:
-        """Return the objects whose newest version a client may have seen, although so few replicas hold it that a
-        quorum need not see it.
+        """Return the objects whose newest version a client may have seen, but a quorum could now miss.
 
-        A client can have seen it only if its holders make a quorum with the ``forgetful`` replicas.  Otherwise
-        contention has left it behind.
+        ``forgetful`` is the bitmap of the replicas that may have lost data.  A client can have seen a version only if
+        its holders form a quorum together with those.  Otherwise the version is a leftover of contention.
         """
         found = []
         for start in range(0, len(objects), TOGETHER):
@@ -90,7 +89,7 @@ class Lagging:
         return behind & self._census.preferred(obj)
 
     async def bring_up_to_date(self, due: Due, on_progress: Callable[[str], None]) -> Due:
-        """Have the replicas fetch what they lack, and return what they still lack afterwards."""
+        """Make the replicas fetch their missing versions, and return which replicas are still behind afterwards."""
         await refresh(self._core, due, lambda done, of: on_progress(f"bringing replicas up to date: {done} of {of}"))
         until = trio.current_time() + _SETTLE_S
         left = await self.still(due)
@@ -101,10 +100,11 @@ class Lagging:
 
 
 async def settle(core: QueryUpdate, obj: int) -> None:
-    """Decide all half-done updates of an object.  A query would leave alone what too few replicas hold.
+    """Complete or cancel all half-done updates of an object, by sending a no-op update to all replicas.
 
-    Even an update that fails does this, because a quorum must have nothing later than the established record that it
-    runs on.  So it does not matter which type a client has claimed, or whether the object was ever made or is removed.
+    A query would not do this for updates that too few replicas hold.  Even a failing update does, because a quorum must
+    have nothing later than the established record that it runs on.  So it does not matter which type a client has
+    claimed for the object, or whether the object was never created or has been removed.
     """
     other = LEASE_TYPE if is_lease_object(obj) else OWN_TYPE if is_own(obj) else COUNTER_TYPE
     kind = type_of(obj) if is_valid(obj) or obj == TOPOLOGY else other
@@ -113,12 +113,12 @@ async def settle(core: QueryUpdate, obj: int) -> None:
 
 
 async def refresh(core: QueryUpdate, ids: Iterable[int], on_progress: Callable[[int, int], None]) -> None:
-    """Settle some objects, and give all replicas another version of them, which changes nothing."""
+    """Call :func:`settle` for each object, a batch at a time, so that all replicas get its newest version."""
     objects, done = list(ids), 0
 
     async def one(obj: int) -> None:
         nonlocal done
-        with suppress(OperationRefused):  # it makes no sense to them, which is another fault
+        with suppress(OperationRefused):  # The replicas cannot interpret the object, which is a separate fault.
             await settle(core, obj)
             done += 1
             on_progress(done, len(objects))

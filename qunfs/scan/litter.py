@@ -1,7 +1,8 @@
-"""*Litter* is unfinished updates and repairs, and objects that never held anything.  This module finds who left it.
+"""Find the clients that have left abandoned records (*litter*) on the replicas.
 
-A record bears the number of the client that sent it.  What each replica shows is counted by itself, and a client is
-blamed for no more than a correct replica has shown.
+These are unfinished updates and repairs, and objects that never held any data.  Each record carries the number of the
+client that sent it.  Each replica's reports are counted separately, and a client is blamed for no more than some
+correct replica has reported.
 """
 
 from collections import Counter, defaultdict
@@ -15,27 +16,28 @@ from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
 from qunfs.scan.histories import TOGETHER, Histories, Replicas, histories_of
 
 SAMPLE: Final = 1024
-"""In one replica's list, so many objects of each client are looked at closely."""
+"""Maximum number of objects per client and replica whose histories are examined."""
 _CLIENTS_MAX: Final = 4096
-"""At most so many clients are counted in one list, because a liar can invent any number."""
+"""Maximum number of clients counted for one replica, because a liar can invent any number of them."""
 
 
 class Litter:
-    """This collects evidence, and :meth:`by_client` says what it amounts to."""
+    """A collector of evidence of abandoned records.  :meth:`by_client` returns the totals."""
 
     def __init__(self, replicas: Replicas, quorums: QuorumSystem) -> None:
         self._replicas, self._quorums = replicas, quorums
         self._counts: list[Counter[int]] = [Counter() for _ in range(quorums.n)]
-        """For each replica and client, this counts the objects that the list shows to be useless."""
+        """For each replica, a map from client to the number of empty objects that the replica lists for it."""
         self._examined: list[dict[int, int]] = [{} for _ in range(quorums.n)]
-        """For each replica and object, this has the client that the history shows to have littered."""
+        """For each replica, a map from object id to the client that abandoned a record in its history."""
         self._suspects: list[defaultdict[int, list[int]]] = [defaultdict(list) for _ in range(quorums.n)]
-        """For each replica and client, this has the objects that seem to be left unfinished."""
+        """For each replica, a map from client to the objects on which it seems to have left an unfinished update."""
 
     def listed(self, obj: int, listings: Mapping[int, Listed], heard: Sequence[int]) -> None:
-        """Take note of what the lists of the servers in ``heard`` say of an object."""
+        """Record the evidence in the list entries for an object.  ``heard`` are the replicas that were read."""
         for server, (_, lt, present) in listings.items():
-            if lt.time == 1 and not present and not is_lease_object(obj):  # its first version, and nothing in it
+            # The object is still at its first version, and is empty.
+            if lt.time == 1 and not present and not is_lease_object(obj):
                 self._count(server, lt.client)
             elif (lt == ZERO_TIMESTAMP and not present) or self._lack(server, listings, heard):
                 suspects = self._suspects[server]
@@ -43,7 +45,7 @@ class Litter:
                     suspects[lt.client].append(obj)
 
     def _lack(self, server: int, listings: Mapping[int, Listed], heard: Sequence[int]) -> bool:
-        """Return whether so many lists lack a server's version that no quorum can have had it."""
+        """Return whether so many replicas lack a server's version of an object that no quorum can have had it."""
         lt = listings[server].lt
         behind = [other for other in heard if other not in listings or listings[other].lt < lt]
         return lt != ZERO_TIMESTAMP and self._quorums.contains_repairable(mask_of(behind))
@@ -54,7 +56,7 @@ class Litter:
             counts[client] += 1
 
     async def examine_listed(self, servers: Sequence[int]) -> None:
-        """Look closely at the suspect objects of each client that more replicas suspect than can lie."""
+        """Examine the suspect objects of each client against which more than b replicas have evidence."""
         objects: set[int] = set()
         for client in {client for suspects in self._suspects for client in suspects}:
             accusers = [s for s in range(self._quorums.n) if client in self._suspects[s] or client in self._counts[s]]
@@ -63,7 +65,7 @@ class Litter:
         await self.examine(sorted(objects), servers)
 
     async def examine(self, objects: Sequence[int], servers: Sequence[int]) -> None:
-        """Count what is unfinished at two looks in a row.  At a single look, it may just be under way."""
+        """Count the records that are unfinished in two consecutive checks.  After one, they may just be in progress."""
         for start in range(0, len(objects), TOGETHER):
             some = objects[start : start + TOGETHER]
             first = await self._unfinished(some, servers)
@@ -81,9 +83,9 @@ class Litter:
         }
 
     def _is_unfinished(self, obj: int, record: Candidate, histories: Histories) -> bool:
-        """Return whether a repairable set shows neither a record nor what came of it.
+        """Return whether a repairable set of replicas has neither this record nor a successor of it.
 
-        Such a set has a correct member of every quorum.
+        Such a set includes a correct member of every quorum, so no quorum has accepted the record.
         """
         if record.kind is Kind.BARRIER:
             without = [server for server, history in histories.items() if history.latest.lt <= record.lt]
@@ -92,7 +94,7 @@ class Litter:
         return record != ZERO and self._quorums.contains_repairable(mask_of(without))
 
     async def mistyped(self, objects: Sequence[int], servers: Sequence[int]) -> None:
-        """Count objects of another type than their ids say, which no correct client makes or changes."""
+        """Blame the last writer of each object whose type does not match its id.  No correct client writes those."""
         for start in range(0, len(objects), TOGETHER):
             some = objects[start : start + TOGETHER]
             shown = await histories_of(self._replicas, self._quorums, servers, some)
@@ -101,8 +103,8 @@ class Litter:
                     self._examined[server][obj] = history.head.src.client
 
     def by_client(self) -> dict[int, int]:
-        """Return for each client's number how many objects it has littered at least."""
-        # the greater of the two, for an object may be in both
+        """Return a map from client number to a lower bound on the objects on which it has abandoned records."""
+        # Take the larger of the two counts, not their sum, because an object may be in both.
         tallies = [counts | Counter(one.values()) for counts, one in zip(self._counts, self._examined, strict=True)]
         found = {}
         for client in sorted({client for tally in tallies for client in tally if client}):

@@ -1,7 +1,7 @@
-"""A scan keeps what it has seen in a temporary database, so that its memory stays bounded.
+"""The temporary SQLite database in which a scan records objects and directory entries, to bound its memory use.
 
-Ids and cookies are unsigned 64-bit words, and the database has only signed ones.  So a word that is too large for an id
-becomes negative.
+Ids and readdir cookies are unsigned 64-bit integers, but SQLite's are signed.  So a value that is too large to be a
+valid id is stored as a negative number.
 """
 
 import sqlite3
@@ -16,10 +16,10 @@ from qunfs.objects.state import Attributes, DirectoryHeader, Entry
 from qunfs.scan.noted import NotedFile
 
 CACHE_KIB: Final = 64 * 1024
-"""The database holds so much in memory.  The rest is in a temporary file that goes away with the process."""
+"""Size of SQLite's page cache.  The rest of the database is in a temporary file that ends with the process."""
 
 _DEPTH_MAX: Final = 1 << 12
-"""A path that is shown has at most so many names."""
+"""Maximum number of components in a displayed path."""
 
 _LISTED_TOGETHER: Final = 1024
 
@@ -38,7 +38,7 @@ CREATE TABLE cookie (dir INTEGER, cookie INTEGER, name BLOB, PRIMARY KEY (dir, c
 
 
 class State(IntEnum):
-    """An object's state says what the scan has found out about it."""
+    """The result so far of reading an object during a scan."""
 
     PENDING = 0
     PRESENT = 1
@@ -48,14 +48,15 @@ class State(IntEnum):
 
 
 def signed(word: int) -> int:
-    """Return a 64-bit word as the database holds it."""
+    """Convert an unsigned 64-bit integer to the signed form that SQLite stores."""
     return word - (1 << 64) if word >> 63 else word
 
 
 class Book:
-    """The book is a scan's database.  It has objects, entries and cookies as quorums gave them.
+    """A scan's database of objects, directory entries and readdir cookies, as read from quorums.
 
-    An object's ``via`` is the directory that first led to it, or 0 if it has not been reached from the root.
+    An object's ``via`` is the directory through which it was first reached, or 0 if it has not been reached from the
+    root.
     """
 
     def __init__(self, n: int) -> None:
@@ -64,7 +65,8 @@ class Book:
         self._db.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
         self._db.execute("PRAGMA journal_mode = OFF")
         self._db.executescript(_SCHEMA)
-        self._db.execute("BEGIN")  # one transaction that nobody commits: nothing is to outlive the check
+        # The transaction is never committed, because the data is only needed during the scan.
+        self._db.execute("BEGIN")
 
     def __enter__(self) -> Self:
         return self
@@ -75,22 +77,22 @@ class Book:
         self._db.close()
 
     def rows(self, query: str, *values: object) -> list[Any]:
-        """Return all rows of a query that gives few."""
+        """Return all rows of a query with a small result."""
         return self._db.execute(query, values).fetchall()
 
     def each(self, query: str, *values: object) -> Iterator[Any]:
-        """Yield the rows of a query one by one.  Nothing may be written meanwhile."""
+        """Return an iterator over the rows of a query.  Do not write to the database while using it."""
         return iter(self._db.execute(query, values))
 
     def number(self, query: str, *values: object) -> int:
-        """Return the one number that a query gives."""
+        """Return the result of a query that yields a single number."""
         found: int = self._db.execute(query, values).fetchone()[0]
         return found
 
-    # ---- what is to be looked at
+    # ---- Objects to read
 
     def add(self, objects: Iterable[int], via: int) -> None:
-        """Add objects that are to be read.  One that was reached from the root keeps its ``via``."""
+        """Queue objects for reading.  An object that was already reached from the root keeps its ``via``."""
         self._db.executemany(
             "INSERT INTO object (id, residue, directory, via) VALUES (?, ?, ?, ?) "
             "ON CONFLICT (id) DO UPDATE SET via = excluded.via WHERE via = 0",
@@ -102,7 +104,7 @@ class Book:
         self._db.executemany("INSERT OR IGNORE INTO listed VALUES (?)", [(obj,) for obj in objects])
 
     def unreached(self) -> Iterator[int]:
-        """Yield the listed objects that no name has led to.  The caller may add them meanwhile."""
+        """Yield the listed objects that the walk has not reached.  The caller may :meth:`add` them while iterating."""
         query = (
             "SELECT id FROM listed WHERE id > ? AND id NOT IN (SELECT id FROM object) "
             f"ORDER BY id LIMIT {_LISTED_TOGETHER}"
@@ -113,19 +115,19 @@ class Book:
                 yield after
 
     def pending(self, directories: bool, most: int) -> list[tuple[int, int]]:
-        """Return id and ``via`` of objects that are to be read, ordered by their preferred quorums."""
+        """Return the id and ``via`` of up to ``most`` unread directories or files, grouped by preferred quorum."""
         return self.rows(
             "SELECT id, via FROM object WHERE state = 0 AND directory = ? ORDER BY residue LIMIT ?", directories, most
         )
 
-    # ---- what was seen
+    # ---- Recording results
 
     def settle(self, obj: int, state: State) -> None:
         """Record the state of an object that is absent or unreadable."""
         self._db.execute("UPDATE object SET state = ? WHERE id = ?", (state, obj))
 
     def take_file(self, obj: int, attributes: fattr3) -> None:
-        """Record a file of any type but directory."""
+        """Record the attributes of an object that is not a directory."""
         seen = (attributes.type, attributes.nlink, signed(attributes.size), signed(attributes.ctime), attributes.store)
         self._db.execute(
             "UPDATE object SET state = 1, type = ?, nlink = ?, size = ?, ctime = ?, store = ?, loss = ? WHERE id = ?",
@@ -133,9 +135,9 @@ class Book:
         )
 
     def take_directory(self, obj: int, attributes: Attributes, header: DirectoryHeader, torn: bool) -> None:
-        """Record a directory whose entries and cookies are all recorded.
+        """Record a directory's attributes and header, after all its entries and cookies.
 
-        ``torn`` says that it changed while it was read.
+        ``torn`` is true if the directory changed while it was being read.
         """
         seen = (attributes.type, attributes.nlink, signed(attributes.ctime))
         counted = (signed(header.parent), signed(header.next_cookie), header.entries)
@@ -146,7 +148,7 @@ class Book:
         )
 
     def take_entries(self, where: int, via: int, entries: Sequence[tuple[bytes, Entry]]) -> None:
-        """Record entries of a directory, and add their objects to those that are to be read."""
+        """Record entries of the directory ``where``, and queue their objects for reading."""
         self._db.executemany(
             "INSERT OR REPLACE INTO entry VALUES (?, ?, ?, ?, ?)",
             [(where, name, signed(entry.obj), entry.type, signed(entry.cookie)) for name, entry in entries],
@@ -154,18 +156,18 @@ class Book:
         self.add([entry.obj for _, entry in entries if is_valid(entry.obj)], where if via else 0)
 
     def take_cookies(self, where: int, cookies: Sequence[tuple[int, bytes]]) -> None:
-        """Record cookies of a directory."""
+        """Record readdir cookies of the directory ``where``, each with its entry's name."""
         self._db.executemany(
             "INSERT OR REPLACE INTO cookie VALUES (?, ?, ?)",
             [(where, signed(cookie), name) for cookie, name in cookies],
         )
 
     def forget_directory(self, where: int) -> None:
-        """Drop a directory's entries and cookies, to read it again.  Its objects are still to be read."""
+        """Delete a directory's entries and cookies so that it can be read again.  Its children stay queued."""
         self._db.execute("DELETE FROM entry WHERE dir = ?", (where,))
         self._db.execute("DELETE FROM cookie WHERE dir = ?", (where,))
 
-    # ---- for people
+    # ---- Reporting
 
     def counts(self) -> tuple[int, int, int]:
         """Return the numbers of directories, of other objects, and of entries."""
@@ -173,18 +175,18 @@ class Book:
         return self.number(objects, True), self.number(objects, False), self.number("SELECT count(*) FROM entry")
 
     def noted_files(self, most: int) -> list[NotedFile]:
-        """Return at most so many of the files that carry a note of lost bytes, sorted by path."""
+        """Return up to ``most`` of the files that are flagged as having lost data, sorted by path."""
         rows = self.rows("SELECT id, loss FROM object WHERE loss LIMIT ?", most)
         return sorted((NotedFile(obj, self.path(obj), loss) for obj, loss in rows), key=lambda file: file.path)
 
     def path(self, obj: int) -> str:
-        """Return a path of an object.  It starts at the root, or else at the nearest object without a name."""
+        """Return a printable path of an object, from the root or else from the nearest ancestor without a name."""
         parts: list[str] = []
         seen = set()
         at = obj
         while at != ROOT and at not in seen and len(parts) < _DEPTH_MAX:
             seen.add(at)
-            # the way that it was reached on, or any
+            # Prefer the entry through which the object was first reached.
             row = self._db.execute(
                 "SELECT e.dir, e.name FROM entry e JOIN object o ON o.id = e.obj WHERE e.obj = ? "
                 "ORDER BY e.dir != o.via, e.name LIMIT 1",
@@ -198,11 +200,11 @@ class Book:
         return "/".join([start, *reversed(parts)]) or "/"
 
     def path_of(self, where: int, name: bytes) -> str:
-        """Return the path of an entry."""
+        """Return the printable path of the entry ``name`` in the directory ``where``."""
         return f"{self.path(where).rstrip('/')}/{printable(name)}"
 
 
 def printable(name: bytes) -> str:
-    """Return a name without control characters, so that a terminal can show it."""
+    """Decode a file name, escaping unprintable characters so that it is safe to show in a terminal."""
     text = name.decode(errors="surrogateescape")
     return "".join(c if c.isprintable() and c != "\\" else repr(c)[1:-1] for c in text)

@@ -1,10 +1,10 @@
-"""A scan finds the files that carry a note of lost bytes (qunfs/objects/notes.py)."""
+"""The scan result for a file that is flagged as having lost data (qunfs/objects/notes.py)."""
 
 from typing import NamedTuple
 
 
 class NotedFile(NamedTuple):
-    """The path is fit for a terminal, and ``loss`` is the note's status."""
+    """A file that is flagged as having lost data: its id, its printable path, and the status code of the loss."""
 
     obj: int
     path: str

@@ -1,22 +1,22 @@
-"""Work that reads a whole file system rests in between, so that the replicas have time for the mounts."""
+"""Throttle scans of the whole file system, so that the replicas have time to serve the mounts."""
 
 from typing import Final
 
 import trio
 
 _SLICE_S: Final = 0.1
-"""Work that is shorter than this never rests."""
+"""Minimum working time between two pauses."""
 
 
 class Pace:
-    """A pace lets work rest for a share of the time that it has taken.  A share of 0 never rests."""
+    """A throttle that pauses for ``share`` times the time spent working.  A share of 0 disables it."""
 
     def __init__(self, share: float = 0.0) -> None:
         self._share = share
         self._since: float | None = None
 
     async def step(self) -> None:
-        """Call this between two pieces of work."""
+        """Sleep if a pause is due.  Call this between units of work."""
         if not self._share:
             return
         now = trio.current_time()

@@ -1,6 +1,6 @@
-"""This module parses what a replica says about itself.
+"""Parse a replica's status report.
 
-It may lie, or be of another release, so whatever makes no sense is left out.
+The replica may lie or run another release, so invalid fields are ignored.
 """
 
 import math
@@ -18,62 +18,62 @@ _RELEASE_MAX: Final = 80
 
 
 class Stage(StrEnum):
-    """A replica goes through these stages after its start."""
+    """The stages of a replica's startup."""
 
     ASKING = "asking"
-    """The replica waits for a quorum to say what they know of it."""
+    """The replica is waiting for a quorum to report what they know about it."""
     ANNOUNCING = "announcing"
-    """The replica waits for a quorum to note its start, and may have to rebuild then."""
+    """The replica is waiting for a quorum to acknowledge its start, and may then have to rebuild."""
     REBUILDING = "learning"
     READY = "ready"
 
 
 class ReplicaStatus:
-    """This is one replica's reply to a status query, parsed."""
+    """One replica's parsed reply to a status query."""
 
     def __init__(self, told: Mapping[str, Any]) -> None:
         self.values = {name: value for name, value in told.items() if _makes_sense(name, value)}
-        """These are its plain numbers and texts, by the names that ``status --json`` has for them."""
+        """The valid numbers and strings of the report, under the keys that ``status --json`` uses."""
         starting = next((one for one in (Stage.ANNOUNCING, Stage.REBUILDING) if one == told.get("stage")), Stage.ASKING)
         self.stage = starting if "stage" in told else Stage.READY
         self.is_ready, self.is_rebuilding = self.stage is Stage.READY, self.stage is Stage.REBUILDING
         self.is_starting = not (self.is_ready or self.is_rebuilding)
         self.is_unnoted = told.get("unnoted") is True
-        """This is true if the replica serves although no quorum has noted how recent its data is."""
+        """True if the replica is serving although no quorum has acknowledged how recent its data is."""
         self.room = next((room for room in Room if room.name.lower() == told.get("room")), Room.ENOUGH)
         self.is_full = self.room is not Room.ENOUGH
         version, digest = self.values.get("file_version"), self.values.get("file_hash")
         self.file_version = version if type(version) is int and version > 0 else None
         self.file_hash = digest if isinstance(digest, str) else None
-        """The hash and the version tell which cluster.toml the replica uses."""
+        """Hash of the cluster.toml that the replica uses, whose version number is ``file_version``."""
         self.release = str(self.values.get("release", "unknown"))[:_RELEASE_MAX]
         self.protocol, self.newest_protocol = int(self.count("protocol")), int(self.count("newest_protocol"))
-        """The first is that of the replica's cluster.toml, and the second the latest that its release speaks."""
+        """The protocol number in the replica's cluster.toml, and the newest one that its release supports."""
         self.client_releases: list[tuple[int, str, int]] = _records(told.get("client_releases"), int, str, int)
-        """Each row has the newest protocol and the release of a connected program, and the number of its client."""
+        """The newest supported protocol, the release and the client number of each connected program."""
         ahead = self.values.pop("clock_ahead_s", None)
         self.clock_ahead_s = ahead if isinstance(ahead, int | float) else None
-        """The asking client has measured this."""
+        """Seconds by which the replica's clock is ahead, as measured by the querying client."""
         self.rewrite_percent = min(100, int(self.count("rewriting"))) if "rewriting" in told else None
         failure = told.get("rewrite_failure")
         self.rewrite_failure = failure[:_TEXT_MAX] if isinstance(failure, str) else None
         self.clients = {one for one in _list(told.get("clients")) if type(one) is int}
-        """These clients are connected to the replica."""
+        """Numbers of the clients that are connected to the replica."""
         self.older_clients = {one for one in _list(told.get("older_clients")) if type(one) is int}
-        """These clients have called it with an older cluster.toml than its own."""
+        """Numbers of the clients that have connected with an older cluster.toml than the replica's."""
         self.types = str(self.values.get("types", ""))[:_TYPES_MAX].split()
         self.unreached: dict[int, str] = {s: why[:_TEXT_MAX] for s, why in _records(told.get("unreached"), int, str)}
-        """This maps the servers that the replica cannot reach to the reasons."""
+        """Map from each server that the replica cannot reach to the reason."""
         self.suspects: list[tuple[int, str, int, int, int]] = _records(told.get("suspects"), int, str, int, int, int)
-        """Each suspect has a server, a ground, a count, and the first and last time."""
+        """Evidence against other servers, each as server, kind of evidence, count, and first and last time."""
         self.litter: list[tuple[int, int, int]] = _records(told.get("litter"), int, int, int)
-        """Each row has a client, the number of unused ids on which it has left a record, and until when that counts."""
+        """Rows of a client, the number of unused ids on which it has abandoned a record, and an expiry time."""
         self.unsettled = sorted({one for one in _list(told.get("unsettled")) if type(one) is int and one > 0})
-        """The replica cannot rebuild these objects before a client has settled them."""
+        """Objects that the replica cannot rebuild until a client has resolved their half-done updates."""
         self._incarnations = dict(enumerate(map(_list, _list(told.get("lives")))))
 
     def count(self, name: str) -> float:
-        """Return one of the replica's numbers, or 0 if it has not told that."""
+        """Return a numeric field of the report, or 0 if it is missing or invalid."""
         value = self.values.get(name)
         return value if isinstance(value, int | float) and 0 <= value < 2**64 else 0
 
@@ -82,7 +82,7 @@ class ReplicaStatus:
         return any(self._incarnations.get(server, ()))
 
     def has_lost_data(self, own_number: int) -> bool:
-        """Return whether the replica may ever have lost what it had accepted."""
+        """Return whether the replica may ever have lost updates that it had accepted."""
         incarnation = self._incarnations.get(own_number) or [0]
         return bool(self.values.get("accepted_loss")) or incarnation[0] != 0
 

@@ -1,8 +1,8 @@
-"""A walk reads everything that names lead to, through quorums.
+"""Walk the directory tree with quorum reads, and record every reachable object.
 
-A page of rows shows a directory's entries and cookies as they are stored.  One message asks for many directories or for
-the attributes of many files, and messages to different preferred quorums go at once.  A directory of several pages is
-read again if its ctime has changed between them.
+A directory is read as pages of raw rows, which show its entries and readdir cookies exactly as stored.  One message
+requests many directories or the attributes of many files, and messages to different preferred quorums are sent
+concurrently.  A directory of several pages is read again if its ctime changes between pages.
 """
 
 import struct
@@ -38,33 +38,33 @@ SUPERUSER: Final = Credentials(0, 0)
 
 _DIRECTORIES_TOGETHER: Final = 16
 _PAGE_BYTES: Final = 64 * 1024
-"""Each of several directories in one message gets so many bytes.  Together they stay below Limits.reply_bytes_max."""
+"""Page size for directories that share a message.  Together, the pages stay below Limits.reply_bytes_max."""
 _LONG_PAGE_BYTES: Final = 512 * 1024
-"""A directory that has a message to itself gets so many bytes."""
+"""Page size for a large directory, which is read in messages of its own."""
 _FILES_TOGETHER: Final = 256
-"""This is Limits.queries_per_message_max."""
+"""Number of files per message, equal to Limits.queries_per_message_max."""
 _MESSAGES_AT_ONCE: Final = 8
 _READINGS_MAX: Final = 4
-"""A directory that keeps changing is read at most so often."""
+"""Maximum number of attempts to read a directory that keeps changing."""
 
 
 class Walk:
-    """A walk reads the pending objects of a book, and all that they lead to."""
+    """A traversal that reads the queued objects of a scan database, and all objects reachable from them."""
 
     def __init__(self, core: QueryUpdate, book: Book, n: int, on_progress: Callable[[str], None]) -> None:
         self._core, self._book, self._n, self._on_progress = core, book, n, on_progress
         self._seen = self._files = 0
         self.pace = Pace()
         self.mistyped: list[int] = []
-        """These are some of the nameless objects that are of another type than their ids say."""
+        """A sample of the unreachable objects whose type does not match their id."""
 
     async def from_root(self) -> None:
-        """Read everything that names lead to."""
+        """Read all objects that are reachable from the root directory."""
         self._book.add([ROOT], via=ROOT)
         await self._drain()
 
     async def from_ids(self, objects: Iterable[int]) -> None:
-        """Read objects of which only the ids are known, and what they lead to."""
+        """Read the objects with these ids, whose paths are unknown, and all objects reachable from them."""
         some: list[int] = []
         for obj in objects:
             some.append(obj)
@@ -94,7 +94,7 @@ class Walk:
         objects: Sequence[tuple[int, int]],
         together: int,
     ) -> None:
-        """Run work on all objects at once, in parts that each have one preferred quorum and fit into one message."""
+        """Run ``work`` concurrently on batches of objects that share a preferred quorum and fit into one message."""
         async with trio.open_nursery() as nursery:
             for _, group in groupby(objects, key=lambda pair: pair[0] % self._n):
                 alike = list(group)
@@ -105,7 +105,7 @@ class Walk:
     async def _unreadable(self, obj: int, via: int) -> None:
         """Record an object that cannot be read.
 
-        A nameless one of a wrong type counts as absent, since any client can make that on an unused id.
+        An unreachable object of the wrong type counts as absent, because any client can create one on an unused id.
         """
         state = State.UNREADABLE
         if not via and await _is_mistyped(self._core, obj):
@@ -153,7 +153,7 @@ class Walk:
 
 
 class _Reading:
-    """This reads one directory page by page."""
+    """One attempt to read a directory, page by page."""
 
     def __init__(self, book: Book, obj: int, via: int) -> None:
         self._book, self._obj, self._via = book, obj, via
@@ -162,7 +162,7 @@ class _Reading:
         self._header: DirectoryHeader | None = None
 
     def take(self, reply: Reply | None) -> bool:
-        """Put a page into the book.  Return False if there is no such directory, or its rows make no sense."""
+        """Record a page in the database.  Return False if the directory is absent, unreadable or malformed."""
         if reply is None or not reply.ok:
             absent = reply is not None and reply.status is nfsstat3.NFS3ERR_STALE
             self._book.settle(self._obj, State.ABSENT if absent else State.UNREADABLE)
@@ -173,7 +173,7 @@ class _Reading:
             for key, value in reply.result[0]:
                 self._take_row(key, value, entries, cookies)
             attributes = reply.attributes(self._obj)
-        except Exception:  # rows that no method has written can be anything
+        except Exception:  # Corrupt rows can make the parsers raise any exception.
             self._book.settle(self._obj, State.UNREADABLE)
             return False
         if attributes is not None:
@@ -196,7 +196,7 @@ class _Reading:
             self._header = unpack_header(value)
 
     def finish(self) -> None:
-        """Record the directory, once all its pages are in the book."""
+        """Record the directory itself, once all its pages are in the database."""
         if self._attributes is None or self._header is None or not self._attributes.is_directory:
             self._book.settle(self._obj, State.UNREADABLE)
         else:
@@ -208,7 +208,10 @@ def _rows_call(obj: int, after: bytes, bytes_max: int) -> Call:
 
 
 async def replies(core: QueryUpdate, calls: Sequence[Call]) -> list[Reply | None]:
-    """Return the replies to some calls, with None for each whose object makes no sense to the replicas."""
+    """Run queries and return their replies, with None for each that is refused or cannot be parsed.
+
+    A refused batch is split in half and retried, to isolate the queries that cause the refusal.
+    """
     try:
         answers = await core.query(*calls)
     except OperationRefused:
@@ -235,7 +238,7 @@ def _parsed(answer: Answer) -> Reply | None:
 
 
 def attributes_in(reply: Reply, obj: int) -> fattr3 | None:
-    """Return the attributes in a reply, or None if it has none that make sense."""
+    """Return an object's attributes from a reply, or None if they are missing or malformed."""
     try:
         return reply.attributes(obj)
     except (KeyError, ValueError, TypeError, struct.error):
@@ -243,6 +246,6 @@ def attributes_in(reply: Reply, obj: int) -> fattr3 | None:
 
 
 async def generation(core: QueryUpdate) -> Any:
-    """Return the topology's generation, which changes when any directory gets another parent."""
+    """Return the generation number of the directory tree, which changes when any directory gets a new parent."""
     (answer,) = await core.query(query_call(SUPERUSER, "topo.fetch", TOPOLOGY))
     return parse_answer(answer.value).result
