@@ -18,13 +18,13 @@ from qunfs.mirror.namespace import FORMAT, Mirror
 
 
 def mirror_path(cluster: Cluster) -> Path:
-    """Return this user's mirror file.  It shows the names and attributes of all files, so users share none."""
+    """Return the path of this user's mirror file.  It reveals all names and attributes, so it is not shared."""
     return cluster.run_directory / f"mirror-{os.geteuid()}.db"
 
 
 @contextmanager
 def cached_mirror(cluster: Cluster, show: Callable[[str], None]) -> Iterator[Mirror]:
-    """Open the cached mirror, or a temporary one if its file is in use or cannot be written.  Raises sqlite3.Error."""
+    """Open the cached mirror, or a temporary one if the file is in use or unwritable.  May raise sqlite3.Error."""
     path = mirror_path(cluster)
 
     def checksum() -> bytes:
@@ -51,7 +51,7 @@ def cached_mirror(cluster: Cluster, show: Callable[[str], None]) -> Iterator[Mir
                     os.pwrite(summary.fileno(), checksum(), 0)
         except BaseException:
             if name:
-                with suppress(OSError):  # It is of no use any more, and may have filled the disk.
+                with suppress(OSError):  # The file is now useless, and may have filled the disk.
                     file.truncate(0)
             raise
 

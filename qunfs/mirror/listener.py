@@ -1,4 +1,4 @@
-"""Fetch the change lists of a set of servers, each from its own cursor."""
+"""Read the change feeds of a set of servers, each from its own cursor."""
 
 import math
 from collections.abc import Awaitable, Callable
@@ -13,28 +13,31 @@ from qunfs.protocol.model.quorum import QuorumSystem, servers_of
 from qunfs.scan.pace import Pace
 
 SILENT_MAX_S: Final = 60.0
-"""A listener gives up on a server that has not answered for so long."""
+"""Time without a reply after which a server's feed is abandoned."""
 _AGAIN_S: Final = 0.2
 _LONGER_MAX: Final = 3
 _PAGES_FREE: Final = 8
-"""A server may send three times the pages of any in a quorum, and a few more.  A liar's list could be endless."""
+"""Pages that a server may send beyond three times a quorum's longest feed.  A liar's feed could be endless."""
 
 Ask = Callable[[int, bytes], Awaitable[News | None]]
-"""This asks a server with a cursor, and gives None if there is no answer."""
+"""Function that requests the page after a cursor from a server, and returns None if there is no reply."""
 
 
 class Listener:
-    """``take`` gets each server's number with the rows of each page."""
+    """A reader of all servers' change feeds.  It calls ``take`` with the server's number and the rows of each page."""
 
     def __init__(self, quorums: QuorumSystem, take: Callable[[int, bytes], None], who: str = "old servers") -> None:
         self._quorums, self._take, self._who = quorums, take, who
         self.cursors = [START] * quorums.n
         self._pages = [0] * quorums.n
         self.unheard: list[int] = []
-        """The last call of :meth:`listen` has not heard these servers to their end."""
+        """Servers whose feeds the last call of :meth:`listen` did not read to the end."""
 
     async def listen(self, ask: Ask, patience_s: float, rests: float = 0.0) -> None:
-        """Hear a quorum to their end, and the others for ``patience_s`` more.  Raises LocalError if too few answer."""
+        """Read the feeds of a quorum to the end, and the other feeds for up to ``patience_s`` longer.
+
+        ``rests`` is the ratio of pause time to working time.  Raises LocalError if too few servers reply.
+        """
         everyone = (1 << self._quorums.n) - 1
         heard, pages_max = 0, math.inf
 
@@ -55,7 +58,7 @@ class Listener:
             raise LocalError(f"too few {self._who} answer: see to {named('server', self.unheard)}")
 
     async def _hear(self, ask: Ask, server: int, pace: Pace, may_go_on: Callable[[], bool]) -> bool:
-        """Return whether a server has told all that it had."""
+        """Read one server's feed, and return whether its end was reached."""
         until = trio.current_time() + SILENT_MAX_S
         while may_go_on() and trio.current_time() < until:
             news = await ask(server, self.cursors[server])

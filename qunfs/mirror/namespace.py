@@ -1,4 +1,4 @@
-"""The mirror: an SQLite copy of the rows of all directories and files, which can be brought to one moment."""
+"""The mirror: an SQLite copy of all file system metadata, which can be made consistent as of one instant."""
 
 import math
 from collections import Counter
@@ -32,20 +32,23 @@ CREATE TABLE IF NOT EXISTS state (packed BLOB);
 """
 _TOUCH: Final = "UPDATE span SET memo = NULL WHERE first = (SELECT max(first) FROM span WHERE first <= ?)"
 _END: Final = b"\xff"
-"""Greater than any key, with or without the id in front."""
+"""A key that sorts after all others, with or without the object id as prefix."""
 _FEW: Final = 16
-"""After a pass with so few changes, another would not shorten the hold."""
+"""Number of changes in a pass at or below which further passes would not shorten the pause of updates."""
 _PASSES_MAX: Final = 8
 _RETRY_S: Final = 1.0
 _UNCONFIRMED_MAX: Final = 2048
-"""A server that has listed more versions in vain starts over in the next run, so that a liar cannot fill the file."""
+"""Limit on the listed but uncopied versions that are saved for a server, so that a liar cannot fill the file.
+
+A server that reaches the limit has its feed read from the start in the next run.
+"""
 
 
 class Client(Source, Protocol):
-    """A client that may act for root."""
+    """The interface that a mirror needs from a client, which must be allowed to act for root."""
 
     async def flush_lease(self, credentials: Credentials, lease: bytes) -> bool:
-        """Wait until the replicas have what is queued under a lease.  Return whether the lease is over."""
+        """Wait until the updates queued under a write-back lease reach the replicas.  Return whether it has ended."""
 
 
 def is_local(attributes: Attributes) -> bool:
@@ -58,9 +61,10 @@ def _sum_of_entries(rows: dict[bytes, bytes]) -> int:
 
 
 class Mirror(Copier):
-    """Rows keyed by object id and row key.  A file may be opened again only after :meth:`save`.
+    """A copy of the rows of all files and directories, keyed by object id and row key.
 
-    The caller can divide the keys into *spans* and attach a memo to each, which any change in the span discards.
+    The database file can be reopened only after :meth:`save`.  The caller can divide the keys into ranges (*spans*) and
+    attach a cached value (*memo*) to each, which any change in the range discards.
     """
 
     method = (READ_NAMESPACE, MIRRORS)
@@ -72,10 +76,12 @@ class Mirror(Copier):
         self._db = self._notes.db
         self._db.executescript(_SCHEMA)
         self.totals: Counter[str] = Counter()
-        """The numbers of ``directories``, ``files`` and ``local_files``, the files' ``size``, and the sum of the ids
-        of all ``links`` that no entry accounts for."""
+        """Running totals: the counts of ``directories``, ``files`` and ``local_files``, and the files' ``size``.
+
+        ``links`` is a checksum: the sum of the object ids of all links that have no matching directory entry.
+        """
         self._leases: dict[int, bytes] = {}
-        """The latest write-back lease of each lease object that may still be open."""
+        """Map from lease object to its latest write-back lease, for the leases that may still be active."""
         for (packed,) in self._db.execute("SELECT packed FROM state").fetchall():
             lists, self._bases, self._leases, totals = msgpack.unpackb(packed, strict_map_key=False)
             self.totals.update({what: int(count) for what, count in totals.items()})
@@ -98,9 +104,9 @@ class Mirror(Copier):
         self._notes.close()
 
     async def update(self, client: Client, timeout_s: float) -> bool:
-        """Copy all updates that were acknowledged before the call.  Return whether the mirror is of one moment.
+        """Copy all updates that were acknowledged before the call.  Return whether the copy is point-in-time.
 
-        After the first pass, it tries for ``timeout_s`` seconds.
+        After the first pass, keep trying for ``timeout_s`` seconds to reach such a consistent state.
         """
         await self.one_pass(client)
         await self._flush_holders(client)
@@ -116,7 +122,7 @@ class Mirror(Copier):
         return is_moment
 
     def has_matching_links(self) -> bool:
-        """Return whether the entries match the link counts.  At one moment, only damage makes them differ."""
+        """Return whether directory entries match link counts.  In a point-in-time copy, only damage breaks this."""
         return self.totals["links"] == ROOT  # The root has no entry.
 
     def rows(self, start: bytes = b"", stop: bytes = _END) -> Iterator[tuple[bytes, bytes]]:
@@ -135,11 +141,13 @@ class Mirror(Copier):
         self._db.executemany("INSERT INTO span VALUES (?, ?)", spans)
 
     def touch(self, keys: Sequence[bytes]) -> None:
-        """Discard the memos of the spans with these keys."""
+        """Discard the memos of the spans that contain these keys."""
         if self._db.execute("SELECT 1 FROM span LIMIT 1").fetchall():
             self._db.executemany(_TOUCH, [(key,) for key in keys])
 
     async def _flush_holders(self, client: Client) -> None:
+        """Make the holders of write-back leases flush their queued updates, and forget the leases that have ended."""
+
         async def flush(lease: bytes) -> None:
             if await client.flush_lease(SUPERUSER, lease):
                 del self._leases[object_of(lease)]
@@ -149,7 +157,7 @@ class Mirror(Copier):
                 nursery.start_soon(flush, lease)
 
     async def _catch_up(self, client: Client) -> bool:
-        """Make passes while they gain on the writers.  Return whether one has found nothing."""
+        """Repeat passes while they find fewer and fewer changes.  Return whether the last pass found none."""
         before = math.inf
         for _ in range(_PASSES_MAX):
             if not _FEW < (changed := await self.one_pass(client)) < before:
@@ -167,7 +175,10 @@ class Mirror(Copier):
         return not changed
 
     async def _listen(self, source: Source, patience_s: float, rests: float) -> None:
-        """Start over unless enough servers have kept running.  Otherwise they may all have older data by now."""
+        """Read the change feeds, and empty the mirror unless enough replicas have run continuously since the last pass.
+
+        Otherwise all replicas could have been restored to older data, which no feed would show.
+        """
         before = list(self.listener.cursors)
         await super()._listen(source, patience_s, rests)
         heard = set(range(self._quorums.n)).difference(self.listener.unheard)
@@ -179,15 +190,15 @@ class Mirror(Copier):
             self.listener = Listener(self._quorums, self._notes.take_listed, self.who)
             await super()._listen(source, patience_s, rests)
         self._notes.forget_listed(ROOT + 1, RESERVED_MAX)
-        self._notes.forget_listed(1 << 63, (1 << 64) - 1)  # These are leases.
-        if not self.totals and self._notes.version_of(ROOT) == UNCOPIED:  # Nobody lists its initial version.
+        self._notes.forget_listed(1 << 63, (1 << 64) - 1)  # These ids belong to lease objects.
+        if not self.totals and self._notes.version_of(ROOT) == UNCOPIED:  # No replica lists the root's initial version.
             await self._write([page for page in await self._read(source, [ROOT]) if page.version == UNCOPIED])
 
     def _is_wanted(self, obj: int) -> bool:
         return is_valid(obj)
 
     async def _read(self, source: Source, objects: Sequence[int], start: Position = FIRST) -> list[Page]:
-        """Skip the queries of tombstones, which are slow, and remember the leases."""
+        """Read a page of each object, and record its leases.  Skip known tombstones, because querying them is slow."""
         buried = {obj for obj in objects if self._quorums.exceeds_malevolent(self._notes.listers_of(obj, DEAD))}
         pages = await super()._read(source, [obj for obj in objects if obj not in buried], start)
         for lease in {lease for page in pages for lease in leases_in(page.leases)}:
@@ -204,7 +215,8 @@ class Mirror(Copier):
                 self._count(page.obj, unpack_attributes(old[key]), -1)
             if key in new:
                 self._count(page.obj, attributes := unpack_attributes(new[key]), 1)
-                if attributes.type == ftype3.NF3REG and any(attributes.rdev):  # Notes concern only the live file.
+                # Clear the lost-data flag, which is kept in rdev and applies only to the live file.
+                if attributes.type == ftype3.NF3REG and any(attributes.rdev):
                     attributes.rdev = (0, 0)
                     new[key] = attributes.pack()
             if is_directory(page.obj):

@@ -8,7 +8,7 @@ from qunfs.protocol.model.history import ZERO_TIMESTAMP
 from qunfs.protocol.model.news import ID_BYTES, OBJECT_BYTES
 
 UNCOPIED: Final = ZERO_TIMESTAMP.pack()
-"""All servers have this version of every object from the start."""
+"""The initial version, which all servers have of every object.  It stands for "not copied yet"."""
 
 _WORD: Final = 1 << 64
 _PAGE: Final = 2048
@@ -34,24 +34,28 @@ WHERE id IN (SELECT id FROM listed INDEXED BY open WHERE is_open AND id > ? ORDE
 
 
 class Notes:
-    """A power cut may undo the last notes, which only makes some objects be copied again.  Raises sqlite3.Error."""
+    """An SQLite database of copied and pending object versions.  Methods may raise sqlite3.Error.
+
+    A power cut may undo the latest records, which only causes some objects to be copied again.
+    """
 
     def __init__(self, path: str, is_durable: bool = True) -> None:
         self.db = sqlite3.connect(path)
         self.db.executescript((_DURABLE if is_durable else _VOLATILE) + _SCHEMA)
 
     def take_listed(self, server: int, rows: bytes) -> None:
-        """Keep those rows of a server that are later than what was copied."""
-        bit = (1 << server) - (_WORD if server == 63 else 0)  # SQLite's integers have a sign.
+        """Record the entries of a server's change feed whose versions are later than the copied ones."""
+        bit = (1 << server) - (_WORD if server == 63 else 0)  # SQLite's integers are signed.
         starts = range(0, len(rows), OBJECT_BYTES)
         listed = [(rows[at : at + ID_BYTES], rows[at + ID_BYTES : at + OBJECT_BYTES], bit, UNCOPIED) for at in starts]
         with self.db:
             self.db.executemany(_LIST, listed)
 
     def pending(self, is_due: Callable[[int, int], bool]) -> Iterator[int]:
-        """Yield the objects that are due, given the bitmap of the servers that list a later version than was copied.
+        """Yield the objects with uncopied versions for which ``is_due(obj, servers)`` is true.
 
-        Others are skipped until they are listed again, so that a liar's inventions do not slow later passes.
+        ``servers`` is the bitmap of the servers that list a later version than was copied.  Rejected objects are
+        skipped until they are listed again, so that ids invented by a liar do not slow later passes.
         """
         after = b""
         while page := self.db.execute(_LISTERS, (after, _PAGE)).fetchall():
@@ -72,12 +76,12 @@ class Notes:
         return sum(servers % _WORD for (servers,) in self.db.execute(query, (obj.to_bytes(ID_BYTES), version)))
 
     def listed_by(self, server: int, most: int) -> bytes:
-        """Return up to ``most`` rows of a server that are not yet copied, as :meth:`take_listed` takes them."""
+        """Return up to ``most`` of a server's uncopied feed entries, in the format of :meth:`take_listed`."""
         query = "SELECT id, version FROM listed WHERE servers >> ? & 1 LIMIT ?"
         return b"".join(key + version for key, version in self.db.execute(query, (server, most)))
 
     def forget_listed(self, first: int, last: int) -> None:
-        """Discard what was listed for a range of ids."""
+        """Discard the feed entries for the ids from ``first`` to ``last`` inclusive."""
         bounds = first.to_bytes(ID_BYTES), last.to_bytes(ID_BYTES)
         self.db.execute("DELETE FROM listed WHERE id BETWEEN ? AND ?", bounds)
 
@@ -87,12 +91,12 @@ class Notes:
         return UNCOPIED if row is None else row[0]
 
     def witness(self) -> int:
-        """Return the count that the new servers had when the last notes were taken."""
+        """Return the value that a resize's progress counter on the new servers had at the last :meth:`take_copied`."""
         count: int = self.db.execute("SELECT count FROM witness").fetchone()[0]
         return count
 
     def take_copied(self, versions: Iterable[tuple[int, bytes]], witness: int) -> None:
-        """Note what the new servers have acknowledged."""
+        """Record that these object versions have been copied, together with the value for :meth:`witness`."""
         rows = [(obj.to_bytes(ID_BYTES), version) for obj, version in versions]
         with self.db:
             self.db.executemany("INSERT OR REPLACE INTO copied VALUES (?, ?)", rows)
@@ -101,7 +105,7 @@ class Notes:
             self.db.execute("UPDATE witness SET count = ?", (witness,))
 
     def forget(self) -> None:
-        """Have the next run copy everything."""
+        """Discard all records, so that the next run copies everything."""
         with self.db:
             self.db.execute("DELETE FROM copied")
             self.db.execute("DELETE FROM listed")

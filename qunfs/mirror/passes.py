@@ -1,8 +1,8 @@
 """Copy the objects that have changed, one *pass* at a time.
 
-A pass hears the change lists of a quorum.  It queries each object of which more servers than can lie list a later
-version than was copied, so it copies only established versions.  If it finds no later version, the copy equals the
-replicated state at the start of the pass.
+A pass reads the change feeds of a quorum.  It queries each object for which more than b servers, and so at least one
+honest one, list a later version than was copied.  Querying ensures that only established versions are copied.  If a
+pass finds no later version, the copy equals the replicated state at the start of the pass.
 """
 
 from abc import ABC, abstractmethod
@@ -47,7 +47,7 @@ class Source(Protocol):
 
 
 class Page(NamedTuple):
-    """All rows of one version of an object from ``start`` to ``stop``, which is None for the end."""
+    """The rows of one version of an object from ``start`` to ``stop``.  ``stop`` is None on the last page."""
 
     obj: int
     version: bytes
@@ -64,7 +64,10 @@ class Page(NamedTuple):
 
 
 class Copier(ABC):
-    """The passes over one set of replicas.  Methods raise QunfsError and sqlite3.Error."""
+    """Base class for incrementally copying the objects of a set of replicas.
+
+    Methods may raise QunfsError and sqlite3.Error.
+    """
 
     method: tuple[str, int]
     """The name and version of the query that reads a page."""
@@ -79,11 +82,11 @@ class Copier(ABC):
         self._quorums, self._notes, self._show = quorums, notes, show
         self.listener = Listener(quorums, notes.take_listed, self.who)
         self._bases: dict[int, bytes] = {}
-        """The exact version of each large object's copy.  After a crash, the notes may be behind the copy."""
+        """Map from each large object to the exact version of its copy.  After a crash, ``_notes`` may lag behind."""
 
     @abstractmethod
     def _is_wanted(self, obj: int) -> bool:
-        """Return whether an object belongs into the copy."""
+        """Return whether an object should be copied."""
 
     @abstractmethod
     async def _write(self, pages: Sequence[Page]) -> None:
@@ -91,10 +94,10 @@ class Copier(ABC):
 
     @abstractmethod
     async def _record(self, copied: Sequence[tuple[int, bytes]]) -> None:
-        """Note the versions of objects that are written in full."""
+        """Record the versions of objects that have been written completely."""
 
     async def one_pass(self, source: Source, patience_s: float = 0.0, rests: float = 0.0) -> int:
-        """Make a pass, and return how many objects had changed."""
+        """Run one pass, and return the number of objects that had changed."""
         await self._listen(source, patience_s, rests)
         doubted, pace, changed = array("Q", self._notes.pending(self._is_due)), Pace(rests), 0
         for done in range(0, len(doubted), _BATCH):
@@ -115,7 +118,7 @@ class Copier(ABC):
         return self._quorums.exceeds_malevolent(listers) and self._is_wanted(obj)
 
     async def _copy(self, source: Source, objects: Sequence[int]) -> int:
-        """Copy those of some objects that have changed, and return how many they are."""
+        """Copy the changed objects among ``objects``, and return their number."""
         pages = await self._read(source, objects)
         pages = [page for page in pages if page.version > self._notes.version_of(page.obj)]
         small = [page for page in pages if page.stop is None]
@@ -139,10 +142,11 @@ class Copier(ABC):
         return len(pages)
 
     async def _copy_large(self, source: Source, page: Page, base: bytes) -> bytes | None:
-        """Copy an object of several pages.  Return the version of the copy, or None if it is of no single one."""
+        """Copy an object of several pages.  Return the copied version, or None if the copy mixes versions."""
         if await self._patch(source, base, page):
             return page.version
-        (page,) = await self._read(source, [page.obj])  # The replicas' row logs may only just have begun.
+        # Read again, because the replicas may only just have started logging this object's changed rows.
+        (page,) = await self._read(source, [page.obj])
         is_whole = True
         while is_whole or self.needs_all_pages:
             await self._write([page])
@@ -154,7 +158,7 @@ class Copier(ABC):
         return page.copied_version() if is_whole else None
 
     async def _patch(self, source: Source, base: bytes, page: Page) -> bool:
-        """Write the rows that differ between a version and that of a page.  Return whether that was possible."""
+        """Write only the rows that differ between ``base`` and the page's version.  Return False if impossible."""
         if not self.uses_differences or page.copied_version() == DEAD:
             return False
         rows = await self._difference(source, page.obj, base, page.version)
@@ -174,7 +178,7 @@ class Copier(ABC):
     async def _difference(
         self, source: Source, obj: int, base: bytes, target: bytes
     ) -> Sequence[tuple[bytes, bytes | None]] | None:
-        """Return the changed rows on which more servers agree than can lie, or None."""
+        """Return the rows that differ between two versions if more than b servers agree on them, or else None."""
         question = Sync(obj, unpack_timestamp(base), unpack_timestamp(target), b"", True)
         replies = await self._ask_quorum(source, question, _ANSWER_S)
         for reply in replies.values():
@@ -184,7 +188,7 @@ class Copier(ABC):
         return None
 
     async def _ask_quorum(self, source: Source, question: Question, timeout_s: float) -> dict[int, Reply]:
-        """Ask all servers, and return their replies once a quorum has replied or the time is up."""
+        """Send a request to all servers, and return the replies once a quorum has replied or the timeout expires."""
         replies: dict[int, Reply] = {}
 
         async def ask(server: int) -> None:
