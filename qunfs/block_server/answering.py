@@ -26,9 +26,9 @@ from qunfs.cluster.model import Client, Cluster, is_keeper
 from qunfs.protocol.model.quorum import QuorumSystem
 
 Answer = tuple[Status, bytes]
-_FOR_ALL: Final = (Verb.USAGE, Verb.HAS, Verb.CONDITION, Verb.CATALOG)
+_PUBLIC_VERBS: Final = (Verb.USAGE, Verb.HAS, Verb.CONDITION, Verb.CATALOG)
 _MOVING: Final = (Verb.NEWS, Verb.CARRY, Verb.CARRY_ROW)
-_KEEPING: Final = (Verb.PIN, Verb.RETAIN, Verb.ENTER, Verb.ENTER_COPY)
+_PINNING_VERBS: Final = (Verb.PIN, Verb.RETAIN, Verb.ENTER, Verb.ENTER_COPY)
 
 
 def may_ask(client: Client, request: Request) -> bool:
@@ -37,7 +37,7 @@ def may_ask(client: Client, request: Request) -> bool:
         return client.rights == "rw"
     if request.kind == QUESTION and request.detail in _MOVING:
         return client.moves and (request.detail == Verb.NEWS or client.rights == "rw")
-    return request.kind == GET or request.detail in _FOR_ALL or is_keeper(client)
+    return request.kind == GET or request.detail in _PUBLIC_VERBS or is_keeper(client)
 
 
 def shown_head(client: Client, head: bytes) -> bytes:
@@ -111,7 +111,7 @@ class Answerer:
 
     def _keeps_too_long(self, request: Request) -> bool:
         """Return whether a request would keep a pin or a snapshot for longer than ``keep_max`` allows."""
-        keeps = request.kind == QUESTION and request.detail in _KEEPING
+        keeps = request.kind == QUESTION and request.detail in _PINNING_VERBS
         return keeps and request.time_ns > self.store.now() + self._keep_max_ns
 
     def _enter(self, client: Client, request: Request) -> bool:

@@ -14,7 +14,7 @@ from qunfs.blocks.messages import ROWS_MAX, Entered
 from qunfs.protocol.model.errors import StorageError
 
 FILE_NAME: Final = "pins.db"
-_DROPPED_TOGETHER: Final = 4096
+_DROP_BATCH_SIZE: Final = 4096
 """Pins per transaction in a drop.  On a full disk, this fits into the space freed by deleting the ballast file."""
 _SCHEMA: Final = """
 PRAGMA locking_mode = EXCLUSIVE;
@@ -54,7 +54,7 @@ class Pins:
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / FILE_NAME
-        with self._minding_damage():
+        with self._detecting_corruption():
             self._db = open_database(self._path, _SCHEMA)
             self.dropped: int = self._db.execute("SELECT version FROM dropped").fetchone()[0]
             """Version of the cluster.toml that ordered the last drop of snapshots, or 0."""
@@ -78,7 +78,7 @@ class Pins:
 
     def of(self, name: bytes, now_ns: int) -> tuple[int, int]:
         """Return the start and end times of a block's pin, or two zeros if it is not pinned."""
-        with self._minding_damage():
+        with self._detecting_corruption():
             query = "SELECT since, until FROM pins WHERE name = ? AND until >= ?"
             return self._db.execute(query, (name, now_ns)).fetchone() or (0, 0)
 
@@ -140,7 +140,7 @@ class Pins:
         page = [(b"",)]
         while page:
             with self._transaction():
-                page = self._db.execute(query, (time_ns, page[-1][0], until_ns, _DROPPED_TOGETHER)).fetchall()
+                page = self._db.execute(query, (time_ns, page[-1][0], until_ns, _DROP_BATCH_SIZE)).fetchall()
                 self._db.executemany("UPDATE pins SET until = ? WHERE name = ?", [(until_ns, *name) for name in page])
 
     def _note_drop(self, version: int) -> None:
@@ -154,11 +154,11 @@ class Pins:
 
     @contextlib.contextmanager
     def _transaction(self) -> Iterator[None]:
-        with self._minding_damage(), self._db:
+        with self._detecting_corruption(), self._db:
             yield
 
     @contextlib.contextmanager
-    def _minding_damage(self) -> Iterator[None]:
+    def _detecting_corruption(self) -> Iterator[None]:
         """On corruption, move the file aside and raise StorageError.  The next start then records a loss."""
         try:
             yield

@@ -39,7 +39,7 @@ def run(
         service.listen()
         if line is not None:
             service.reactor.add_reader(line.fileno(), lambda: metrics_channel.answer(line, service.figures))
-        _announce(pid_file(cluster, server))
+        _write_pid_file(pid_file(cluster, server))
         buffers.keep_freed()
         priority.lower_process()
         while not priority.lower_session():
@@ -64,13 +64,13 @@ def run(
 def _open(cluster: Cluster, server: int, durable: bool) -> BlockStore:
     """Open the store.  Record a loss if the directory is new, but this server or its predecessor had one before."""
     directory = cluster.blocks_directory(server)
-    witness = cluster.blocks_marker(server)
+    marker = cluster.blocks_marker(server)
     is_new = not (directory / folder.FILE_NAME).exists()
     store = BlockStore(directory, cluster.identity, durable)
-    if is_new and (witness.exists() or cluster.servers[server].replacement):
+    if is_new and (marker.exists() or cluster.servers[server].replacement):
         store.losses.note(f"{directory} is empty, but this server has had blocks")
     with contextlib.suppress(OSError):
-        witness.touch()
+        marker.touch()
     return store
 
 
@@ -86,7 +86,7 @@ def _lock(directory: Path) -> None:
         fcntl.flock(opened, fcntl.LOCK_EX)
 
 
-def _announce(path: Path) -> None:
+def _write_pid_file(path: Path) -> None:
     """Write the pid file.  It is overwritten in place, which works even on a full disk."""
     with contextlib.suppress(OSError):
         path.parent.mkdir(exist_ok=True)

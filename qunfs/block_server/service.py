@@ -30,13 +30,13 @@ from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError, MalformedMessage
 
-_TURN_S: Final = 0.002
+_TIME_SLICE_S: Final = 0.002
 """Time slice per round for each client, shared by all its connections."""
 _GROUP_MAX: Final = 32
 """Number of PUTs that triggers a sync.  It is half a client's window, so the client keeps sending meanwhile."""
 _GROUP_S: Final = 0.05
 """Maximum time by which a sync is delayed for a PUT that announces more PUTs."""
-_SEGMENTS_LOOK_S: Final = 60.0
+_SEGMENT_CHECK_S: Final = 60.0
 _OTHER_SERVER: Final = Client(0, "a server", b"", rights="ro", squash="all")
 """The rights given to another server that queries the status.  They keep the heads of snapshots hidden."""
 
@@ -50,13 +50,13 @@ class BlockService:
         self.reactor: Final = Reactor(self, tls, cluster.peers, messages.LIMITS, network=messages.NETWORK)
         self._waiting: dict[Connection, deque[bytes]] = {}
         self._paused: set[Connection] = set()
-        self._callers: set[Connection] = set()
+        self._client_connections: set[Connection] = set()
         self._unsynced: list[tuple[Connection, Status]] = []
         self._sync_at = math.inf
         self._served: Counter[int] = Counter()
         self._watches: dict[Connection, Watch] = {}
-        self._tell_at = 0.0
-        self._look_at = time.monotonic() + _SEGMENTS_LOOK_S
+        self._notify_at = 0.0
+        self._check_segments_at = time.monotonic() + _SEGMENT_CHECK_S
         self._watcher = Watcher(f"block server {server}", log, self._renew)
         self._use(cluster)
 
@@ -74,19 +74,21 @@ class BlockService:
         """Run one iteration of the event loop: poll, serve each client, and sync if that is due."""
         has_work = any(not connection.backlog() for connection in self._waiting)
         self.reactor.poll(0 if has_work else max(0, min(LOOK_S, self._sync_at - time.monotonic())))
-        self._follow_file()
+        self._reload_cluster()
         spent_s: dict[Peer, float] = {}
         for connection in list(self._waiting):
             before = spent_s.get(connection.peer, 0.0)
-            spent_s[connection.peer] = before + (self._turn(connection, _TURN_S - before) if before < _TURN_S else 0)
+            spent_s[connection.peer] = before + (
+                self._serve_slice(connection, _TIME_SLICE_S - before) if before < _TIME_SLICE_S else 0
+            )
             self._pause(connection, connection in self._waiting)
         if len(self._unsynced) >= _GROUP_MAX or time.monotonic() >= self._sync_at:
             self._acknowledge()
         # Other processes use the disk too, so free space changes even without PUTs.
-        elif time.monotonic() >= self._tell_at:
-            self._tell_all()
-        if time.monotonic() >= self._look_at:
-            self._look_at = time.monotonic() + _SEGMENTS_LOOK_S
+        elif time.monotonic() >= self._notify_at:
+            self._notify_all()
+        if time.monotonic() >= self._check_segments_at:
+            self._check_segments_at = time.monotonic() + _SEGMENT_CHECK_S
             with contextlib.suppress(OSError, sqlite3.OperationalError):  # Disk errors are reported when a PUT fails.
                 self._answerer.store.condition()
 
@@ -104,7 +106,7 @@ class BlockService:
         connection.widen(messages.SOCKET_BYTES)
         if connection.peer.kind != "client":
             return
-        self._callers.add(connection)
+        self._client_connections.add(connection)
         try:
             self._gate.let_in(connection.peer)
         except OSError as error:
@@ -113,7 +115,7 @@ class BlockService:
         self._hang_up_on_others()
 
     def _hang_up_on_others(self) -> None:
-        for connection in list(self._callers):
+        for connection in list(self._client_connections):
             if connection.peer.index not in self._gate.admitted:
                 connection.close("it is not admitted any more")
 
@@ -128,14 +130,14 @@ class BlockService:
         self._waiting.pop(connection, None)
         self._watches.pop(connection, None)
         self._paused.discard(connection)
-        self._callers.discard(connection)
+        self._client_connections.discard(connection)
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
         """Do nothing, because a block server makes no outgoing connections."""
 
     # ---- Serving requests
 
-    def _turn(self, connection: Connection, length_s: float) -> float:
+    def _serve_slice(self, connection: Connection, length_s: float) -> float:
         """Serve a connection for up to ``length_s``, move it to the end of the queue, and return the time used."""
         frames = self._waiting.pop(connection)
         began = now = time.monotonic()
@@ -171,24 +173,24 @@ class BlockService:
             return
         if request.kind == QUESTION and (request.detail, request.time_ns, status) == (Verb.USAGE, WATCH, Status.OK):
             self._watches[connection] = watch = Watch(connection)
-            self._tell([watch])
+            self._notify([watch])
         connection.send_now(bytes((request.kind, status)), body)
 
     def _acknowledge(self) -> None:
         """Sync the pending PUTs and send their replies."""
         committed = self._answerer.commit()
         # Send notices first, so that other clients learn that the space is used up before the PUT returns.
-        self._tell_all()
+        self._notify_all()
         for connection, status in self._unsynced:
             connection.send(bytes((PUT, committed if status is Status.OK else status)))
         self.reactor.flush()
         self._unsynced, self._sync_at = [], math.inf
 
-    def _tell_all(self) -> None:
-        self._tell_at = time.monotonic() + LOOK_S
-        self._tell(self._watches.values())
+    def _notify_all(self) -> None:
+        self._notify_at = time.monotonic() + LOOK_S
+        self._notify(self._watches.values())
 
-    def _tell(self, watches: Collection[Watch]) -> None:
+    def _notify(self, watches: Collection[Watch]) -> None:
         """Send a free-space notice to each of these subscribers whose space has changed enough."""
         with contextlib.suppress(OSError):  # Disk errors are reported when a PUT fails.
             disk_bytes = self._answerer.store.free() // self._sharing if watches else 0
@@ -204,7 +206,7 @@ class BlockService:
 
     # ---- Reloading cluster.toml
 
-    def _follow_file(self) -> None:
+    def _reload_cluster(self) -> None:
         """Reload cluster.toml if it has changed.  This precedes serving, so a removed client is locked out at once."""
         if self._watcher.is_due(self._cluster):
             addresses = self._cluster.servers[self._server].addresses
@@ -227,4 +229,4 @@ class BlockService:
         self._answerer.follow(cluster, self._server)
         self._sharing = sum(other.host == cluster.servers[self._server].host for other in cluster.servers)
         """Number of servers on this host, which are assumed to share a disk."""
-        self._tell_at = 0.0
+        self._notify_at = 0.0

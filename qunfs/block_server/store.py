@@ -86,16 +86,16 @@ class BlockStore:
         self._folder = folder = Folder(directory, identity)
         missing = [name for name in _DATABASES if folder.lacks(name)]
         self._log = Log(directory, folder.secret, durable)
-        self._index = self._with_room(lambda: Index(directory))
+        self._index = self._retry_without_ballast(lambda: Index(directory))
         self.losses: Final = Losses(self._index, clock)
         for name in missing:
             self.losses.note(f"{directory / name} was lost")
         try:
-            self._pins = self._with_room(lambda: Pins(directory))
+            self._pins = self._retry_without_ballast(lambda: Pins(directory))
         except StorageError:
             self._index.close()
             raise
-        self._with_room(folder.upgrade)
+        self._retry_without_ballast(folder.upgrade)
         self._recent: dict[bytes, Entry] = {}
         self.change_log = ChangeLog(NAME_BYTES)
         self._owes_pardon = False
@@ -109,7 +109,7 @@ class BlockStore:
         """Bytes taken from the disk's reserve since a block last fitted without it."""
         self._cut_to_segments()
         self._recover()
-        self._take_ballast()
+        self._allocate_ballast()
 
     def put(
         self,
@@ -150,7 +150,7 @@ class BlockStore:
         """Make all puts durable."""
         self._log.sync()
         if self._new_segments:
-            self._with_room(lambda: self._index.expect(self._new_segments))
+            self._retry_without_ballast(lambda: self._index.expect(self._new_segments))
             self._new_segments.clear()
         if self._owes_pardon:
             self._catch_up()
@@ -180,7 +180,7 @@ class BlockStore:
     def usage(self) -> Usage:
         """Return the space used, in total and by client, and the space left."""
         charged = {owner: self._charged(owner, self.quotas.get(owner, 0)) for owner in +self._bytes}
-        return Usage(self._clock(), self._blocks, self._bytes.total(), *self._room(), charged)
+        return Usage(self._clock(), self._blocks, self._bytes.total(), *self._disk_space(), charged)
 
     def left(self, owner: int, disk_bytes: int) -> Left:
         """Return how much more a client may store, given its quota and ``disk_bytes`` of available disk space."""
@@ -190,7 +190,7 @@ class BlockStore:
 
     def free(self) -> int:
         """Return the free bytes on the disk, excluding the reserve."""
-        return self._room()[0]
+        return self._disk_space()[0]
 
     def page(self, after: bytes) -> list[Listed]:
         """Return the next page of blocks in name order, starting after the name ``after``."""
@@ -202,7 +202,7 @@ class BlockStore:
         now, entries = self._clock(), self._entries(names)
         if now < began_ns:  # The clock was set back, so new PUTs look old, and a new mark would too.
             return set()
-        self._forget_the_future(entries, now)
+        self._reset_future_times(entries, now)
         return self._mark([entry for entry in entries if may_condemn(entry, began_ns, self._opened_ns)], now)
 
     def pardon(self, names: Sequence[bytes]) -> set[bytes]:
@@ -215,8 +215,8 @@ class BlockStore:
         records = [record for record in due if not self._is_kept(record.name, before_ns)]
         deleted = {record.name for record in records}
         # Erase the data first, so that after a crash the blocks are still listed and get deleted again.
-        self._with_room(lambda: self._log.erase(records))
-        self._with_room(lambda: self._index.delete(records))
+        self._retry_without_ballast(lambda: self._log.erase(records))
+        self._retry_without_ballast(lambda: self._index.delete(records))
         self._blocks -= len(records)
         for record in records:
             self._bytes[record.owner] -= footprint(record.size)
@@ -225,9 +225,9 @@ class BlockStore:
             if self._index.is_empty(segment):
                 self._log.remove(segment)
                 self._segment = -1
-        self._with_room(lambda: self._pins.forget(deleted))
+        self._retry_without_ballast(lambda: self._pins.forget(deleted))
         self.losses.forget(deleted)
-        self._take_ballast()
+        self._allocate_ballast()
         return deleted
 
     def pin(self, names: Sequence[bytes], until_ns: int, client: int, retain: bool = False) -> set[bytes]:
@@ -238,9 +238,9 @@ class BlockStore:
         """
         self._folder.require(*_DATABASES)
         here = {entry.record.name for entry in self._entries(names) if self._is_here(entry)}
-        self._with_room(lambda: self._pins.extend(here, self._clock(), until_ns))
+        self._retry_without_ballast(lambda: self._pins.extend(here, self._clock(), until_ns))
         if retain:
-            self._with_room(lambda: self._pins.retain(names, self._clock()))
+            self._retry_without_ballast(lambda: self._pins.retain(names, self._clock()))
         self._awaited[client] = set(names) - here
         for name in here:
             self.change_log.note(name)
@@ -258,7 +258,9 @@ class BlockStore:
         """
         if dropped != self._pins.dropped or not self._clock() <= until_ns <= self._pins.until(head):
             return False
-        return self._with_room(lambda: self._pins.enter(Entered(head, client, is_copy, self._clock(), until_ns)))
+        return self._retry_without_ballast(
+            lambda: self._pins.enter(Entered(head, client, is_copy, self._clock(), until_ns))
+        )
 
     def catalog(self) -> list[Entered]:
         """Return the catalog rows of the snapshots that have not expired."""
@@ -267,22 +269,22 @@ class BlockStore:
     def drop(self, since_ns: int, version: int) -> None:
         """Drop the snapshots taken since ``since_ns``, unless this version of cluster.toml was already applied."""
         if version > self._pins.dropped:
-            self._with_room(lambda: self._pins.drop(since_ns, version, self._clock()))
+            self._retry_without_ballast(lambda: self._pins.drop(since_ns, version, self._clock()))
             log.warning("the snapshots since %s are dropped", time.ctime(since_ns // 10**9))
 
     def drop_oldest(self, before_ns: int, version: int, began_ns: int) -> None:
         """Drop the old snapshots that were not retained since ``began_ns``, unless ``version`` was already applied."""
         if version > self._pins.dropped:
-            self._with_room(lambda: self._pins.drop_oldest(before_ns, version, began_ns, self._clock()))
+            self._retry_without_ballast(lambda: self._pins.drop_oldest(before_ns, version, began_ns, self._clock()))
             log.warning("the snapshots before %s are dropped", time.ctime(before_ns // 10**9))
 
     def news(self, cursor: bytes) -> News:
         """Return a page of the change feed for a resize: blocks put, pinned, marked or unmarked since ``cursor``."""
 
         def listing(after: bytes) -> list[bytes]:
-            return [self._news_of(listed.name) for listed in self.page(after)]
+            return [self._change_row(listed.name) for listed in self.page(after)]
 
-        return self.change_log.news(cursor, self._clock(), listing, self._news_of)
+        return self.change_log.news(cursor, self._clock(), listing, self._change_row)
 
     def carry(self, promises: Mapping[bytes, Promise]) -> set[bytes]:
         """Import blocks' owners, pins and garbage marks during a resize.  Return the names that are stored here.
@@ -299,12 +301,12 @@ class BlockStore:
         self._save(changed)
         self._count()
         if pinned := [(name, *promises[name][1:3]) for name in sorted(here) if promises[name].until_ns]:
-            self._with_room(lambda: self._pins.carry(pinned))
+            self._retry_without_ballast(lambda: self._pins.carry(pinned))
         return set(here)
 
     def carry_row(self, row: Entered) -> bool:
         """Import a catalog row during a resize, keeping its client and times.  Return whether it was accepted."""
-        return self._with_room(lambda: self._pins.enter(row))
+        return self._retry_without_ballast(lambda: self._pins.enter(row))
 
     def now(self) -> int:
         """Return the time by the store's clock."""
@@ -316,7 +318,7 @@ class BlockStore:
         self._pins.close()
         self._log.close()
 
-    def _news_of(self, name: bytes) -> bytes:
+    def _change_row(self, name: bytes) -> bytes:
         entry, pin = self._find(name), self._pins.of(name, self._clock())
         return b"" if entry is None else name + PROMISE.pack(entry.record.owner, *pin, entry.condemned_ns > 0)
 
@@ -342,7 +344,7 @@ class BlockStore:
         if short:
             lost = f"{counted(len(short), 'segment')} removed or cut short, such as {min(short):08x}{SUFFIX}"
             self.losses.note(f"{self._directory} has lost blocks ({lost})")
-            self._with_room(lambda: self._index.cut(short))
+            self._retry_without_ballast(lambda: self._index.cut(short))
             self._segment = -1
             self._count()
 
@@ -370,9 +372,9 @@ class BlockStore:
             return True
         if self._overdrawn + size > OVERDRAFT_BYTES[draw]:
             return False
-        if draw == Draw.SHORTENING and self._room(BALLAST_BYTES // 2)[0] < size:
+        if draw == Draw.SHORTENING and self._disk_space(BALLAST_BYTES // 2)[0] < size:
             (self._directory / "ballast").unlink(missing_ok=True)
-        if self._room(BALLAST_BYTES // 2)[0] < size:
+        if self._disk_space(BALLAST_BYTES // 2)[0] < size:
             return False
         self._overdrawn += size
         return True
@@ -407,7 +409,7 @@ class BlockStore:
         self._owes_pardon |= bool(entry.condemned_ns)
         self.losses.forget([record.name])
 
-    def _forget_the_future(self, entries: list[Entry], now: int) -> None:
+    def _reset_future_times(self, entries: list[Entry], now: int) -> None:
         """Reset PUT times and garbage marks that lie in the future.
 
         Times from a clock that was years ahead would otherwise keep garbage for years.
@@ -443,17 +445,17 @@ class BlockStore:
 
     def _save(self, entries: Collection[Entry]) -> None:
         if entries:
-            self._with_room(lambda: self._index.save(entries, self._log.end))
-            self._take_ballast()
+            self._retry_without_ballast(lambda: self._index.save(entries, self._log.end))
+            self._allocate_ballast()
 
-    def _room(self, kept: int = 0) -> tuple[int, int]:
+    def _disk_space(self, kept: int = 0) -> tuple[int, int]:
         """Return the disk's free and total bytes, less the reserve, or less ``kept`` if that is given."""
         disk = os.statvfs(self._directory)
         free, total = disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
         kept = kept or max(self.reserve_bytes, BALLAST_BYTES)
         return max(0, free - kept), max(0, total - kept)
 
-    def _with_room(self, change: Callable[[], T]) -> T:
+    def _retry_without_ballast(self, change: Callable[[], T]) -> T:
         """Call ``change``.  If it fails with a disk error, delete the ballast file and retry once."""
         try:
             return change()
@@ -461,9 +463,9 @@ class BlockStore:
             (self._directory / "ballast").unlink(missing_ok=True)
             return change()
 
-    def _take_ballast(self) -> None:
+    def _allocate_ballast(self) -> None:
         """Allocate the ballast file, if the disk has enough free space."""
-        if self._room()[0] >= BALLAST_BYTES:
+        if self._disk_space()[0] >= BALLAST_BYTES:
             with contextlib.suppress(OSError), (self._directory / "ballast").open("ab") as file:
                 if file.tell() < BALLAST_BYTES:
                     os.posix_fallocate(file.fileno(), 0, BALLAST_BYTES)

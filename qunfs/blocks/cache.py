@@ -21,13 +21,13 @@ log = logging.getLogger(__name__)
 
 MEMORY_BYTES: Final = 32 * 1024 * 1024
 DISK_BYTES: Final = 1024 * 1024 * 1024
-_LOOK_BYTES: Final = 4 * 1024 * 1024
+_RECHECK_BYTES: Final = 4 * 1024 * 1024
 _CHARGED_MIN: Final = 4096
 """Minimum size that a block is accounted as.  This bounds the memory used for the names of small blocks."""
 PLACES_MIN: Final = 16_384
-_BYTES_PER_PLACE: Final = 64 * 1024
+_BYTES_PER_ENTRY: Final = 64 * 1024
 """File capacity per index entry.  Entries are limited because they use memory, even for blocks of removed files."""
-_SUMMED_BYTES: Final = 16 * 1024
+_CHUNK_BYTES: Final = 16 * 1024
 """Bytes covered by one checksum, and therefore the smallest unit that is read from the file."""
 _SUM_BYTES: Final = 8
 _GMAC: Final = AESGCM(os.urandom(16))
@@ -35,11 +35,11 @@ _GMAC: Final = AESGCM(os.urandom(16))
 _NONCE: Final = bytes(12)
 
 
-def _sums(data: bytes) -> bytes:
-    """Return the concatenated checksums of each ``_SUMMED_BYTES`` of ``data``."""
+def _checksums(data: bytes) -> bytes:
+    """Return the concatenated checksums of each ``_CHUNK_BYTES`` of ``data``."""
     view = memoryview(data)
-    starts = range(0, len(data), _SUMMED_BYTES)
-    return b"".join([_GMAC.encrypt(_NONCE, b"", view[at : at + _SUMMED_BYTES])[:_SUM_BYTES] for at in starts])
+    starts = range(0, len(data), _CHUNK_BYTES)
+    return b"".join([_GMAC.encrypt(_NONCE, b"", view[at : at + _CHUNK_BYTES])[:_SUM_BYTES] for at in starts])
 
 
 def _share_of(disk: os.statvfs_result, taken: int = 0) -> int:
@@ -55,64 +55,64 @@ class Ring:
 
     def __init__(self, file: IO[bytes], capacity: int) -> None:
         self._file, self._capacity = file, capacity
-        self._places: OrderedDict[bytes, tuple[int, int, bytes]] = OrderedDict()
+        self._entries: OrderedDict[bytes, tuple[int, int, bytes]] = OrderedDict()
         """Map from name to start, length and checksums, oldest first.  Starts keep growing when the file wraps."""
         self._head = 0
 
     def __contains__(self, name: bytes) -> bool:
-        return name in self._places
+        return name in self._entries
 
     def get(self, name: bytes) -> bytes | None:
-        if name not in self._places:
+        if name not in self._entries:
             return None
-        start, length, _ = self._places[name]
+        start, length, _ = self._entries[name]
         plain = self._read(name, 0, length)
-        if plain is not None and self._is_due(start):
-            del self._places[name]
+        if plain is not None and self._is_nearly_evicted(start):
+            del self._entries[name]
             self.add(name, plain)
         return plain
 
     def part(self, name: bytes, begin: int, end: int) -> bytes | None:
         """Return a byte range of a block, or None if it is absent, unreadable or due to be rewritten at the head."""
-        if name not in self._places:
+        if name not in self._entries:
             return None
-        return None if self._is_due(self._places[name][0]) else self._read(name, begin, end)
+        return None if self._is_nearly_evicted(self._entries[name][0]) else self._read(name, begin, end)
 
-    def _is_due(self, start: int) -> bool:
+    def _is_nearly_evicted(self, start: int) -> bool:
         """Return whether the block at ``start`` is in the quarter of the buffer that is overwritten next."""
         return self._head - start > self._capacity * 3 // 4
 
     def _read(self, name: bytes, begin: int, end: int) -> bytes | None:
-        start, length, sums = self._places[name]
-        first, last = begin // _SUMMED_BYTES, -(-end // _SUMMED_BYTES)
-        at = first * _SUMMED_BYTES
-        count = max(0, min(last * _SUMMED_BYTES, length) - at)
+        start, length, sums = self._entries[name]
+        first, last = begin // _CHUNK_BYTES, -(-end // _CHUNK_BYTES)
+        at = first * _CHUNK_BYTES
+        count = max(0, min(last * _CHUNK_BYTES, length) - at)
         with contextlib.suppress(OSError):
             plain = os.pread(self._file.fileno(), count, start % self._capacity + at)
-            if _sums(plain) == sums[first * _SUM_BYTES : last * _SUM_BYTES]:
+            if _checksums(plain) == sums[first * _SUM_BYTES : last * _SUM_BYTES]:
                 return plain[begin - at : end - at]
             log.warning("the disk of the contents folder has changed a cached block, which is fetched again: check it")
-        del self._places[name]
+        del self._entries[name]
         return None
 
     def add(self, name: bytes, plain: bytes) -> None:
-        room = max(len(plain), _CHARGED_MIN)
-        if self._head < self._capacity and self._head // _LOOK_BYTES < (self._head + room) // _LOOK_BYTES:
-            self._keep_to_share()
-        if name in self._places or room > self._capacity:
+        charged = max(len(plain), _CHARGED_MIN)
+        if self._head < self._capacity and self._head // _RECHECK_BYTES < (self._head + charged) // _RECHECK_BYTES:
+            self._shrink_to_share()
+        if name in self._entries or charged > self._capacity:
             return
         left = self._capacity - self._head % self._capacity
-        start = self._head if room <= left else self._head + left
-        self._head = start + room
-        while self._places and next(iter(self._places.values()))[0] < self._head - self._capacity:
-            self._places.popitem(last=False)
-        if len(self._places) >= max(PLACES_MIN, self._capacity // _BYTES_PER_PLACE):
-            self._places.popitem(last=False)
+        start = self._head if charged <= left else self._head + left
+        self._head = start + charged
+        while self._entries and next(iter(self._entries.values()))[0] < self._head - self._capacity:
+            self._entries.popitem(last=False)
+        if len(self._entries) >= max(PLACES_MIN, self._capacity // _BYTES_PER_ENTRY):
+            self._entries.popitem(last=False)
         with contextlib.suppress(OSError):  # A full disk only makes the cache less effective.
             if os.pwrite(self._file.fileno(), plain, start % self._capacity) == len(plain):
-                self._places[name] = (start, len(plain), _sums(plain))
+                self._entries[name] = (start, len(plain), _checksums(plain))
 
-    def _keep_to_share(self) -> None:
+    def _shrink_to_share(self) -> None:
         """Reduce the capacity of the still growing file to its share of the disk's current free space.
 
         The disk may have filled since the cache was opened, and the remaining space may be a replica's reserve.
@@ -135,9 +135,9 @@ class BlockCache:
         self, folder: Path | None = None, disk_bytes: int = DISK_BYTES, memory_bytes: int = MEMORY_BYTES
     ) -> None:
         self._recent: OrderedDict[bytes, bytes] = OrderedDict()
-        self._room = memory_bytes
-        self._passed: OrderedDict[bytes, None] = OrderedDict()
-        self._passed_max = (disk_bytes + memory_bytes) // BLOCK_BYTES
+        self._memory_left = memory_bytes
+        self._streamed: OrderedDict[bytes, None] = OrderedDict()
+        self._streamed_max = (disk_bytes + memory_bytes) // BLOCK_BYTES
         self._ring: Ring | None = None
         if folder is not None:
             with contextlib.suppress(OSError):
@@ -166,10 +166,10 @@ class BlockCache:
         if name in self._recent:
             return
         self._recent[name] = plain
-        self._room -= max(len(plain), _CHARGED_MIN)
-        while self._room < 0:
+        self._memory_left -= max(len(plain), _CHARGED_MIN)
+        while self._memory_left < 0:
             name, plain = self._recent.popitem(last=False)
-            self._room += max(len(plain), _CHARGED_MIN)
+            self._memory_left += max(len(plain), _CHARGED_MIN)
             if self._ring is not None:
                 self._ring.add(name, plain)
 
@@ -178,10 +178,10 @@ class BlockCache:
 
         Otherwise a single backup would evict everything else.
         """
-        if name in self._passed or name not in self._recent:
+        if name in self._streamed or name not in self._recent:
             return
-        self._room += max(len(self._recent.pop(name)), _CHARGED_MIN)
-        remember(self._passed, name, None, self._passed_max)
+        self._memory_left += max(len(self._recent.pop(name)), _CHARGED_MIN)
+        remember(self._streamed, name, None, self._streamed_max)
 
     def close(self) -> None:
         if self._ring is not None:

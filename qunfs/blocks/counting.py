@@ -22,7 +22,7 @@ _Subtree = tuple[int, bytes]
 """The depth of a subtree and the name of its top block."""
 
 
-class _TooMany(Exception):
+class _TooManyNodes(Exception):
     """The comparison needs more than ``_NODES_MAX`` nodes."""
 
 
@@ -42,9 +42,9 @@ async def filled_by_tree(batch: Batch, old: bytes, new: bytes) -> int:
     try:
         below, stack = await tree.unstacked(batch.vault, old)
         depth, top = tree.split(new)
-        more = await _Comparison(batch).more(tree.split(below), (depth & ~tree.STACKED, top))
+        more = await _TreeComparison(batch).more(tree.split(below), (depth & ~tree.STACKED, top))
         return more - await _holes_among(batch, below, stack.patches)
-    except (OSError, _TooMany):
+    except (OSError, _TooManyNodes):
         return ALL
 
 
@@ -52,7 +52,7 @@ async def _holes_among(batch: Batch, root: bytes, indices: Iterable[int]) -> int
     return sum([await tree.name_at(batch, root, index) == HOLE for index in indices])
 
 
-class _Comparison:
+class _TreeComparison:
     def __init__(self, batch: Batch) -> None:
         self._batch, self._nodes_left = batch, _NODES_MAX
 
@@ -63,14 +63,14 @@ class _Comparison:
             return (new[1] != HOLE) - (old[1] != HOLE)
         self._nodes_left -= 1
         if self._nodes_left < 0:
-            raise _TooMany
-        pairs = zip(await self._below(old, depth), await self._below(new, depth), strict=True)
+            raise _TooManyNodes
+        pairs = zip(await self._children(old, depth), await self._children(new, depth), strict=True)
         differing = [(one, other) for one, other in pairs if one != other]
         if depth > 1 and len(differing) > 1:
             await self._batch.vault.prefetch(top for (level, top), _ in differing if level)
         return sum([await self.more(one, other) for one, other in differing])
 
-    async def _below(self, subtree: _Subtree, depth: int) -> list[_Subtree]:
+    async def _children(self, subtree: _Subtree, depth: int) -> list[_Subtree]:
         """Return a subtree's children.  One shallower than ``depth`` becomes the first child, followed by holes."""
         if subtree[0] < depth:
             return [subtree, *[(depth - 1, HOLE)] * (tree.FAN_OUT - 1)]

@@ -31,7 +31,7 @@ _MISSES_MAX: Final = 8
 """Number of consecutive missing blocks at which a server becomes a suspect."""
 _DIRECT_S: Final = 15.0
 """Timeout for a request to one specific server, for which there is no failover."""
-_HOPE_S: Final = 30.0
+_FAILURE_DELAY_S: Final = 30.0
 """How long a failure is deferred for a server that is still replying, but only to older requests."""
 
 
@@ -77,7 +77,7 @@ class Dispatcher:
 
     def submit(self, jobs: list[Job], now: float) -> int:
         """Begin an operation of at least one job, and return its ticket."""
-        self._pass_time(now)
+        self._advance_clock(now)
         self._ticket += 1
         self._operations[self._ticket] = _Operation(jobs, len(jobs), now)
         for job in jobs:
@@ -119,7 +119,7 @@ class Dispatcher:
 
     def connected(self, server: int, now: float, /) -> None:
         """Handle a new connection: request the server's usage, and dispatch the waiting jobs."""
-        self._pass_time(now)
+        self._advance_clock(now)
         self._up.add(server)
         self._awaited.pop(server, None)
         self.left[server], self._notices[server] = None, 0
@@ -141,7 +141,7 @@ class Dispatcher:
 
     def disconnected(self, server: int, now: float, /) -> None:
         """Handle a lost connection: dispatch again the jobs that were queued or in flight on it."""
-        self._pass_time(now)
+        self._advance_clock(now)
         self._up.discard(server)
         self.sending.discard(server)
         self.usages.pop(server, None)
@@ -158,7 +158,7 @@ class Dispatcher:
 
     def receive(self, server: int, payload: bytes, now: float, /) -> None:
         """Handle a reply or a free-space notice from a server.  Raise MalformedMessage if it is invalid."""
-        self._pass_time(now)
+        self._advance_clock(now)
         if payload and payload[0] == NOTICE:
             self._take_notice_untrusted(server, payload)
             return
@@ -183,13 +183,13 @@ class Dispatcher:
 
     def tick(self, now: float, /) -> None:
         """Run the timers: fail over from late servers, and periodically request each server's usage."""
-        self._pass_time(now)
+        self._advance_clock(now)
         self._ticked = now
         self._allowed_s = [0.001 + 4 * median_low(lane.pace_s for lane in lanes) for lanes in self._lanes]
         self._busy = {lane: None for lane in self._busy if lane.sent or lane.unsent}
         self._silent = {lane for lane in self._silent if lane.is_silent()}
         for lane in list(self._busy):
-            self._look_at(lane)
+            self._check_lane(lane)
         for server in [server for server, until in self._awaited.items() if until <= now]:
             self.await_no_more(server)
         if now >= self._usage_due:
@@ -227,17 +227,17 @@ class Dispatcher:
             self._note_success(job)
             self._end(job)
             return
-        if self._wants_another(job, lacking):
+        if self._needs_another_server(job, lacking):
             for server in self._candidates(job):
                 self._enqueue(job, self._lanes[job.kind][server], urgent)
-                if not self._wants_another(job, lacking):
+                if not self._needs_another_server(job, lacking):
                     break
         if job.direct:
             self._settle_direct(job)
         elif job.refusals and not self._has_hope(job):
             self._settle(job)
 
-    def _wants_another(self, job: Job, lacking: int) -> bool:
+    def _needs_another_server(self, job: Job, lacking: int) -> bool:
         """Return whether to send a job to one more server.
 
         At most t spare requests go to responsive servers: if all are merely slow, more would make that worse.
@@ -269,7 +269,9 @@ class Dispatcher:
         lanes = self._lanes[job.kind]
         if not self.has_patience:
             return False
-        return self._now - job.answered < _HOPE_S and any(not lanes[server].is_silent() for server in job.pending)
+        return self._now - job.answered < _FAILURE_DELAY_S and any(
+            not lanes[server].is_silent() for server in job.pending
+        )
 
     def _settle(self, job: Job) -> None:
         """Fail a job if the refusals are conclusive.  A PUT that may use reserved space is first retried with it."""
@@ -368,7 +370,7 @@ class Dispatcher:
             self.evidence.note(server, Ground.MISSING_BLOCKS, self.wall_ns)
             self._lanes[GET][server].avoid(self._now)
 
-    def _pass_time(self, now: float) -> None:
+    def _advance_clock(self, now: float) -> None:
         """Advance the clock, and add the elapsed time to the wait of each busy queue.
 
         The step is capped, because a long gap means that this process was busy or stopped, which is no server's fault.
@@ -378,7 +380,7 @@ class Dispatcher:
             if lane.sent or lane.unsent:
                 lane.quiet_s += passed
 
-    def _look_at(self, lane: Lane) -> None:
+    def _check_lane(self, lane: Lane) -> None:
         """Fail over the jobs of a queue whose server has become late or silent."""
         if lane.is_silent():
             if lane not in self._silent:

@@ -16,7 +16,7 @@ from qunfs.blocks.patch import Patch, layered, ranges, runs_of, write
 from qunfs.blocks.vault import Batch, Vault, without_zeros
 from qunfs.objects.state import blocks_in
 
-_FETCHED_TOGETHER: Final = 32
+_PREFETCH_BLOCKS: Final = 32
 _RANGE_BYTES: Final = 128
 """Memory overhead of a written range, in addition to its data."""
 
@@ -77,19 +77,19 @@ class Draft:
         self._put(offset, data)
         self.held += len(data) + _RANGE_BYTES
         if self.has_appends:
-            self._note(offset, data)
+            self._log_write(offset, data)
 
     def append(self, data: bytes) -> None:
         """Write at the end of the file, wherever that is after any later :meth:`rebase`."""
         if not self.has_appends:
             self.appended_from = self.size
             for offset, run in self._runs():
-                self._note(offset, run)
+                self._log_write(offset, run)
         self._put(self.size, data)
         self.held += len(data) + _RANGE_BYTES
-        self._note(None, data)
+        self._log_write(None, data)
 
-    def _note(self, offset: int | None, data: bytes) -> None:
+    def _log_write(self, offset: int | None, data: bytes) -> None:
         self._steps.append((offset, data))
         self.held += len(data)
 
@@ -202,7 +202,7 @@ class Draft:
         if not size:
             self.more_holes = 0
             return Version(), batch
-        root = None if is_cut else await self._on_top(batch, base, written, size)
+        root = None if is_cut else await self._stack_on_root(batch, base, written, size)
         if root is None:
             root = await self._merged(batch, base, written, size, is_cut, {} if leaves is None else leaves, cached)
             filled = await counting.filled_by_tree(batch, base.root, root)
@@ -211,7 +211,9 @@ class Draft:
         self.more_holes = blocks_in(size) - blocks_in(base.size) - filled
         return Version(root, size), batch
 
-    async def _on_top(self, batch: Batch, base: Version, written: Mapping[int, Patch], size: int) -> bytes | None:
+    async def _stack_on_root(
+        self, batch: Batch, base: Version, written: Mapping[int, Patch], size: int
+    ) -> bytes | None:
         """Return the root with the writes stacked on it as one more piece, or None if the tree must be rewritten."""
         if not written:
             return base.root
@@ -242,8 +244,8 @@ class Draft:
         edge = size // BLOCK_BYTES if is_cut else None
         changed = [index for index in sorted(patches) if index * BLOCK_BYTES < size and index not in leaves]
         for done, index in enumerate(changed):
-            if done % _FETCHED_TOGETHER == 0:
-                await self._fetch_below(below, patches, changed[done : done + _FETCHED_TOGETHER])
+            if done % _PREFETCH_BLOCKS == 0:
+                await self._fetch_below(below, patches, changed[done : done + _PREFETCH_BLOCKS])
             if done:
                 await trio.lowlevel.checkpoint()  # Encrypting takes a while, so let other requests run between blocks.
             length = min(BLOCK_BYTES, size - index * BLOCK_BYTES)

@@ -25,7 +25,7 @@ BLOCKS_MAX: Final = 64
 RUNS_MAX: Final = 64
 """Maximum number of written ranges in a piece."""
 _PAGE_BYTES: Final = 4096
-_WRAPPING_BYTES: Final = 80
+_OVERHEAD_BYTES: Final = 80
 """Bytes that encryption and the block server's record header add to a block, which is stored in whole pages."""
 _RUN: Final = Struct(">QI")
 _END: Final = b"\1"
@@ -108,4 +108,4 @@ def next_top(stack: Stack, patches: Mapping[int, Patch], size: int) -> bytes | N
 
 
 def _pages(size: int) -> int:
-    return -(-(size + _WRAPPING_BYTES) // _PAGE_BYTES)
+    return -(-(size + _OVERHEAD_BYTES) // _PAGE_BYTES)

@@ -18,15 +18,15 @@ AHEAD_MAX: Final = 32
 STREAM_FROM: Final = 32
 """Number of sequentially read blocks after which further ones are released from the cache once read."""
 _AHEAD_MIN: Final = 4
-_DISORDER: Final = 8
+_REORDER_BLOCKS: Final = 8
 """Distance in blocks by which the kernel's reads may be out of order and still count as sequential."""
 _RUNS_MAX: Final = 256
-_LATELY: Final = 64
+_RECENT_READS: Final = 64
 """Number of recent sequential reads that are used to count the files being streamed concurrently."""
 
 
 @dataclass(slots=True)
-class _Run:
+class _SequentialRun:
     """A run of sequential reads of one file.  All fields are block indices."""
 
     first: int
@@ -41,8 +41,8 @@ class ReadAhead:
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
-        self._runs: OrderedDict[int, _Run] = OrderedDict()
-        self._lately: deque[int] = deque(maxlen=_LATELY)
+        self._runs: OrderedDict[int, _SequentialRun] = OrderedDict()
+        self._recent_readers: deque[int] = deque(maxlen=_RECENT_READS)
 
     def reading(self, obj: int, draft: Draft, offset: int, size: int) -> None:
         """Record that a read is about to start.  If it is sequential, prefetch ahead of it and release old blocks."""
@@ -50,27 +50,27 @@ class ReadAhead:
             return
         first, last = offset // BLOCK_BYTES, (offset + size - 1) // BLOCK_BYTES
         run = self._runs.get(obj)
-        if run is None or abs(first - run.last) > _DISORDER:
-            run = _Run(first, last, first, first + STREAM_FROM)
+        if run is None or abs(first - run.last) > _REORDER_BLOCKS:
+            run = _SequentialRun(first, last, first, first + STREAM_FROM)
         remember(self._runs, obj, run, _RUNS_MAX)
         run.last = max(run.last, last)
-        if first - run.passed >= 2 * _DISORDER:
-            self._nursery.start_soon(_quietly, draft.let_go, range(run.passed, first - _DISORDER))
-            run.passed = first - _DISORDER
+        if first - run.passed >= 2 * _REORDER_BLOCKS:
+            self._nursery.start_soon(_ignoring_errors, draft.let_go, range(run.passed, first - _REORDER_BLOCKS))
+            run.passed = first - _REORDER_BLOCKS
         end = (draft.base.size - 1) // BLOCK_BYTES
         if run.first < run.last and run.asked < end:
-            self._lately.append(obj)
-        share = max(_AHEAD_MIN, AHEAD_MAX // len({obj, *self._lately}))
+            self._recent_readers.append(obj)
+        share = max(_AHEAD_MIN, AHEAD_MAX // len({obj, *self._recent_readers}))
         ahead = min(share, 2 * (run.last - run.first))
         # Request several blocks from each server at once, so that it is woken less often.
         together = max(1, min(ahead, share // 2))
         while run.asked < min(run.last + ahead, end):
-            self._nursery.start_soon(_quietly, draft.prefetch, range(run.asked + 1, run.asked + 1 + together))
+            self._nursery.start_soon(_ignoring_errors, draft.prefetch, range(run.asked + 1, run.asked + 1 + together))
             run.asked += together
-        while run.asked >= end and obj in self._lately:
-            self._lately.remove(obj)
+        while run.asked >= end and obj in self._recent_readers:
+            self._recent_readers.remove(obj)
 
 
-async def _quietly(work: Callable[[range], Awaitable[None]], indices: range) -> None:
+async def _ignoring_errors(work: Callable[[range], Awaitable[None]], indices: range) -> None:
     with contextlib.suppress(OSError, QunfsError):  # The actual read will report the error.
         await work(indices)

@@ -6,19 +6,19 @@ from qunfs.blocks import tree
 from qunfs.blocks.names import HOLE
 from qunfs.blocks.vault import Vault
 
-_TOGETHER: Final = 16
+_BATCH_SIZE: Final = 16
 
 
 async def renew(vault: Vault, root: bytes) -> None:
     """Fetch and store again all blocks reachable from ``root``, bypassing the cache.  Raise OSError on failure."""
     found = {tree.split(root)}
-    waiting = [one for one in found if one[1] != HOLE]
+    waiting = [node for node in found if node[1] != HOLE]
     while waiting:
-        some = [waiting.pop() for _ in waiting[-_TOGETHER:]]
-        names = [name for _, name in some]
+        batch = [waiting.pop() for _ in waiting[-_BATCH_SIZE:]]
+        names = [name for _, name in batch]
         blocks = [bytes(sealed) for sealed in await vault.servers.get(names)]
         await vault.servers.put(dict(zip(names, blocks, strict=True)))
-        for (depth, _), sealed in zip(some, blocks, strict=True):
+        for (depth, _), sealed in zip(batch, blocks, strict=True):
             below = set(tree.named_by(vault.seal.open(sealed), depth)) - found if depth else set()
             found |= below
-            waiting += [one for one in below if one[1] != HOLE]
+            waiting += [node for node in below if node[1] != HOLE]

@@ -14,7 +14,7 @@ from qunfs.blocks.names import HOLE, name_of
 from qunfs.blocks.sealing import Seal
 from qunfs.protocol.model.errors import QunfsError
 
-_PATIENCE_S: Final = 1.0
+_SHARED_FETCH_WAIT_S: Final = 1.0
 """How long a task waits for another task's fetch.  It then fetches the block itself, since only that can be aborted."""
 _FETCHING_MAX: Final = 64
 """Number of blocks in flight at which prefetching stops, because they would evict each other from the cache."""
@@ -90,26 +90,26 @@ class Vault:
         if stack is None:
             top = await self.get(name)
             earlier = pieces.parse(top).earlier
-            if wanted := self._lacking(earlier):
+            if wanted := self._not_cached_or_fetching(earlier):
                 await self._fetch(wanted)
             stack = pieces.stack_of([*earlier, name], [*[await self.get(one) for one in earlier], top])
         remember(self._stacks, name, stack, _STACKS_MAX)
         return stack
 
-    async def prefetch(self, names: Iterable[bytes], patience_s: float = _PATIENCE_S) -> None:
+    async def prefetch(self, names: Iterable[bytes], patience_s: float = _SHARED_FETCH_WAIT_S) -> None:
         """Fetch blocks into the cache, all at once, and ignore errors.
 
         A task that needs one of them meanwhile waits ``patience_s`` for the batch, and then fetches its own block.
         """
-        wanted = self._lacking(names)
+        wanted = self._not_cached_or_fetching(names)
         if wanted and len(self._fetching) < _FETCHING_MAX:
             with contextlib.suppress(OSError, QunfsError):
                 await self._fetch(wanted, patience_s)
 
-    def _lacking(self, names: Iterable[bytes]) -> list[bytes]:
+    def _not_cached_or_fetching(self, names: Iterable[bytes]) -> list[bytes]:
         return [n for n in dict.fromkeys(names) if n != HOLE and n not in self._fetching and n not in self.cache]
 
-    async def _fetch(self, names: list[bytes], patience_s: float = _PATIENCE_S) -> list[bytes]:
+    async def _fetch(self, names: list[bytes], patience_s: float = _SHARED_FETCH_WAIT_S) -> list[bytes]:
         done = trio.Event()
         self._fetching.update(dict.fromkeys(names, (done, patience_s)))
         try:

@@ -14,7 +14,7 @@ from qunfs.scan.pace import Pace
 
 SILENT_MAX_S: Final = 60.0
 """Time without a reply after which a server's feed is abandoned."""
-_AGAIN_S: Final = 0.2
+_RETRY_S: Final = 0.2
 _LONGER_MAX: Final = 3
 _PAGES_FREE: Final = 8
 """Pages that a server may send beyond three times a quorum's longest feed.  A liar's feed could be endless."""
@@ -41,9 +41,9 @@ class Listener:
         everyone = (1 << self._quorums.n) - 1
         heard, pages_max = 0, math.inf
 
-        async def hear(server: int) -> None:
+        async def read_feed(server: int) -> None:
             nonlocal heard, pages_max
-            if not await self._hear(ask, server, Pace(rests), lambda: self._pages[server] < pages_max):
+            if not await self._read_feed(ask, server, Pace(rests), lambda: self._pages[server] < pages_max):
                 return
             heard |= 1 << server
             if math.isinf(pages_max) and self._quorums.contains_quorum(heard):
@@ -52,18 +52,18 @@ class Listener:
 
         async with trio.open_nursery() as nursery:
             for server in range(self._quorums.n):
-                nursery.start_soon(hear, server)
+                nursery.start_soon(read_feed, server)
         self.unheard = list(servers_of(everyone & ~heard))
         if not self._quorums.contains_quorum(heard):
             raise LocalError(f"too few {self._who} answer: see to {named('server', self.unheard)}")
 
-    async def _hear(self, ask: Ask, server: int, pace: Pace, may_go_on: Callable[[], bool]) -> bool:
+    async def _read_feed(self, ask: Ask, server: int, pace: Pace, may_continue: Callable[[], bool]) -> bool:
         """Read one server's feed, and return whether its end was reached."""
         until = trio.current_time() + SILENT_MAX_S
-        while may_go_on() and trio.current_time() < until:
+        while may_continue() and trio.current_time() < until:
             news = await ask(server, self.cursors[server])
             if news is None:
-                await trio.sleep(_AGAIN_S)
+                await trio.sleep(_RETRY_S)
                 continue
             self._take(server, news.rows)
             self.cursors[server] = news.cursor

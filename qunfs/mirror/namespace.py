@@ -166,7 +166,10 @@ class Mirror(Copier):
         return not changed
 
     async def _finish_in_hold(self, client: Client) -> bool:
-        """Make passes while the replicas delay updates.  The result is right even if they refuse to."""
+        """Run passes while the replicas briefly pause updates.  Return whether the last pass found no change.
+
+        The result is correct even if the replicas refuse to pause.
+        """
         deadline = trio.current_time() + HOLD_S
         await self._ask_quorum(client, Hold(True), HOLD_S)
         while (changed := await self.one_pass(client)) and trio.current_time() < deadline:
@@ -199,11 +202,11 @@ class Mirror(Copier):
 
     async def _read(self, source: Source, objects: Sequence[int], start: Position = FIRST) -> list[Page]:
         """Read a page of each object, and record its leases.  Skip known tombstones, because querying them is slow."""
-        buried = {obj for obj in objects if self._quorums.exceeds_malevolent(self._notes.listers_of(obj, DEAD))}
-        pages = await super()._read(source, [obj for obj in objects if obj not in buried], start)
+        reaped = {obj for obj in objects if self._quorums.exceeds_malevolent(self._notes.listers_of(obj, DEAD))}
+        pages = await super()._read(source, [obj for obj in objects if obj not in reaped], start)
         for lease in {lease for page in pages for lease in leases_in(page.leases)}:
             self._leases[object_of(lease)] = max(lease, self._leases.get(object_of(lease), b""))
-        return pages + [Page(obj, DEAD, start, None, (), 0) for obj in sorted(buried)]
+        return pages + [Page(obj, DEAD, start, None, (), 0) for obj in sorted(reaped)]
 
     async def _write(self, pages: Sequence[Page]) -> None:
         written, deleted = list[tuple[bytes, bytes]](), list[bytes]()

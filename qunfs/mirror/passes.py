@@ -99,11 +99,11 @@ class Copier(ABC):
     async def one_pass(self, source: Source, patience_s: float = 0.0, rests: float = 0.0) -> int:
         """Run one pass, and return the number of objects that had changed."""
         await self._listen(source, patience_s, rests)
-        doubted, pace, changed = array("Q", self._notes.pending(self._is_due)), Pace(rests), 0
-        for done in range(0, len(doubted), _BATCH):
-            self._show(f"{done:,} of {len(doubted):,} objects copied")
+        candidates, pace, changed = array("Q", self._notes.pending(self._is_due)), Pace(rests), 0
+        for done in range(0, len(candidates), _BATCH):
+            self._show(f"{done:,} of {len(candidates):,} objects copied")
             await pace.step()
-            changed += await self._copy(source, doubted[done : done + _BATCH])
+            changed += await self._copy(source, candidates[done : done + _BATCH])
         return changed
 
     async def _listen(self, source: Source, patience_s: float, rests: float) -> None:

@@ -30,7 +30,7 @@ __all__ = ["BUSY_MAX_S", "EXAMPLES_MAX", "PATIENCE_S", "UNVOUCHED_MAX", "Census"
 
 BUSY_MAX_S: Final = 10.0
 """How long a replica may keep replying BUSY for one page.  A correct replica is ready again within moments."""
-_AGAIN_S: Final = 60.0
+_RETRY_S: Final = 60.0
 """Time after which a replica that has failed is tried again.
 
 Without retries, a quorum could come to depend on a liar's endless list.
@@ -78,7 +78,7 @@ class Contradiction(NamedTuple):
     text: str
 
 
-async def _answer(replicas: Replicas, server: int, question: Roll) -> RollReply | str:
+async def _request_page(replicas: Replicas, server: int, question: Roll) -> RollReply | str:
     """Request a page of a replica's object list, retrying while it is busy.  Return the reply or an error text."""
     until = trio.current_time() + BUSY_MAX_S
     while True:
@@ -98,7 +98,7 @@ async def may_have_own_objects(replicas: Replicas, quorums: QuorumSystem) -> boo
 
     async def look(server: int) -> None:
         nonlocal heard, holders
-        reply = await _answer(replicas, server, Roll(FIRST_OWN - 1, 1))
+        reply = await _request_page(replicas, server, Roll(FIRST_OWN - 1, 1))
         if isinstance(reply, RollReply) and reply.status is Status.ANSWERED:
             heard |= 1 << server
             holders |= any(is_own(listed.obj) for listed in reply.listed) << server
@@ -134,8 +134,8 @@ class _Stream:
             yield self._ahead.popleft()
 
     def stop(self, why: str) -> None:
-        """Record a failure, and stop querying the replica for ``_AGAIN_S``."""
-        self.failed, self._again_at = why, trio.current_time() + _AGAIN_S
+        """Record a failure, and stop querying the replica for ``_RETRY_S``."""
+        self.failed, self._again_at = why, trio.current_time() + _RETRY_S
 
     async def fill(self) -> None:
         """Fetch until two pages are buffered, the list ends or the replica fails.
@@ -148,7 +148,7 @@ class _Stream:
             await self._fetch()
 
     async def _fetch(self) -> None:
-        reply = await _answer(self._replicas, self.server, Roll(self.reach, _PAGE))
+        reply = await _request_page(self._replicas, self.server, Roll(self.reach, _PAGE))
         if isinstance(reply, str):
             self.stop(reply)
         elif reply.status is not Status.ANSWERED:
@@ -357,7 +357,7 @@ class Census:
         found: dict[int, Listed] = {}
 
         async def look(server: int) -> None:
-            reply = await _answer(self._replicas, server, Roll(obj - 1, 1))
+            reply = await _request_page(self._replicas, server, Roll(obj - 1, 1))
             if isinstance(reply, str):
                 self.failures.setdefault(server, reply)
                 return

@@ -51,16 +51,16 @@ async def histories_of(
     question = Query(tuple([QueryItem((obj,), (b"",)) for obj in objects]))
     shown: list[dict[int, ReplicaHistory]] = [{} for _ in objects]
     answered: list[int] = []
-    buried = [0] * len(objects)
+    reaped = [0] * len(objects)
 
-    async def look(server: int) -> None:
+    async def query(server: int) -> None:
         reply = await replicas.ask(server, question, PATIENCE_S)
         if not isinstance(reply, QueryReply) or len(reply.results) != len(objects):
             return
         for place, result in enumerate(reply.results):
             if (history := result.histories[0].history) is not None:
                 shown[place][server] = history
-            buried[place] |= (result.code is Code.GONE) << server
+            reaped[place] |= (result.code is Code.GONE) << server
         answered.append(server)
         if not patient and quorums.contains_quorum(mask_of(answered)):
             scope.deadline = min(scope.deadline, trio.current_time() + _AFTER_QUORUM_S)
@@ -68,8 +68,8 @@ async def histories_of(
     async with trio.open_nursery() as nursery:
         scope = nursery.cancel_scope
         for server in servers:
-            nursery.start_soon(look, server)
-    return [{} if quorums.exceeds_malevolent(mask) else one for one, mask in zip(shown, buried, strict=True)]
+            nursery.start_soon(query, server)
+    return [{} if quorums.exceeds_malevolent(mask) else one for one, mask in zip(shown, reaped, strict=True)]
 
 
 def is_at_rest(quorums: QuorumSystem, histories: Histories) -> bool:

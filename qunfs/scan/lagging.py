@@ -26,7 +26,7 @@ _AT_ONCE: Final = 16
 """Maximum number of concurrent updates."""
 _SETTLE_S: Final = 5.0
 """Time that replicas get to fetch missing versions before they are reported as still behind."""
-_LOOK_S: Final = 0.2
+_POLL_S: Final = 0.2
 
 Due = dict[int, int]
 """Map from object id to the bitmap of the replicas that should have its newest version but do not."""
@@ -94,7 +94,7 @@ class Lagging:
         until = trio.current_time() + _SETTLE_S
         left = await self.still(due)
         while left and trio.current_time() < until:
-            await trio.sleep(_LOOK_S)
+            await trio.sleep(_POLL_S)
             left = await self.still(left)
         return left
 

@@ -67,10 +67,10 @@ class Litter:
     async def examine(self, objects: Sequence[int], servers: Sequence[int]) -> None:
         """Count the records that are unfinished in two consecutive checks.  After one, they may just be in progress."""
         for start in range(0, len(objects), TOGETHER):
-            some = objects[start : start + TOGETHER]
-            first = await self._unfinished(some, servers)
+            batch = objects[start : start + TOGETHER]
+            first = await self._unfinished(batch, servers)
             if first:
-                for obj, server, record in first & await self._unfinished(some, servers):
+                for obj, server, record in first & await self._unfinished(batch, servers):
                     self._examined[server][obj] = record.lt.client
 
     async def _unfinished(self, objects: Sequence[int], servers: Sequence[int]) -> set[tuple[int, int, Candidate]]:
@@ -96,9 +96,9 @@ class Litter:
     async def mistyped(self, objects: Sequence[int], servers: Sequence[int]) -> None:
         """Blame the last writer of each object whose type does not match its id.  No correct client writes those."""
         for start in range(0, len(objects), TOGETHER):
-            some = objects[start : start + TOGETHER]
-            shown = await histories_of(self._replicas, self._quorums, servers, some)
-            for obj, histories in zip(some, shown, strict=True):
+            batch = objects[start : start + TOGETHER]
+            shown = await histories_of(self._replicas, self._quorums, servers, batch)
+            for obj, histories in zip(batch, shown, strict=True):
                 for server, history in histories.items():
                     self._examined[server][obj] = history.head.src.client
 

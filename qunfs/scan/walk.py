@@ -52,7 +52,7 @@ class Walk:
     """A traversal that reads the queued objects of a scan database, and all objects reachable from them."""
 
     def __init__(self, core: QueryUpdate, book: Book, n: int, on_progress: Callable[[str], None]) -> None:
-        self._core, self._book, self._n, self._on_progress = core, book, n, on_progress
+        self._core, self._database, self._n, self._on_progress = core, book, n, on_progress
         self._seen = self._files = 0
         self.pace = Pace()
         self.mistyped: list[int] = []
@@ -60,26 +60,26 @@ class Walk:
 
     async def from_root(self) -> None:
         """Read all objects that are reachable from the root directory."""
-        self._book.add([ROOT], via=ROOT)
+        self._database.add([ROOT], via=ROOT)
         await self._drain()
 
     async def from_ids(self, objects: Iterable[int]) -> None:
         """Read the objects with these ids, whose paths are unknown, and all objects reachable from them."""
-        some: list[int] = []
+        batch: list[int] = []
         for obj in objects:
-            some.append(obj)
-            if len(some) >= _FILES_TOGETHER:
-                self._book.add(some, via=0)
-                some = []
-        self._book.add(some, via=0)
+            batch.append(obj)
+            if len(batch) >= _FILES_TOGETHER:
+                self._database.add(batch, via=0)
+                batch = []
+        self._database.add(batch, via=0)
         await self._drain()
 
     async def _drain(self) -> None:
         while True:
-            directories = self._book.pending(True, _MESSAGES_AT_ONCE * _DIRECTORIES_TOGETHER)
+            directories = self._database.pending(True, _MESSAGES_AT_ONCE * _DIRECTORIES_TOGETHER)
             if directories:
                 await self._at_once(self._scan, directories, _DIRECTORIES_TOGETHER)
-            files = self._book.pending(False, _MESSAGES_AT_ONCE * _FILES_TOGETHER)
+            files = self._database.pending(False, _MESSAGES_AT_ONCE * _FILES_TOGETHER)
             if files and (not directories or len(files) >= _MESSAGES_AT_ONCE * _FILES_TOGETHER):
                 await self._at_once(self._read, files, _FILES_TOGETHER)
                 self._files += len(files)
@@ -112,7 +112,7 @@ class Walk:
             state = State.ABSENT
             if len(self.mistyped) < SAMPLE:
                 self.mistyped.append(obj)
-        self._book.settle(obj, state)
+        self._database.settle(obj, state)
 
     async def _read(self, files: Sequence[tuple[int, int]]) -> None:
         calls = [query_call(SUPERUSER, "attr.getattr", obj) for obj, _ in files]
@@ -120,14 +120,14 @@ class Walk:
             if reply is None:
                 await self._unreadable(obj, via)
             elif (attributes := attributes_in(reply, obj)) is not None:
-                self._book.take_file(obj, attributes)
+                self._database.take_file(obj, attributes)
             else:
-                self._book.settle(obj, State.ABSENT if reply.status is nfsstat3.NFS3ERR_STALE else State.UNREADABLE)
+                self._database.settle(obj, State.ABSENT if reply.status is nfsstat3.NFS3ERR_STALE else State.UNREADABLE)
 
     async def _scan(self, directories: Sequence[tuple[int, int]]) -> None:
         calls = [_rows_call(obj, b"", _PAGE_BYTES) for obj, _ in directories]
         for (obj, via), reply in zip(directories, await replies(self._core, calls), strict=True):
-            reading = _Reading(self._book, obj, via)
+            reading = _DirectoryReader(self._database, obj, via)
             if reply is None:
                 await self._unreadable(obj, via)
             elif reply.ok and reply.result[1]:
@@ -137,7 +137,7 @@ class Walk:
 
     async def _read_long(self, obj: int, via: int) -> None:
         for attempt in range(_READINGS_MAX):
-            reading, after, more = _Reading(self._book, obj, via), b"", True
+            reading, after, more = _DirectoryReader(self._database, obj, via), b"", True
             while more:
                 (reply,) = await replies(self._core, [_rows_call(obj, after, _LONG_PAGE_BYTES)])
                 if not reading.take(reply):
@@ -149,14 +149,14 @@ class Walk:
             if len(reading.ctimes) == 1 or attempt == _READINGS_MAX - 1:
                 reading.finish()
                 return
-            self._book.forget_directory(obj)
+            self._database.forget_directory(obj)
 
 
-class _Reading:
+class _DirectoryReader:
     """One attempt to read a directory, page by page."""
 
     def __init__(self, book: Book, obj: int, via: int) -> None:
-        self._book, self._obj, self._via = book, obj, via
+        self._database, self._obj, self._via = book, obj, via
         self.ctimes: set[int] = set()
         self._attributes: Attributes | None = None
         self._header: DirectoryHeader | None = None
@@ -165,7 +165,7 @@ class _Reading:
         """Record a page in the database.  Return False if the directory is absent, unreadable or malformed."""
         if reply is None or not reply.ok:
             absent = reply is not None and reply.status is nfsstat3.NFS3ERR_STALE
-            self._book.settle(self._obj, State.ABSENT if absent else State.UNREADABLE)
+            self._database.settle(self._obj, State.ABSENT if absent else State.UNREADABLE)
             return False
         entries: list[tuple[bytes, Entry]] = []
         cookies: list[tuple[int, bytes]] = []
@@ -174,12 +174,12 @@ class _Reading:
                 self._take_row(key, value, entries, cookies)
             attributes = reply.attributes(self._obj)
         except Exception:  # Corrupt rows can make the parsers raise any exception.
-            self._book.settle(self._obj, State.UNREADABLE)
+            self._database.settle(self._obj, State.UNREADABLE)
             return False
         if attributes is not None:
             self.ctimes.add(attributes.ctime)
-        self._book.take_entries(self._obj, self._via, entries)
-        self._book.take_cookies(self._obj, cookies)
+        self._database.take_entries(self._obj, self._via, entries)
+        self._database.take_cookies(self._obj, cookies)
         return True
 
     def _take_row(
@@ -198,9 +198,9 @@ class _Reading:
     def finish(self) -> None:
         """Record the directory itself, once all its pages are in the database."""
         if self._attributes is None or self._header is None or not self._attributes.is_directory:
-            self._book.settle(self._obj, State.UNREADABLE)
+            self._database.settle(self._obj, State.UNREADABLE)
         else:
-            self._book.take_directory(self._obj, self._attributes, self._header, len(self.ctimes) > 1)
+            self._database.take_directory(self._obj, self._attributes, self._header, len(self.ctimes) > 1)
 
 
 def _rows_call(obj: int, after: bytes, bytes_max: int) -> Call:

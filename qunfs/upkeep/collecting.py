@@ -26,7 +26,7 @@ from qunfs.upkeep.survey import Survey
 REGISTER: Final = "contents/pinned"
 NOTICE: Final = {"bytes": int}
 """Fields of the notice from which ``qunfs status`` shows the space that only snapshots used at the last gc."""
-_WHENEVER: Final = 1 << 62
+_FAR_FUTURE_NS: Final = 1 << 62
 
 
 @dataclass(slots=True)
@@ -58,8 +58,8 @@ class Collected:
 
     def pinned_bytes(self, b: int) -> int:
         """Return the space that only snapshots use.  The b highest reports may be lies, so they are capped."""
-        told = sorted(swept.pinned_bytes for swept in self.servers)
-        return sum(min(one, told[-1 - b]) for one in told)
+        reported = sorted(swept.pinned_bytes for swept in self.servers)
+        return sum(min(one, reported[-1 - b]) for one in reported)
 
     def undone(self) -> str:
         """Return a description of the problems that need the operator's attention, or an empty string."""
@@ -131,7 +131,7 @@ class _Sweep:
         for listed in page:
             (named if self._survey.inventory.is_named(listed.name) else garbage).append(listed)
         server, began = swept.server, self._began[swept.server]
-        before = began - self._grace_ns if self._grace_ns else _WHENEVER
+        before = began - self._grace_ns if self._grace_ns else _FAR_FUTURE_NS
         unmarked = [one.name for one in garbage if not 0 < one.condemned_ns < began]
         pins = await self._blocks.pinned(server, [one.name for one in garbage])
         swept.pinned += sum(pins)

@@ -51,12 +51,12 @@ class Holders:
         """Map from each excluded server to the reason.  Excluded servers get no further requests."""
         self._source = source
         self._behind_s = [0.0] * self.quorums.n
-        self._hurried_s: float | None = None
+        self._short_timeout_s: float | None = None
 
     def hurry(self, patience_s: float) -> None:
         """From now on, exclude up to t servers that lag by ``patience_s``, because others are waiting for this work."""
         self._behind_s = [0.0] * self.quorums.n
-        self._hurried_s = patience_s
+        self._short_timeout_s = patience_s
 
     async def each(self, work: Callable[[int], Awaitable[None]], allowed_s: float = 0.0) -> None:
         """Run ``work`` for each server in parallel.  Exclude any server that raises OSError or lags too much.
@@ -92,11 +92,11 @@ class Holders:
             self.left_out[server] = "it took far longer than the others"
 
     def _patience_s(self, server: int) -> float:
-        return (PATIENCE_S if self._hurried_s is None else self._hurried_s) - self._behind_s[server]
+        return (PATIENCE_S if self._short_timeout_s is None else self._short_timeout_s) - self._behind_s[server]
 
     def _spare(self) -> int:
         """Return how many servers may be excluded for being slow."""
-        return self.quorums.b if self._hurried_s is None else self.quorums.t - len(self.left_out)
+        return self.quorums.b if self._short_timeout_s is None else self.quorums.t - len(self.left_out)
 
     def reasons(self) -> str:
         """Return one line that lists the excluded servers and the reasons."""

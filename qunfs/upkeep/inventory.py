@@ -23,7 +23,7 @@ _SCHEMA: Final = (
     "CREATE TABLE local (id INTEGER PRIMARY KEY)",
     "CREATE TABLE unsettled (id INTEGER PRIMARY KEY)",
 )
-_HURT: Final = """
+_DAMAGED_FILES: Final = """
 WITH RECURSIVE hurt (name, depth) AS (
     SELECT name, depth FROM lost UNION SELECT b.parent, b.above FROM hurt JOIN block b USING (name, depth))
 SELECT DISTINCT id FROM hurt JOIN root USING (name, depth) ORDER BY id LIMIT ?
@@ -99,4 +99,4 @@ class Inventory(Book):
 
     def hurt(self, most: int) -> list[int]:
         """Return the ids of up to ``most`` files that have lost a block, or of all such files if ``most`` is -1."""
-        return [obj for (obj,) in self.rows(_HURT, most)]
+        return [obj for (obj,) in self.rows(_DAMAGED_FILES, most)]

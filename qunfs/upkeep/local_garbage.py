@@ -31,8 +31,8 @@ log = logging.getLogger("qunfs.mount")
 MARKS: Final = "garbage"
 _MARKS_MAX: Final = 200_000
 """Maximum number of marks, which take about 20 MB during a run.  Further garbage waits for a later run."""
-_TOGETHER: Final = 64
-_REST: Final = 4
+_BATCH_SIZE: Final = 64
+_PAUSE_RATIO: Final = 4
 """Ratio of pause time to working time, which throttles a run."""
 
 
@@ -43,7 +43,7 @@ async def keep_clean(core: QuClient, folder: Path) -> None:
         times = core.cluster.times
         try:
             # The clock may have been set back.
-            is_due = abs(time.time() - max(failed, _ended(folder))) >= times.gc_every_s
+            is_due = abs(time.time() - max(failed, _last_run_end(folder))) >= times.gc_every_s
             if is_due and (deleted := await collect(core, folder, times.gc_grace_s)):
                 log.info("%s: deleted the contents of %d files that others have removed", folder, deleted)
         except* (QunfsError, OSError) as errors:
@@ -52,7 +52,7 @@ async def keep_clean(core: QuClient, folder: Path) -> None:
         await trio.sleep(minute_or(times.gc_every_s))
 
 
-def _ended(folder: Path) -> float:
+def _last_run_end(folder: Path) -> float:
     """Return the time at which the last run ended, or the mtime of the folder's ownership file if none has run."""
     try:
         return (folder / MARKS).stat().st_mtime
@@ -70,10 +70,10 @@ async def collect(core: QuClient, folder: Path, grace_s: float) -> int:
     who, deleted = Credentials(os.getuid(), os.getgid()), 0
     for last_byte in range(256):
         files = await trio.to_thread.run_sync(_files_in, folder / "data" / f"{last_byte:02x}")
-        for start in range(0, len(files), _TOGETHER):
-            some, began = files[start : start + _TOGETHER], trio.current_time()
-            told = await replies(core, [query_call(who, "attr.removed", obj) for obj, _ in some])
-            for (obj, path), reply in zip(some, told, strict=True):
+        for start in range(0, len(files), _BATCH_SIZE):
+            batch, began = files[start : start + _BATCH_SIZE], trio.current_time()
+            answers = await replies(core, [query_call(who, "attr.removed", obj) for obj, _ in batch])
+            for (obj, path), reply in zip(batch, answers, strict=True):
                 if reply is None or reply.result is not True:
                     continue
                 if time.time() - old.get(obj, math.inf) > grace_s:
@@ -81,7 +81,7 @@ async def collect(core: QuClient, folder: Path, grace_s: float) -> int:
                     deleted += 1
                 elif obj in old or len(new) < _MARKS_MAX:
                     new[obj] = old.get(obj, math.ceil(time.time()))
-            await trio.sleep(min(1.0, _REST * (trio.current_time() - began)))
+            await trio.sleep(min(1.0, _PAUSE_RATIO * (trio.current_time() - began)))
     await trio.to_thread.run_sync(_write_marks, folder, new)
     return deleted
 

@@ -31,8 +31,8 @@ OPEN_FILES: Final = "open files"
 """Name of the mount's statistics counter for open files."""
 
 _SUSPECTS_MAX: Final = 16
-_WHO: Final = {"host": str, "directory": str, "pid": int, "mountpoint": str, "since": int}
-_RECORD: Final = {**_WHO, "version": str, "file_version": int, "open_files": int, "waiting": str, "suspects": list}
+_IDENTITY: Final = {"host": str, "directory": str, "pid": int, "mountpoint": str, "since": int}
+_RECORD: Final = {**_IDENTITY, "version": str, "file_version": int, "open_files": int, "waiting": str, "suspects": list}
 _SUSPECT: Final = {"server": int, "evidence": str, "count": int, "first": int, "last": int, "text": str}
 
 log = logging.getLogger("qunfs.mount")
@@ -65,11 +65,11 @@ async def _publish(cluster: Cluster, record: Callable[[], MountRecord]) -> None:
             await notices.post(registers, _register(client, place), client, fields)
             with trio.move_on_after(RENEW_S):
                 await trio.sleep(LOOK_S)
-                while place == before and _news(record()) == _news(told):  # noqa: ASYNC110 - no event exists
+                while place == before and _urgent_fields(record()) == _urgent_fields(told):  # noqa: ASYNC110 - no event exists
                     await trio.sleep(LOOK_S)
 
 
-def _news(record: MountRecord) -> object:
+def _urgent_fields(record: MountRecord) -> object:
     """Return the parts of a record whose change must be published promptly."""
     return bool(record.waiting), {(suspect["server"], suspect["evidence"]) for suspect in record.suspects}
 
@@ -116,7 +116,7 @@ async def _find_place(registers: Registers, client: str, own: Notice, last: int 
     """Return the number of a register that is free or already this mount's, trying ``last`` first."""
     for place in range(PLACES) if last is None else (last, *range(PLACES)):
         there = await _record_at(registers, client, place)
-        if not there or all(there[name] == own[name] for name in _WHO):
+        if not there or all(there[name] == own[name] for name in _IDENTITY):
             return place
     raise LocalError(f"client {client} has {PLACES} other mounts: give some of them a client of their own")
 

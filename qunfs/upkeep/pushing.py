@@ -49,7 +49,7 @@ class Pushed:
     """Map from the path of each file that stays local to the reason."""
 
 
-class _Stays(Exception):
+class _CannotPush(Exception):
     """A file cannot be pushed and stays local. The push continues with other files."""
 
 
@@ -102,7 +102,7 @@ class _Push:
         inventory = self._survey.inventory
         if not self._dry_run:
             await self._anchor.remove()
-        await self._survey.find_files(self._sort)
+        await self._survey.find_files(self._classify)
         objects = (obj for page in inventory.ids("local") for obj in page)
         async with trio.open_nursery() as nursery:
             for _ in range(_FILES_AT_ONCE):
@@ -111,7 +111,7 @@ class _Push:
         self._pushed.left = dict(sorted(zip(paths, self._left.values(), strict=True)))
         return self._pushed
 
-    def _sort(self, obj: int, attributes: fattr3, _root: bytes) -> None:
+    def _classify(self, obj: int, attributes: fattr3, _root: bytes) -> None:
         """Queue a file for pushing if its contents may be in this folder.  Otherwise count it or clean up after it."""
         if self._may_be_here(attributes):
             self._survey.inventory.take_local(obj)
@@ -130,7 +130,7 @@ class _Push:
             try:
                 fd = self._store.open(obj)
                 await self._move(obj, fd)
-            except (_Stays, OSError, OperationRefused) as error:
+            except (_CannotPush, OSError, OperationRefused) as error:
                 if len(self._left) < FINDINGS_MAX:
                     self._left[obj] = str(error)
             finally:
@@ -151,9 +151,9 @@ class _Push:
         """Reconcile a file's attributes with its local data after a crash, as the next mount would, and return them."""
         found, size = compare(self._store, known, fd)
         if found is Found.DAMAGED and fd is None:
-            raise _Stays("its contents are missing from the folder: restore, truncate or remove it")
+            raise _CannotPush("its contents are missing from the folder: restore, truncate or remove it")
         if found is Found.DAMAGED:
-            raise _Stays(f"the folder has {size} of its {known.size} bytes: restore or truncate it")
+            raise _CannotPush(f"the folder has {size} of its {known.size} bytes: restore or truncate it")
         if found in (Found.AS_TOLD, Found.BEHIND):
             return known
         if self._dry_run:
@@ -206,9 +206,9 @@ class _Push:
 
 def _expect(status: nfsstat3) -> None:
     if status is nfsstat3.NFS3ERR_NOT_SYNC:
-        raise _Stays("it was changed meanwhile: push again")
+        raise _CannotPush("it was changed meanwhile: push again")
     if status is not nfsstat3.NFS3_OK:
-        raise _Stays(f"replicas answer {status.name}: push again")
+        raise _CannotPush(f"replicas answer {status.name}: push again")
 
 
 def _data_of(fd: int, size: int) -> Iterator[tuple[int, bytes]]:

@@ -39,8 +39,8 @@ def is_out_of_quota(cluster: Cluster, usages: Sequence[Usage], client: Client) -
 
 
 def _is_short(cluster: Cluster, spaces: list[int]) -> bool:
-    told = [Left(Status.FULL, max(0, space)) for space in spaces]
-    return space_left(cluster.quorums, [*told, *[None] * (cluster.n - len(told))]) < _SHORT_BYTES
+    reports = [Left(Status.FULL, max(0, space)) for space in spaces]
+    return space_left(cluster.quorums, [*reports, *[None] * (cluster.n - len(reports))]) < _SHORT_BYTES
 
 
 async def ask_for_shortage(cluster: Cluster, client: str) -> Shortage:

@@ -64,7 +64,7 @@ class Survey:
         """
         await self._require_no_load()
         on_unsettled = self.inventory.take_unsettled if settle else None
-        census = Census(self.core, self.holders.quorums, self._say, on_unsettled, everything=settle)
+        census = Census(self.core, self.holders.quorums, self._report, on_unsettled, everything=settle)
         census.on_absent = lambda obj, _: self.absent.append(obj)
         await census.take(self.inventory.note_listed)
         if settle:
@@ -105,7 +105,7 @@ class Survey:
                 for copies in await self.holders.read(names):
                     self._note_node(copies.name, depth, copies.sealed)
                 done += len(names)
-                self._say(f"{done} lists of blocks read")
+                self._report(f"{done} lists of blocks read")
 
     async def paths(self, objects: Sequence[int]) -> list[str]:
         """Return a printable path for each file."""
@@ -123,7 +123,7 @@ class Survey:
         return self.inventory.noted_files(most)
 
     async def _walk(self) -> None:
-        await Walk(self.core, self.inventory, self.holders.quorums.n, self._say).from_root()
+        await Walk(self.core, self.inventory, self.holders.quorums.n, self._report).from_root()
 
     async def _require_no_load(self) -> None:
         (top,) = await replies(self.core, [query_call(SUPERUSER, "attr.getattr", ROOT)])
@@ -150,10 +150,10 @@ class Survey:
         quorums, done, total = self.holders.quorums, 0, self.inventory.count(table)
         for page in self.inventory.ids(table, TOGETHER):
             shown = await histories_of(self.core, quorums, servers, page)
-            restless = [obj for obj, histories in zip(page, shown, strict=True) if not is_at_rest(quorums, histories)]
-            for start in range(0, len(restless), _SETTLED_TOGETHER):
+            unsettled = [obj for obj, histories in zip(page, shown, strict=True) if not is_at_rest(quorums, histories)]
+            for start in range(0, len(unsettled), _SETTLED_TOGETHER):
                 async with trio.open_nursery() as nursery:
-                    for obj in restless[start : start + _SETTLED_TOGETHER]:
+                    for obj in unsettled[start : start + _SETTLED_TOGETHER]:
                         nursery.start_soon(self._refresh, obj)
             done += len(page)
             self.progress("objects settled", done, total)
@@ -164,7 +164,7 @@ class Survey:
         except OperationRefused as error:
             raise _unreadable(obj, str(error)) from error
 
-    def _say(self, text: str) -> None:
+    def _report(self, text: str) -> None:
         self.progress(text, 0, 0)
 
     def _note(self, obj: int, attributes: fattr3, root: bytes) -> None:
