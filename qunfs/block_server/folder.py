@@ -37,7 +37,7 @@ class Folder:
         found = re.fullmatch(pattern, self._path.read_text("ascii", "replace"))
         if found is None:
             remedy = "give this server an empty folder"
-            raise StorageError(f"{self._path} is of another cluster or release, or damaged: {remedy}")
+            raise StorageError(f"{self._path} is from another cluster or release, or damaged: {remedy}")
         self._is_current, self._text = found[1] == FORMAT, found[0].replace(_FIRST_FORMAT, FORMAT)
         self.secret: Final = bytes.fromhex(found[2])
         """Key for the checksums of the log's record headers."""
@@ -57,7 +57,7 @@ class Folder:
             with contextlib.suppress(FileNotFoundError):
                 keys.replace(self._path, self._text)
         for name in filter(self.lacks, names):
-            raise StorageError(f"{self._directory / name} was removed, and will be made anew")
+            raise StorageError(f"{self._directory / name} was removed, and will be recreated")
 
     def upgrade(self) -> None:
         """Upgrade the directory to the current format.  Call this once the databases exist.

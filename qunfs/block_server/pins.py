@@ -166,4 +166,4 @@ class Pins:
             if not is_damage(error):
                 raise
             self._path.replace(self._path.with_suffix(".damaged"))
-            raise StorageError(f"{self._path} is damaged and will be made anew: check that disk") from error
+            raise StorageError(f"{self._path} is damaged and will be recreated: check that disk") from error

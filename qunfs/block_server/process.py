@@ -49,7 +49,7 @@ def run(
     except sqlite3.DatabaseError as error:
         path = directory / index.FILE_NAME
         if index.is_damage(error):
-            log.error("%s is damaged and will be made anew: check that disk", path)
+            log.error("%s is damaged and will be rebuilt: check that disk", path)
             path.unlink()
         else:
             log.error("block server %d stops: cannot use %s (%s): check that disk", server, path, error)

@@ -110,14 +110,14 @@ class BlockService:
         try:
             self._gate.let_in(connection.peer)
         except OSError as error:
-            log.error("block server %d cannot note a step of the resize: %s", self._server, error)
-            connection.close("the step is not noted")
+            log.error("block server %d cannot record a step of the resize: %s", self._server, error)
+            connection.close("the resize step could not be recorded")
         self._hang_up_on_others()
 
     def _hang_up_on_others(self) -> None:
         for connection in list(self._client_connections):
             if connection.peer.index not in self._gate.admitted:
-                connection.close("it is not admitted any more")
+                connection.close("the client is no longer admitted")
 
     def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
         """Queue received requests until their connection's next time slice."""
@@ -160,7 +160,7 @@ class BlockService:
         elif request.kind == QUESTION and request.detail in messages.STATUS_VERBS and request.time_ns != WATCH:
             caller = _OTHER_SERVER
         else:
-            connection.close("blocks are for clients")
+            connection.close("only clients may make this request")
             return
         self._served[request.kind] += 1
         answer = self._answerer.answer(caller, request)
@@ -212,11 +212,11 @@ class BlockService:
             addresses = self._cluster.servers[self._server].addresses
             self._watcher.reload(self._cluster)
             if self._cluster.servers[self._server].addresses != addresses:
-                raise LocalError("it has another address now")
+                raise LocalError("its address in cluster.toml has changed")
 
     def _renew(self, new: Cluster) -> None:
         if new.server_set != self._cluster.server_set:
-            raise LocalError("a resize has ended, and this server is not among those that go on")
+            raise LocalError("a resize has ended, and this server is no longer part of the cluster")
         is_renewed = self._server in renewed_servers(self._cluster, new)
         self.reactor.renew(new.server_tls(self._server), new.peers, everyone=is_renewed)
         self._use(new)

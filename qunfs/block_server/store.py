@@ -384,7 +384,7 @@ class BlockStore:
             if self._find(record.name) is None:
                 self._add(record)
             if len(self._recent) > RECENT_MAX:
-                log.info("making the index of %s anew", self._directory)
+                log.info("rebuilding the index of %s", self._directory)
                 self._catch_up()
 
     def _find(self, name: bytes) -> Entry | None:

@@ -66,7 +66,7 @@ class Supervisor:
             with self._lock:
                 if self._stopping.is_set():
                     return
-                log.warning("block server %d has ended with %d and is started again", self._server, code)
+                log.warning("block server %d exited with status %d and is being restarted", self._server, code)
                 try:
                     self._child = self._start()
                 except OSError as error:

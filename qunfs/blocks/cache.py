@@ -91,7 +91,7 @@ class Ring:
             plain = os.pread(self._file.fileno(), count, start % self._capacity + at)
             if _checksums(plain) == sums[first * _SUM_BYTES : last * _SUM_BYTES]:
                 return plain[begin - at : end - at]
-            log.warning("the disk of the contents folder has changed a cached block, which is fetched again: check it")
+            log.warning("a cached block in the contents folder is corrupt and will be fetched again: check that disk")
         del self._entries[name]
         return None
 

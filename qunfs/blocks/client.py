@@ -219,7 +219,7 @@ class BlockClient(Driver[Dispatcher]):
             return []
         for job in jobs:  # Servers would close the connection on such a request, and it would be retried for ever.
             if job.kind != QUESTION and (len(job.name) != NAME_BYTES or len(job.body) > SEALED_BYTES_MAX):
-                raise LocalError(f"a block has a name of {NAME_BYTES} bytes, and {SEALED_BYTES_MAX} bytes at most")
+                raise LocalError(f"a block needs a name of {NAME_BYTES} bytes, and {SEALED_BYTES_MAX} bytes at most")
         ticket = self._client.submit(jobs, time.monotonic())
         result: list[Any] | OSError = await self._finish(ticket, is_short=len(jobs) <= FEW and not jobs[0].direct)
         if isinstance(result, OSError):

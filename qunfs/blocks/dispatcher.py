@@ -165,7 +165,7 @@ class Dispatcher:
         kind, status, body = messages.parse_reply_untrusted(payload)
         lane = self._lanes[kind][server]
         if not lane.sent:
-            raise MalformedMessage("a reply to nothing")
+            raise MalformedMessage("a reply without a request")
         status, result = self._checked_untrusted(server, lane.sent[0], status, body)
         job = lane.answered(self._allowed_s[kind])
         if lane.unsent:
@@ -330,7 +330,7 @@ class Dispatcher:
     def _take_notice_untrusted(self, server: int, payload: bytes) -> None:
         self._notices[server] += 1
         if self._notices[server] > messages.NOTICES_MAX:
-            raise MalformedMessage("too many notices")
+            raise MalformedMessage("too many notices of free space")
         self.left[server] = messages.parse_notice_untrusted(payload)
         self._count_space()
 

@@ -185,9 +185,9 @@ def parse_request_untrusted(payload: bytes) -> Request:
     start = HEAD_BYTES + _TIME.size
     count, rest = divmod(len(payload) - start, NAME_BYTES)
     if kind != QUESTION or detail >= len(Verb) or rest or count > NAMES_MAX:
-        raise MalformedMessage("no request about blocks")
+        raise MalformedMessage("an invalid block request")
     if (detail in (Verb.NEWS, Verb.CARRY_ROW) and count != 2) or (detail == Verb.CARRY and count % 2):
-        raise MalformedMessage("a question of a resize with a wrong number of names")
+        raise MalformedMessage("a resize request with a wrong number of names")
     names = [payload[at : at + NAME_BYTES] for at in range(start, len(payload), NAME_BYTES)]
     return Request(kind, detail, names, time_ns=_TIME.unpack_from(payload, HEAD_BYTES)[0])
 
@@ -195,7 +195,7 @@ def parse_request_untrusted(payload: bytes) -> Request:
 def parse_reply_untrusted(payload: bytes) -> tuple[int, int, memoryview]:
     """Return the kind, status and body of a reply frame.  Raise MalformedMessage if it is invalid."""
     if len(payload) < HEAD_BYTES or payload[0] not in KINDS or payload[1] > Status.WRONG_NAME:
-        raise MalformedMessage("no reply about blocks")
+        raise MalformedMessage("an invalid reply from a block server")
     return payload[0], payload[1], memoryview(payload)[HEAD_BYTES:]
 
 
@@ -207,7 +207,7 @@ def pack_notice(left: Left) -> bytes:
 def parse_notice_untrusted(payload: bytes) -> Left:
     """Parse the frame of a free-space notice.  Raise MalformedMessage if it is invalid."""
     if len(payload) != _NOTICE.size or payload[1] not in (Status.FULL, Status.OVER_QUOTA):
-        raise MalformedMessage("no notice of space")
+        raise MalformedMessage("an invalid notice of free space")
     return Left(*_NOTICE.unpack(payload)[1:])
 
 
@@ -250,16 +250,16 @@ def parse_answer_untrusted(verb: int, question: bytes, body: memoryview) -> Usag
         return news_untrusted(bytes(rows), bytes(cursor), any(more), NEWS_ROW_BYTES)
     if verb == Verb.CONDITION:
         if len(body) != _CONDITION.size:
-            raise MalformedMessage("a condition of a wrong length")
+            raise MalformedMessage("a health report of a wrong length")
         return Condition(*_CONDITION.unpack(body))
     if len(body) * NAME_BYTES != len(names):
-        raise MalformedMessage("an answer about other blocks than were named")
+        raise MalformedMessage("a reply for a wrong number of blocks")
     return [bool(byte) for byte in body]
 
 
 def _usage_untrusted(body: memoryview) -> Usage:
     if len(body) < _DISK.size:
-        raise MalformedMessage("a usage that is too short")
+        raise MalformedMessage("a usage report that is too short")
     now_ns, blocks, size, free, total = _DISK.unpack_from(body)
     return Usage(now_ns, blocks, size, free, total, dict(_rows_untrusted(_SHARE, body[_DISK.size :])))
 
@@ -275,5 +275,5 @@ def _listing_untrusted(after: bytes, body: memoryview) -> list[Listed]:
 
 def _rows_untrusted(row: Struct, body: memoryview) -> list[Any]:
     if len(body) % row.size:
-        raise MalformedMessage("an answer that ends within a row")
+        raise MalformedMessage("a reply that ends within a row")
     return list(row.iter_unpack(body))

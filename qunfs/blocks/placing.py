@@ -12,7 +12,7 @@ from qunfs.protocol.model.quorum import QuorumSystem
 
 _ERRORS: Final[dict[int, tuple[int, str]]] = {
     Status.MISSING: (errno.EIO, "a block is gone from the servers: replace the file, or use another snapshot"),
-    Status.FULL: (errno.ENOSPC, "no room for blocks: remove files, or free space on the servers"),
+    Status.FULL: (errno.ENOSPC, "no space for blocks: remove files, or free space on the servers"),
     Status.OVER_QUOTA: (errno.EDQUOT, "this client's quota is used up: remove files, or see: qunfs client quota"),
     Status.FORBIDDEN: (errno.EACCES, "this client may not do that with blocks: see its rights in cluster.toml"),
     Status.DISK_FAILED: (errno.EIO, "a disk for blocks fails: see the servers' logs"),

@@ -55,7 +55,7 @@ class Listener:
                 nursery.start_soon(read_feed, server)
         self.unheard = list(servers_of(everyone & ~heard))
         if not self._quorums.contains_quorum(heard):
-            raise LocalError(f"too few {self._who} answer: see to {named('server', self.unheard)}")
+            raise LocalError(f"too few {self._who} answer: check {named('server', self.unheard)}")
 
     async def _read_feed(self, ask: Ask, server: int, pace: Pace, may_continue: Callable[[], bool]) -> bool:
         """Read one server's feed, and return whether its end was reached."""

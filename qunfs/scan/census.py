@@ -240,7 +240,7 @@ class Census:
         last = completing(self._quorums.contains_quorum, sorted(ends, key=ends.__getitem__, reverse=True))
         if last is None:
             reasons = "; ".join(f"{server}: {why}" for server, why in sorted(self.failures.items()))
-            raise LocalError(f"too few replicas have listed what they hold ({reasons}); see: qunfs status")
+            raise LocalError(f"too few replicas have listed their objects ({reasons}); see: qunfs status")
         return ends[last]
 
     def _weigh(self, obj: int, listings: dict[int, Listed], heard: Sequence[int]) -> bool:

@@ -123,7 +123,7 @@ class _Sweep:
             after = page[-1].name
             await self._sweep(self.swept[server], page)
             self._done += len(page)
-            self._survey.progress("copies judged", self._done, self._total)
+            self._survey.progress("copies checked", self._done, self._total)
 
     async def _sweep(self, swept: Swept, page: Sequence[Listed]) -> None:
         named: list[Listed] = []

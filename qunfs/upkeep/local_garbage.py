@@ -48,7 +48,9 @@ async def keep_clean(core: QuClient, folder: Path) -> None:
                 log.info("%s: deleted the contents of %d files that others have removed", folder, deleted)
         except* (QunfsError, OSError) as errors:
             failed = time.time()
-            log.warning("%s keeps the contents of files that others have removed: %s", folder, errors.exceptions[0])
+            log.warning(
+                "%s: cannot delete the contents of files that others have removed: %s", folder, errors.exceptions[0]
+            )
         await trio.sleep(minute_or(times.gc_every_s))
 
 

@@ -60,7 +60,7 @@ async def push(survey: Survey, service: MetadataService, vault: Vault, folder: P
     full.
     """
     if not os.path.exists(folder / "store"):  # noqa: ASYNC240 - nothing else runs yet
-        raise LocalError(f"{folder} is no contents folder: name one with --contents, or its client with --client")
+        raise LocalError(f"{folder} is not a contents folder: name one with --contents, or its client with --client")
     with closing(open_folder(survey.core.cluster, folder)) as store:
         if JournalFile(folder).backlog().entries:
             raise LocalError(f"{folder} holds updates that its last mount has not sent: mount and unmount it first")
