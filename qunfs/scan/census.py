@@ -30,7 +30,7 @@ __all__ = ["BUSY_MAX_S", "EXAMPLES_MAX", "PATIENCE_S", "UNVOUCHED_MAX", "Census"
 
 BUSY_MAX_S: Final = 10.0
 """How long a replica may keep replying BUSY for one page.  A correct replica is ready again within moments."""
-_RETRY_S: Final = 60.0
+_AGAIN_S: Final = 60.0
 """Time after which a replica that has failed is tried again.
 
 Without retries, a quorum could come to depend on a liar's endless list.
@@ -134,8 +134,8 @@ class _Stream:
             yield self._ahead.popleft()
 
     def stop(self, why: str) -> None:
-        """Record a failure, and stop querying the replica for ``_RETRY_S``."""
-        self.failed, self._again_at = why, trio.current_time() + _RETRY_S
+        """Record a failure, and stop querying the replica for ``_AGAIN_S``."""
+        self.failed, self._again_at = why, trio.current_time() + _AGAIN_S
 
     async def fill(self) -> None:
         """Fetch until two pages are buffered, the list ends or the replica fails.
