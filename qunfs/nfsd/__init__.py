@@ -1,1 +1,12 @@
-"""An NFS server: NFS v3, MOUNT v3 and NLM v4 over TCP, in front of the metadata service (docs/guides/nfs.md)."""
+"""A user-space NFS server: NFS v3, MOUNT v3 and NLM v4 over TCP, on top of the metadata service.
+
+Start with `server`, where ``NfsServer`` assembles the parts:
+
+* Transport: `connections` (TCP), `datagrams` (UDP), `records`, `rpc` and `xdr`.
+* Access control: `exports`, `admission` (per client), `access` (per call) and `handles`.
+* RPC programs: `nfs_program` (with `nfs_queries` and `nfs_updates`), `mount_program`, `portmap` and `locks`.
+* File contents: `file_data`, which uses the same file layer as a FUSE mount.
+* Retransmission and failover: `duplicates`, `arrival`, `new_addresses` and `bases`.
+
+See docs/guides/nfs.md for usage and docs/internals/nfs-server.md for the design.
+"""

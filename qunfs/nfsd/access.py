@@ -1,4 +1,7 @@
-"""Whether a call is let in, and as whom.  Every call is checked, since a handle outlives the right to use it."""
+"""Check each NFS call against the exports, and map the caller's credentials.
+
+Every call is checked, because a file handle stays valid after the right to use it has been withdrawn.
+"""
 
 import logging
 import os
@@ -26,7 +29,10 @@ _USERS_KEPT: Final = 4096
 
 
 class Grant(NamedTuple):
-    """An object that a call may name, and the user for whom the replicas then check permissions."""
+    """The result of a successful export check: the object, its export, and the mapped user.
+
+    The replicas then check the file permissions for that user.
+    """
 
     obj: int
     credentials: Credentials
@@ -36,7 +42,7 @@ class Grant(NamedTuple):
 
 
 class Access:
-    """Applies the exports.  Methods raise StatusError."""
+    """Per-call enforcement of the export rules.  Methods raise StatusError to refuse a call."""
 
     def __init__(self, exports: Exports, key: bytes) -> None:
         self.exports: Final = exports
@@ -50,7 +56,11 @@ class Access:
         self._ever_exported.update(dict.fromkeys([*self.exports.given, *self._ever_exported.given]))
 
     async def grant(self, call: RpcCall, handle: bytes, *, to_change: bool = False, or_removed: bool = False) -> Grant:
-        """Check a handle in a call.  ``or_removed`` lets a client report and end its lost locks on a removed export."""
+        """Verify a file handle and the caller's access to its export.
+
+        ``to_change`` requires a writable export.  ``or_removed`` also accepts an export that has since been removed, so
+        that a client can reclaim and unlock the locks that it lost there.
+        """
         path, root, obj = self.handles.open_untrusted(handle)
         export = self.exports.find(path, call.peer.address)
         if export is None and or_removed:
@@ -63,18 +73,18 @@ class Access:
         return Grant(obj, credentials, export, root, self.handles.fsid[path])
 
     def beside(self, grant: Grant, handle: bytes) -> int:
-        """The object of a call's second handle, which must be of the same export."""
+        """Return the object id in a call's second handle, which must belong to the same export as ``grant``."""
         path, root, obj = self.handles.open_untrusted(handle)
         if (path, root) != (grant.export.path, grant.root):
             raise StatusError(nfsstat3.NFS3ERR_XDEV)
         return obj
 
     def handle(self, grant: Grant, obj: int) -> bytes:
-        """The handle of an object that a call has found or made."""
+        """Return the file handle of an object that a call has looked up or created."""
         return self.handles.make(grant.export.path, grant.root, obj)
 
     async def user(self, call: RpcCall, export: Export) -> Credentials:
-        """The caller as an export maps it."""
+        """Return the caller's credentials after applying the export's port, squash and group options."""
         if export.secure and not call.peer.is_privileged:
             log.warning("%s calls from a port above 1023: add insecure to the export's options", call.peer.address)
             raise StatusError(nfsstat3.NFS3ERR_ACCES)
@@ -98,20 +108,25 @@ class Access:
     async def _groups_of(self, uid: int) -> tuple[int, ...]:
         known = self._groups.get(uid)
         if known is None or known[0] < time.monotonic():
-            groups = await trio.to_thread.run_sync(groups_here, uid, abandon_on_cancel=True)  # it may ask LDAP
+            # The lookup may block on LDAP.
+            groups = await trio.to_thread.run_sync(groups_here, uid, abandon_on_cancel=True)
             known = (time.monotonic() + GROUPS_KEPT_S, groups)
             self._groups.put(uid, known)
         return known[1]
 
 
 def require_any(who: Credentials, file: fattr3, rights: int) -> None:
-    """Refuse a user who has none of some rights.  The owner may have opened it under another mode (RFC 1813, 4.4)."""
+    """Raise StatusError (ACCES) unless the user has at least one of ``rights`` on the file.
+
+    The superuser always passes.  So does the owner, who may have opened the file before its mode changed (RFC 1813,
+    4.4).
+    """
     if not (granted(file.mode, file.uid, file.gid, who) & rights or is_superuser(who) or who.uid == file.uid):
         raise StatusError(nfsstat3.NFS3ERR_ACCES)
 
 
 def groups_here(uid: int) -> tuple[int, ...]:
-    """The groups that this machine knows a user to be in."""
+    """Return a user's group ids from this machine's user database, or () if the user is unknown."""
     try:
         user = pwd.getpwuid(uid)
     except KeyError:

@@ -1,4 +1,7 @@
-"""Who is served at all, by any program.  The others are *strangers*: their calls are answered with a refusal."""
+"""Decide which clients may use the server at all, whatever RPC program they call.
+
+A client that is not admitted is called a *stranger*.  Its calls get a refusal as the reply.
+"""
 
 import ipaddress
 import socket
@@ -10,23 +13,24 @@ from qunfs.nfsd.rpc import Address, Peer
 
 
 class Admission(NamedTuple):
-    """The addresses that are served, and if there are ``users``, only those of this machine."""
+    """The admission policy: a test of the client's address, and optionally a set of allowed local uids."""
 
     admits: Callable[[Address], bool]
     users: Collection[int] = ()
 
     def judge(self, sock: socket.socket, sender: tuple[Any, ...]) -> tuple[Peer, str]:
-        """Who calls, and why that is a stranger, if it is one.  Raises OSError."""
+        """Return the calling peer and the reason for refusing it, or "" if it is admitted.  Raises OSError."""
         peer = Peer(address_of(sender[0]), sender[1])
         if not self.admits(peer.address):
             return peer, "nothing is exported to it (see --export)"
         if not self.users:
             return peer, ""
         uid = 0 if is_roots(peer) else None
-        if uid is None and sock.type == socket.SOCK_STREAM:  # a datagram can be given another socket's address and port
+        # Look up TCP callers only, because a datagram can forge another socket's address and port.
+        if uid is None and sock.type == socket.SOCK_STREAM:
             host, port, *_ = sock.getsockname()
             uid = user_at(peer, Peer(address_of(host), port))
-            sock.getpeername()  # fails after a reset, when the port may have become somebody else's
+            sock.getpeername()  # This fails after a connection reset, when the port may belong to another user.
         if uid in self.users:
             return peer._replace(uid=uid), ""
         who = "an unknown user" if uid is None else f"user {uid}"
@@ -34,6 +38,6 @@ class Admission(NamedTuple):
 
 
 def address_of(host: str) -> Address:
-    """The address that a socket tells; an IPv4 client of an IPv6 socket has its own."""
+    """Parse a socket's host string, dropping any zone and converting an IPv4-mapped IPv6 address to IPv4."""
     address = ipaddress.ip_address(host.partition("%")[0])
     return (address.ipv4_mapped or address) if isinstance(address, ipaddress.IPv6Address) else address

@@ -1,4 +1,7 @@
-"""When a call arrived, and so whether its client may have gone on at another server (docs/internals/nfs-server.md)."""
+"""Track when calls arrived, to reject old ones whose client may have failed over to another server.
+
+See docs/internals/nfs-server.md.
+"""
 
 import math
 import socket
@@ -9,22 +12,22 @@ from typing import Final, NamedTuple
 import trio
 
 RECENT_S: Final = 5.0
-"""For so long after its arrival a call may choose what it changes.  A failover has to wait as long."""
+"""Maximum age at which a call may still choose the version that it changes.  A failover must wait this long."""
 
 _LAST_DATA_RECV_MS: Final = struct.Struct("=52xI")
-"""In Linux's struct tcp_info."""
+"""Location of ``tcpi_last_data_recv`` in Linux's ``struct tcp_info``."""
 
 
 class Late(Exception):
-    """A call is not run.  Its connection is closed, so that a client which still waits sends it again."""
+    """The call must not run now.  Its connection is closed, so that a client that still waits retransmits it."""
 
 
 class Arrival(NamedTuple):
-    """A moment at which a client had not yet left this server."""
+    """The arrival time of a call, at which its client was still using this server."""
 
     at: float
     wall_ahead_s: float
-    """Of the monotonic clock, which stops during a suspend."""
+    """Wall clock minus monotonic clock at arrival. It reveals a suspend, which stops the monotonic clock."""
     connected_at: float = -math.inf
 
     @classmethod
@@ -36,7 +39,7 @@ class Arrival(NamedTuple):
         return trio.current_time() - self.at + max(_wall_ahead_s() - self.wall_ahead_s, 0.0) <= RECENT_S
 
     def require_recent(self) -> None:
-        """Raises Late."""
+        """Raise Late if the call arrived more than RECENT_S seconds ago."""
         if not self.is_recent:
             raise Late(f"a change has waited for over {RECENT_S:g} s; a client that still wants it sends it again")
 
@@ -45,16 +48,19 @@ NEVER_LATE: Final = Arrival(math.inf, math.inf)
 
 
 class Arrivals:
-    """Those on one connection.  The kernel knows them even if this process has stood still."""
+    """A reader of one TCP connection that records when the data arrived.
+
+    The times come from the kernel, so they are correct even if this process was stalled.
+    """
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
         self.last = Arrival.now()._replace(connected_at=trio.current_time())
         self._is_behind = False
-        """Once bytes have lain unread, those that follow may have waited as long at the sender."""
+        """True once data has waited unread for too long.  Later data may have waited as long at the sender."""
 
     def receive(self, most: int) -> bytes:
-        """As ``recv``."""
+        """Receive up to ``most`` bytes like ``recv``, and update ``last`` unless reading has fallen behind."""
         info = self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECV_MS.size)
         arrival = self.last._replace(at=trio.current_time() - _LAST_DATA_RECV_MS.unpack(info)[0] / 1000)
         data = self._socket.recv(most)

@@ -1,7 +1,8 @@
-"""Keeps writes to replicated contents on the version that they were written over (docs/internals/nfs-server.md).
+"""Commit writes to replicated contents only on top of the file version that they were written to.
 
-A mount lays its writes over whatever others have committed meanwhile.  An NFS server must not: those others may be its
-own clients, which have moved on and have written the same bytes again, and then newer ones.
+That version is the file's *basis* (docs/internals/nfs-server.md).  A FUSE mount applies its writes on top of whatever
+other clients have committed meanwhile.  An NFS server must not: the other writers may be its own clients, which have
+failed over to another server, resent the same data and then written newer data.
 """
 
 import math
@@ -16,24 +17,28 @@ from qunfs.vfs.open_file import Basis, OpenFile
 from qunfs.vfs.write_errors import WriteErrors
 
 SHARED_S: Final = 60.0
-"""How long a file's writes are made stable at once after some were dropped.  Or two servers could drop for ever."""
+"""How long a file is written synchronously after dropped writes, so two servers cannot keep dropping writes."""
 _SHARED_KEPT: Final = 4096
 
 
 class Bases:
-    """Writes that are dropped here count among the ``errors``, but leave the file whole: it has another writer's."""
+    """Tracks the base version of each open file, and drops uncommitted writes if another writer commits first.
+
+    Dropped writes are counted in ``errors``, but do not mark the file as damaged, since it has the other writer's data.
+    """
 
     def __init__(self, errors: WriteErrors) -> None:
         self._errors = errors
         self._shared_until: Recent[int, float] = Recent(_SHARED_KEPT)
 
     def is_shared(self, file: OpenFile) -> bool:
+        """Return whether writes to this file were dropped within the last SHARED_S seconds."""
         return trio.current_time() < (self._shared_until.get(file.object) or -math.inf)
 
     async def follow(self, file: OpenFile) -> None:
-        """Have the version that was last seen as the basis.  What was written over another one is dropped."""
+        """Make the latest known version the file's basis.  Drop uncommitted writes that were made to an older one."""
         if file.dirty and _is_overtaken(file):
-            async with file.lock:  # it may be by a commit of this server whose answer is on its way
+            async with file.lock:  # The new version may be this server's own commit, whose reply is still pending.
                 if _is_overtaken(file):
                     self.drop(file)
         state = file.replicated
@@ -41,7 +46,7 @@ class Bases:
             state.basis = Basis(state.root_ctime)
 
     def drop(self, file: OpenFile) -> None:
-        """Give up the basis, and what was written over it.  No commit may be under way."""
+        """Discard the file's basis and its uncommitted writes.  No commit may be in progress."""
         state = file.replicated
         if state is None or state.basis is None or file.removed:
             return
@@ -55,12 +60,15 @@ class Bases:
 
 
 def basis_of(file: OpenFile) -> Basis | None:
-    """None for local contents: no other server changes those without taking them over."""
+    """Return the file's base version, if it has one.
+
+    Local contents need none, because another server must take ownership of them before it can change them.
+    """
     return None if file.replicated is None else file.replicated.basis
 
 
 def begin_write(file: OpenFile, basis: Basis | None) -> None:
-    """With the file's lock held.  NOT_SYNC unless the basis still stands."""
+    """Raise NOT_SYNC unless ``basis`` is still the file's base version.  The caller must hold the file's lock."""
     if basis is not basis_of(file) or (basis is None and file.replicated is not None):
         raise StatusError(nfsstat3.NFS3ERR_NOT_SYNC)
     if basis is not None and not file.dirty:
@@ -68,11 +76,12 @@ def begin_write(file: OpenFile, basis: Basis | None) -> None:
 
 
 def require_kept(basis: Basis | None, change: int) -> None:
-    """NOT_SYNC if the change with this number was dropped."""
+    """Raise NOT_SYNC if the write with sequence number ``change`` was dropped."""
     if basis is not None and basis.is_dropped and change > basis.committed:
         raise StatusError(nfsstat3.NFS3ERR_NOT_SYNC)
 
 
 def _is_overtaken(file: OpenFile) -> bool:
+    """Return whether the file has been changed since its base version."""
     state = file.replicated
     return state is not None and state.basis is not None and state.basis.ctime != state.root_ctime

@@ -1,7 +1,7 @@
-"""TCP connections: many calls at once on each, in bounded memory, and no client in the way of another.
+"""Serve RPC over TCP, with concurrent calls on each connection, bounded memory and fairness between clients.
 
-A call gets room for itself and its reply before more than its beginning is read, and asks for no more later.  So it
-can always finish, and a client for which there is no room is slowed by TCP.
+After its first few kilobytes are read, a call reserves memory for the whole request and its reply, and never reserves
+more.  So every call that starts can finish, and a client that must wait for memory is slowed by TCP flow control.
 """
 
 import contextlib
@@ -30,38 +30,45 @@ __all__ = ["DEFAULT_BOUNDS", "Bounds", "Connections", "address_of"]
 log = logging.getLogger("qunfs.nfs")
 
 _HEAD_BYTES: Final = 4096
-"""What is read without room: any call but a WRITE or one with a very long name."""
+"""Bytes that are read without reserving memory.  Enough for any call but a WRITE or one with a very long name."""
 _READ_BYTES: Final = 256 * 1024
 _COPIES: Final = 2
-"""Of a running call: the record, and the arguments that are cut out of it."""
+"""Copies of a running call in memory: the RPC record, and the arguments decoded from it."""
 _PROGRESS_BYTES: Final = 32 * 1024
 _ACCEPT_AGAIN_S: Final = 0.1
 _DESCRIPTORS_KEPT: Final = 2048
-"""For the files of running calls and unstable writes, and for replicas, strangers, the portmapper and callbacks."""
+"""File descriptors reserved for purposes other than client connections.
+
+These are the files of running calls and unstable writes, and sockets for replicas, refused clients, the portmapper and
+callbacks.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """What clients can make a server hold."""
+    """Limits on the resources that clients can make the server use."""
 
     connections: int = 4096
-    """Beyond this, the address with the most loses its least recently used one."""
+    """Maximum connections.  Above it, the address with the most connections loses its least recently used one."""
     calls_of_connection: int = 32
-    """Running, or with a reply that has not been sent.  Further ones stay unread."""
+    """Maximum calls per connection that are running or have an unsent reply.  Further calls stay unread."""
     calls: int = 512
-    """Running.  A call goes on when its connection is lost, since the client is going to repeat it."""
+    """Maximum running calls in total. A call continues if its connection is lost, since the client will retry it."""
     buffered_bytes: int = 128 * 1024 * 1024
-    """Room for long calls and replies.  A connection gets a 32nd at most, and an address as much as it leaves."""
+    """Memory budget for large calls and replies.
+
+    One connection gets at most 1/32 of it, and one address at most as much as it leaves free.
+    """
     stalled_s: float = 10.0
-    """How long a client may hardly read or send while others wait for the room that it holds."""
+    """How long a client may make almost no progress while other clients wait for the memory that it holds."""
 
     @property
     def few(self) -> int:
-        """Connections for a side matter: strangers, or the portmapper."""
+        """The smaller connection limit that applies to refused clients and to the portmapper."""
         return max(self.connections // 16, 2)
 
     def within(self, descriptors: int) -> "Bounds":
-        """For a process that has only so many."""
+        """Return these limits, reduced to fit a process that may open ``descriptors`` file descriptors."""
         quarter = descriptors // 4
         connections = min(self.connections, max(descriptors - _DESCRIPTORS_KEPT, quarter))
         return replace(self, connections=connections, calls=min(self.calls, quarter))
@@ -71,15 +78,15 @@ DEFAULT_BOUNDS: Final = Bounds()
 
 
 class _Stalled(Exception):
-    """A client holds room that others wait for, and does not get on."""
+    """A client has nearly stopped reading or sending while it holds memory that other clients wait for."""
 
 
 class _Source:
-    """What the connections of an address share.  It lives as long as one of them or of their calls."""
+    """State shared by the connections from one address.  It lives as long as any of them or of their calls."""
 
     def __init__(self, size: int, around: Room) -> None:
         self.rooms = Room(size, around), Room(size, around)
-        """For any port and for root's: a user of a machine must not hold up its mounts."""
+        """Budgets for unprivileged and privileged ports, so that a user cannot stall the machine's NFS mounts."""
         self.calls = 0
 
 
@@ -89,7 +96,10 @@ class _Connection:
         self.decoder = RecordDecoder()
         self.arrivals = Arrivals(sock)
         self.records: deque[tuple[bytes, int, Arrival]] = deque()
-        """Calls about to begin, and their room.  trio starts tasks in any order; an UNLOCK must follow its LOCK."""
+        """Calls about to start, with their reserved bytes and arrival times.
+
+        The queue keeps them in order: trio starts tasks in any order, but an UNLOCK must follow its LOCK.
+        """
         self.room = Room(bounds.buffered_bytes // 32, source.rooms[peer.is_privileged])
         self.slots = trio.Semaphore(bounds.calls_of_connection)
         self.sending = trio.StrictFIFOLock()
@@ -99,7 +109,7 @@ class _Connection:
 
 
 class _Transfer:
-    """One message on its way to or from a client."""
+    """Progress of one message to or from a client, used to detect a stall."""
 
     def __init__(self, connection: _Connection, stalled_s: float) -> None:
         self._connection, self._stalled_s = connection, stalled_s
@@ -107,7 +117,10 @@ class _Transfer:
         self.moved = 0
 
     async def wait(self, until_ready: Callable[[socket.socket], Awaitable[None]]) -> None:
-        """After a try that has moved nothing.  It may end early: a socket takes bytes long before it says so."""
+        """Wait for the socket after a read or write would have blocked.  Raise _Stalled if the client stalls.
+
+        This may return before the socket is ready, because a socket accepts data long before it polls as writable.
+        """
         if self.moved >= _PROGRESS_BYTES:
             self._since, self.moved = trio.current_time(), 0
         elif trio.current_time() - self._since > self._stalled_s and self._connection.room.is_wanted_around:
@@ -117,9 +130,10 @@ class _Transfer:
 
 
 class Connections:
-    """Serves a dispatcher's programs to the addresses that ``admits`` lets in; if there are ``users``, to them only.
+    """The TCP server for a dispatcher's RPC programs.
 
-    Strangers have connections and room apart, so they take nothing from clients.
+    It serves the addresses that ``admits`` accepts and, if ``users`` is not empty, only those local users.  Refused
+    clients have their own connection limit and memory budget, so they take nothing from admitted clients.
     """
 
     def __init__(
@@ -140,15 +154,15 @@ class Connections:
 
     @property
     def buffered(self) -> int:
-        """The room that clients hold."""
+        """Bytes of the memory budget that admitted clients have reserved."""
         return self._room.held
 
     def fileno(self) -> int:
-        """Readable while some client has sent something that has not been read."""
+        """Return a file descriptor that is readable while any client connection has unread data."""
         return self._activity.fileno()
 
     def clients(self) -> list[dict[str, str | int]]:
-        """Each connected address, with its connections and the calls on them."""
+        """Return each admitted client address with its numbers of connections and calls."""
         groups = self._clients.groups
         return [
             {"address": str(address), "connections": len(groups[address]), "calls": self._sources[address].calls}
@@ -156,14 +170,17 @@ class Connections:
         ]
 
     def review(self) -> None:
-        """Close the connections whose admission has changed.  Their clients reconnect, and are judged again."""
+        """Close the connections whose admission has changed.  Their clients reconnect and are checked again."""
         for crowd, was_admitted in ((self._clients, True), (self._strangers, False)):
             for address in [one for one in crowd.groups if self._admission.admits(one) != was_admitted]:
                 for connection in list(crowd.groups[address]):
                     self._drop(connection, "the exports have changed")
 
     async def serve(self, listener: socket.socket, opens_at: Callable[[Address], float] = lambda _: 0.0) -> None:
-        """Until cancelled.  ``opens_at``: from when on a new connection to an address of this machine is read."""
+        """Accept and serve connections until cancelled.
+
+        ``opens_at`` maps a local address to the time before which new connections to it are not read.
+        """
         listener.setblocking(False)
         async with trio.open_nursery() as nursery:
             while True:
@@ -184,7 +201,8 @@ class Connections:
         with sock, contextlib.suppress(OSError):
             sock.setblocking(False)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, DATA_BYTES_MAX)  # or megabytes in the kernel
+            # Limit unsent data, or the kernel would buffer megabytes for each connection.
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, DATA_BYTES_MAX)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             (peer, refusal), local = self._admission.judge(sock, sender), address_of(sock.getsockname()[0])
             connection = self._enter(sock, peer._replace(local=local), refusal)
@@ -195,7 +213,8 @@ class Connections:
                     self._activity.register(sock, select.EPOLLIN)
                     while await self._begin_call(connection):
                         calls.start_soon(self._answer, connection)
-                    for _ in range(self._bounds.calls_of_connection):  # who has only stopped sending gets the replies
+                    # Wait for running calls, so that a client that has half-closed still gets its replies.
+                    for _ in range(self._bounds.calls_of_connection):
                         await _acquire(connection.slots)
             except (Garbage, _Stalled) as error:
                 self._drop(connection, str(error))
@@ -204,6 +223,7 @@ class Connections:
                 trio.lowlevel.notify_closing(sock)
 
     def _enter(self, sock: socket.socket, peer: Peer, refusal: str) -> _Connection:
+        """Register a new connection, and evict an idle one if that exceeds the limit."""
         if refusal:
             log.warning("%s is refused: %s", peer.address, refusal)
             crowd, most, source = self._strangers, self._bounds.few, self._outside
@@ -217,7 +237,7 @@ class Connections:
         return connection
 
     async def _begin_call(self, connection: _Connection) -> bool:
-        """Read a call and get all that it needs; False at the end of the stream."""
+        """Read the next call, reserve its memory and slots, and queue it.  Return False at the end of the stream."""
         decoder = connection.decoder
         while (record := decoder.take_untrusted()) is None and decoder.held < _HEAD_BYTES:
             await trio.lowlevel.wait_readable(connection.socket)
@@ -228,7 +248,8 @@ class Connections:
             room = _COPIES * decoder.announced + self._dispatcher.reply_bytes_untrusted(decoder.head)
         else:
             room = self._dispatcher.reply_bytes_untrusted(record)
-        transfer = _Transfer(connection, self._bounds.stalled_s)  # from now, or stalled ones would each have their time
+        # Start the stall timer before waiting, or queued stalled clients would each get a full timeout in turn.
+        transfer = _Transfer(connection, self._bounds.stalled_s)
         await _acquire(connection.slots)
         if room:
             await connection.room.take(room)
@@ -248,7 +269,7 @@ class Connections:
         return True
 
     async def _rest(self, connection: _Connection, transfer: _Transfer) -> bytes | None:
-        """A long record; None at the end of the stream."""
+        """Read the remainder of a large record and return the record, or None at the end of the stream."""
         decoder = connection.decoder
         while (record := decoder.take_untrusted()) is None:
             try:
@@ -268,6 +289,7 @@ class Connections:
         return len(data)
 
     async def _answer(self, connection: _Connection) -> None:
+        """Run the connection's next queued call, send the reply, and release the call's resources."""
         record, room, arrival = connection.records.popleft()
         peer, admitted = connection.peer, connection.admitted
         try:
@@ -323,7 +345,7 @@ class Connections:
 
 
 async def _acquire(what: trio.Semaphore | trio.StrictFIFOLock) -> None:
-    """Without a pass through trio's loop where there is no need to wait."""
+    """Acquire a semaphore or lock, without yielding to trio's event loop if it is free."""
     try:
         what.acquire_nowait()
     except trio.WouldBlock:

@@ -1,4 +1,4 @@
-"""Which connection has to go when there are too many.  No step takes longer for there being many."""
+"""Choose which connection to evict when there are too many.  Every operation takes constant time."""
 
 from collections import OrderedDict
 from typing import Generic, TypeVar
@@ -8,13 +8,13 @@ M = TypeVar("M")
 
 
 class Crowd(Generic[G, M]):
-    """Members in groups."""
+    """Members (connections) in groups (addresses), with both kept in least-recently-used order."""
 
     def __init__(self) -> None:
         self.groups: dict[G, OrderedDict[M, None]] = {}
-        """The least recently used member first."""
+        """Map from a group to its members, least recently used first."""
         self._of_size: list[OrderedDict[G, None]] = []
-        """The groups of one member, of two, and so on up to the largest."""
+        """Groups by size: item ``i`` has the groups with ``i + 1`` members, up to the largest size."""
         self._count = 0
 
     def __len__(self) -> int:
@@ -37,7 +37,7 @@ class Crowd(Generic[G, M]):
         self._of_size[len(self.groups[group]) - 1].move_to_end(group)
 
     def idlest(self) -> M:
-        """Of the largest group; of equal ones, of the least recently used."""
+        """Return the least recently used member of the largest group.  Ties go to the least recently used group."""
         return next(iter(self.groups[next(iter(self._of_size[-1]))]))
 
     def _resized(self, group: G, before: int, after: int) -> None:

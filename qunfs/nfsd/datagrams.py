@@ -1,4 +1,4 @@
-"""RPC over UDP, for the portmapper and for locks: a rebooted Linux client announces itself in no other way."""
+"""RPC over UDP, for the portmapper and locks.  A Linux client announces its reboot only over UDP."""
 
 import contextlib
 import logging
@@ -19,13 +19,13 @@ _IP_PKTINFO: Final = 8
 _ANCILLARY_BYTES: Final = 64
 _DATAGRAM_BYTES_MAX: Final = 8192
 _CALLS_MAX: Final = 64
-"""At once: a lock may have to wait for a dead holder."""
+"""Maximum concurrent calls.  A lock call may block for long while it waits for a dead lock holder."""
 
 _Ancillary = list[tuple[int, int, bytes]]
 
 
 def report_destinations(sock: socket.socket) -> None:
-    """Have the kernel say to which address each datagram was sent."""
+    """Make the kernel report the destination address of each datagram that the socket receives."""
     if sock.family == socket.AF_INET:
         sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, True)
     else:
@@ -33,7 +33,10 @@ def report_destinations(sock: socket.socket) -> None:
 
 
 def _destination(sock: socket.socket, ancillary: _Ancillary) -> tuple[Address, _Ancillary]:
-    """Return a datagram's destination, and the data that make it the reply's source.  Routing picks the interface."""
+    """Return a datagram's destination address, and ancillary data for sending the reply from that address.
+
+    The outgoing interface is left to routing.
+    """
     if not ancillary:
         return address_of(sock.getsockname()[0]), []
     level, kind, info = ancillary[0]
@@ -46,7 +49,10 @@ def _destination(sock: socket.socket, ancillary: _Ancillary) -> tuple[Address, _
 async def serve_datagrams(
     sock: socket.socket, dispatcher: Dispatcher, admits: Callable[[Address], bool], users: Collection[int] = ()
 ) -> None:
-    """Until cancelled.  The kernel drops what does not fit its queue, and clients repeat it."""
+    """Serve RPC calls on a UDP socket until cancelled.
+
+    Under overload the kernel drops the datagrams that do not fit its queue, and clients retransmit them.
+    """
     sock.setblocking(False)
     admission, slots = Admission(admits, users), trio.Semaphore(_CALLS_MAX)
 

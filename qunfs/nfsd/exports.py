@@ -1,4 +1,4 @@
-"""What is exported to whom: a part of the syntax of exports(5), with its defaults."""
+"""The export table and its parser, which accepts a subset of exports(5) with the same defaults."""
 
 import codecs
 import difflib
@@ -22,7 +22,7 @@ log = logging.getLogger("qunfs.nfs")
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 DEFAULT: Final = "/ localhost(rw,no_root_squash)"
-"""The nearest that a line comes to :func:`default_exports`."""
+"""The closest equivalent of :func:`default_exports` in exports(5) syntax."""
 NOBODY: Final = 65534
 PATH_BYTES_MAX: Final = 1024
 """MNTPATHLEN of RFC 1813."""
@@ -34,7 +34,7 @@ _WORD: Final = re.compile(r'(?:"[^"]*"|[^"\s])+')
 _OCTAL: Final = re.compile(rb"\\([0-3][0-7]{2})")
 _CLIENT: Final = re.compile(r"([^()]+)(?:\(([^()]*)\))?")
 _HOST_NAME: Final = re.compile(r"([\w-]{1,63}\.)*(?!(\d+|0x[\da-f]+)\.?$)[\w-]{1,63}\.?", re.ASCII)
-"""The last label is not a number, because the resolver would read a mistyped 192.0.2 as 192.0.0.2."""
+"""A host name.  The last label must not be a number, or the resolver would read a mistyped 192.0.2 as 192.0.0.2."""
 _NUMBER: Final = re.compile(r"[0-9]{1,10}")
 _IDS: Final = ("anonuid", "anongid")
 _FLAGS: Final[dict[str, dict[str, bool]]] = {
@@ -47,7 +47,7 @@ _FLAGS: Final[dict[str, dict[str, bool]]] = {
     "secure": {"secure": True},
     "insecure": {"secure": False},
     "manage_gids": {"manage_gids": True},
-    "sync": {},  # these three are how it always is
+    "sync": {},  # These three options describe what the server always does.
     "no_subtree_check": {},
     "sec=sys": {},
 }
@@ -60,7 +60,7 @@ _IGNORED: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Export:
-    """What the clients of one network may do below one path."""
+    """One export: a path, a client network, and the options that apply to them."""
 
     path: bytes
     network: Network
@@ -73,22 +73,22 @@ class Export:
     anonuid: int = NOBODY
     anongid: int = NOBODY
     private_to: Credentials | None = None
-    """If set, only root and this user of the server's machine are served, and the user can act as nobody else."""
+    """If set, only root and this local user are served, and the user cannot claim another identity."""
     client: str = field(default="", compare=False)
-    """The network as it was written."""
+    """The client as written in the export line, such as a host name or ``*``."""
     ignored: tuple[str, ...] = field(default=(), compare=False)
-    """The options that have no effect here."""
+    """Options that were accepted but have no effect in qunfs."""
 
 
 class Exports:
-    """All exports of a server."""
+    """A server's export table, which can be replaced while it runs."""
 
     def __init__(self, exports: Iterable[Export]) -> None:
         self.on_update: Final[list[Callable[[], object]]] = []
         self.update(exports)
         owners = [export.private_to.uid for export in self.given if export.private_to is not None]
         self.users: Final = frozenset([0, *owners] if owners else [])
-        """If there are any, nobody else is served."""
+        """The only local uids that are served.  Empty if there is no such restriction."""
 
     def update(self, exports: Iterable[Export]) -> None:
         """Replace all exports, and call the functions in ``on_update``."""
@@ -100,41 +100,44 @@ class Exports:
             callback()
 
     def find(self, path: bytes, address: Address) -> Export | None:
-        """Of the exports of exactly this path to an address, that to the smallest network."""
+        """Return the export of exactly this path to an address.  If several match, the smallest network wins."""
         return next((export for export in self.by_path.get(path, ()) if address in export.network), None)
 
     def above(self, path: bytes, address: Address) -> Export | None:
-        """The innermost export to an address that a path lies in."""
+        """Return the innermost export that contains ``path`` and is available to an address, or None."""
         within = joined(names_in(path)) + b"/"
         outer = sorted([one for one in self.by_path if within.startswith(one.rstrip(b"/") + b"/")], reverse=True)
         return next(filter(None, [self.find(one, address) for one in outer]), None)
 
     def read_only(self) -> "Exports":
-        """For a server that the replicas let change nothing: they would hear of a WRITE only when it is done."""
+        """Return a read-only copy of the exports, for a server that has no write access to the cluster.
+
+        The replicas cannot enforce this, because they see a WRITE only after the server has performed it.
+        """
         return Exports(replace(export, writable=False) for export in self.given)
 
     def admits(self, address: Address) -> bool:
-        """Whether anything is exported to an address."""
+        """Return whether anything is exported to an address."""
         return any(self.find(path, address) for path in self.by_path)
 
 
 def default_exports(own: Credentials) -> list[Export]:
-    """Everything, for root and for the user who runs the server."""
+    """Return the default exports: ``/`` to localhost, for root and the user who runs the server only."""
     return [replace(export, secure=False, private_to=own) for export in parse_line(DEFAULT)]
 
 
 def names_in(path: bytes) -> list[bytes]:
-    """The names on the way from the root."""
+    """Split a path into its components, dropping empty ones and ``.``."""
     return [name for name in path.split(b"/") if name not in (b"", b".")]
 
 
 def joined(names: list[bytes]) -> bytes:
-    """The path with these names."""
+    """Join components into an absolute path."""
     return b"/" + b"/".join(names)
 
 
 def read_file(path: Path) -> list[Export]:
-    """The exports in a file.  Raises LocalError."""
+    """Parse an exports file.  Raises LocalError."""
     try:
         with path.open("rb") as file:
             data = file.read(FILE_BYTES_MAX + 1)
@@ -160,7 +163,7 @@ def read_file(path: Path) -> list[Export]:
 
 
 def parse_line(line: str, where: str = "--export") -> list[Export]:
-    """Parse ``PATH [-OPTION,...] CLIENT(OPTION,...) ...``.  Raises LocalError, which begins with ``where``."""
+    """Parse ``PATH [-OPTION,...] CLIENT(OPTION,...) ...``.  Raises LocalError, whose message begins with ``where``."""
     return list(_exports_of(_words(_without_comment(line), where)))
 
 
@@ -217,7 +220,11 @@ def _networks(client: str, where: str) -> list[Network]:
 
 
 def _resolve(name: str, where: str) -> list[str]:
-    """Return a host's addresses.  A retired host must not stop the server, nor a DNS outage shut clients out."""
+    """Return a host's addresses.
+
+    An unknown host is skipped with a warning, so that a retired host cannot stop the server.  Any other failure raises
+    ValueError, so that a DNS outage does not silently lock clients out.
+    """
     try:
         return sorted({str(found[4][0]) for found in socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)})
     except OSError as error:

@@ -1,8 +1,10 @@
-"""Contents for a protocol without open and close, from the same file layer as a mount's.
+"""File I/O for NFS, which has no open or close, on top of the file layer that FUSE mounts use.
 
-A file is open for the length of a call.  After an UNSTABLE write it stays open until COMMIT, or for a moment.  If such
-writes may have been lost, the verifier changes, and clients send them again.  The replicas hear of writes only when
-those are on the disk: contents that a power cut leaves shorter than their size says could not be written again.
+A file is open for the duration of a call.  After an UNSTABLE write it stays open until COMMIT or a short timeout.  If
+unstable writes may have been lost, the write verifier changes, and clients resend them.
+
+Writes are reported to the replicas only once they are on disk.  Otherwise a power failure could leave the contents
+shorter than their recorded size, and such a file could not be written again.
 """
 
 import contextlib
@@ -37,26 +39,32 @@ from qunfs.vfs.write_back import WriteBack
 from qunfs.vfs.write_errors import Range, joined
 
 REPORT_AFTER_S: Final = 2.0
-"""When the replicas hear of writes that no COMMIT follows."""
+"""Age at which unstable writes are synced and reported to the replicas even without a COMMIT."""
 UNSTABLE_FILES_MAX: Final = 256
-"""Each holds a descriptor.  Writes to further files are made stable at once."""
+"""Maximum files with unstable writes, since each holds a descriptor.  Further files are written synchronously."""
 _ATTRIBUTES_KEPT: Final = 4096
 _STEP_MAX_NS: Final = 4096
-"""Clocks move in ticks.  A step of each server's own keeps its clients from taking another's write for theirs."""
+"""Upper bound of the random step by which this server advances a file's timestamps.
+
+Clocks are coarse.  With a different step at each server, a client does not mistake another server's write for its own.
+"""
 _GUARDED_ATTEMPTS: Final = 8
-"""Of a directory's SETATTR.  In a busy one no guard ever holds; but then the replicas have just answered so often."""
+"""Maximum attempts at a directory's SETATTR with a ctime guard, after which it is sent unguarded.
+
+In a busy directory the guard might never hold.  By then, the replicas have just shown repeatedly that they reply.
+"""
 
 Permit = Callable[[Credentials, fattr3], None]
 Check = Callable[[], None]
-"""Raises Late if a call must no longer choose what it changes."""
+"""A callback that raises Late if a call may no longer start a change, for example because it is too old."""
 
 
 def _pass() -> None:
-    """The check of a call that is never late."""
+    """Do nothing.  The default Check, for calls that cannot be late."""
 
 
 class FileData:
-    """Reads, writes and sizes.  Methods raise what :mod:`statuses` expects."""
+    """READ, WRITE, COMMIT and SETATTR on the file layer.  Methods raise the errors that :mod:`statuses` maps."""
 
     def __init__(
         self,
@@ -66,32 +74,33 @@ class FileData:
         replication: Replication | None = None,
     ) -> None:
         self._service = service
-        self._inodes = Inodes(0.0, capacity=_ATTRIBUTES_KEPT)  # clients cache: this only tells old from new
+        # Clients do the caching.  This table only serves to tell older attributes from newer ones.
+        self._inodes = Inodes(0.0, capacity=_ATTRIBUTES_KEPT)
         step_ns = 1 + secrets.randbelow(_STEP_MAX_NS)
         self._files = Files(contents, self._inodes, write_back=gathering, replication=replication, step_ns=step_ns)
         self._layer = FileLayer(service, contents, self._files, on_lost_writes=self._fail)
         self.namespace: Final = Namespace(self._files, self.before_naming)
         self._unstable: dict[OpenFile, float] = {}
-        """With the time of the first such write."""
+        """Map from a file with unstable writes to the time of the first one."""
         self._written: dict[OpenFile, list[Range]] = {}
-        """Where they have such writes."""
+        """Map from a file to the byte ranges of its unstable writes."""
         self._bases = Bases(self._files.errors)
         self._setting = Turns()
-        """New writes wait for a SETATTR, whose guard a stream of them would never let hold."""
+        """Per-object SETATTR locks.  New writes wait, or a stream of them would make its ctime guard fail forever."""
         self._failures = self._discards = 0
         self._first_verifier = secrets.randbits(8 * VERIFIER_BYTES - 1)
 
     @property
     def verifier(self) -> bytes:
-        """It changes with each loss of writes, so that clients send those again that they have not seen committed."""
+        """The write verifier.  It changes whenever writes are lost, so that clients resend uncommitted writes."""
         return (self._first_verifier + self._files.errors.count).to_bytes(VERIFIER_BYTES)
 
     async def statvfs(self) -> os.statvfs_result:
-        """The room for contents."""
+        """Return the capacity and free space for file contents."""
         return await self._layer.statvfs()
 
     def shown(self, attributes: fattr3 | None) -> fattr3 | None:
-        """Attributes from the replicas, with the writes that this server had acknowledged and they did not know."""
+        """Return the replicas' attributes, updated for writes that this server has acknowledged since."""
         if attributes is None:
             return None
         newest = self._inodes.newest(attributes.fileid)
@@ -101,12 +110,12 @@ class FileData:
         return self._files.with_true_use(self._files.seen_here(attributes))
 
     def lost_link(self, attributes: fattr3 | None) -> None:
-        """Note that an object has lost a name otherwise than through :attr:`namespace`."""
+        """Record that an object has lost a link by some other route than :attr:`namespace`."""
         if attributes is not None:
             self.namespace.lost_link(attributes.fileid, attributes, self._inodes.now())
 
     async def read(self, who: Credentials, obj: int, offset: int, count: int) -> tuple[bytes, fattr3]:
-        """Bytes from an offset; fewer only at the end."""
+        """Return up to ``count`` bytes and the file's attributes.  A read is short only at the end of the file."""
         async with self._opened(who, obj, os.O_RDONLY, _require_readable) as handle:
             count = min(count, handle.file.size - offset)
             data = await self._layer.read(handle, offset, count) if count > 0 else b""
@@ -115,13 +124,13 @@ class FileData:
     async def write(
         self, who: Credentials, obj: int, offset: int, data: bytes, stable: bool, require_wanted: Check = _pass
     ) -> tuple[bool, wcc_data]:
-        """Change bytes; whether they have been made stable.  Raises Late too."""
+        """Write data.  Return whether it is on stable storage, and the wcc data.  May also raise Late."""
         if offset + len(data) > FILE_BYTES_MAX:
             raise StatusError(nfsstat3.NFS3ERR_FBIG)
 
         def permit(who: Credentials, attributes: fattr3) -> None:
             _require_writable(who, attributes)
-            require_wanted()  # before an empty file is taken over
+            require_wanted()  # Check before this server takes ownership of an empty file.
 
         for _ in range(ATTEMPTS):
             await self._setting.wait(obj)
@@ -155,7 +164,8 @@ class FileData:
         where = (offset, offset + len(data))
         try:
             await self._layer.write(handle, offset, data, begin)
-        except EXPECTED as error:  # the client has told its program of success long ago
+        # Record the error, because the client has long since reported success to its application.
+        except EXPECTED as error:
             if not _starts_over(error):
                 self._files.errors.add(file.object, error, [where], is_told_otherwise=True)
                 await self._layer.notes.leave(file.object, handle.credentials, error)
@@ -167,12 +177,14 @@ class FileData:
         if stable:
             await self._make_stable(file)
             require_kept(basis, change)
-            if failures != self._failures:  # a disk tells only one of those who sync that it has lost something
+            # The kernel reports a write error to only one fsync caller, so another call's failure may concern this
+            # write.
+            if failures != self._failures:
                 raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
         return stable, _wcc(before, written, self._now(file))
 
     async def commit(self, who: Credentials, obj: int) -> wcc_data:
-        """Make all writes stable.  That needs no permission: they had it."""
+        """Flush a file's unstable writes.  No permission is needed, because each write was already checked."""
         async with self._opened(who, obj, os.O_RDONLY, _require_regular) as handle:
             before = self._now(handle.file)
             await self._make_stable(handle.file)
@@ -181,7 +193,7 @@ class FileData:
     async def setattr(
         self, who: Credentials, obj: int, new: sattr3, guard: int | None = None, require_wanted: Check = _pass
     ) -> wcc_data:
-        """SETATTR of any object.  Raises Late too."""
+        """Run SETATTR on an object of any type.  May also raise Late."""
         async with self._setting.taken(obj):
             with self._files.using(obj) as file:
                 for attempt in range(ATTEMPTS):
@@ -206,9 +218,10 @@ class FileData:
     async def _setattr(
         self, who: Credentials, file: OpenFile, new: sattr3, guard: int | None, require_wanted: Check
     ) -> wcc_data:
-        """Earlier writes are reported first, or they would overwrite its times later.
+        """Make one attempt at SETATTR.
 
-        A file's is always guarded, so that it cannot undo a later one however long it waits for the replicas.
+        Earlier writes are committed first, or they would later overwrite the timestamps that it sets.  For a regular
+        file it always has a ctime guard, so that it cannot undo a later SETATTR however long it waits for the replicas.
         """
         if file.dirty:
             await self._make_stable(file)
@@ -219,7 +232,8 @@ class FileData:
         if new.size is None:
             status, wcc = await self._service.setattr(who, file.object, new, guard)
             check(status)
-            self._files.learn(wcc.after, self._inodes.now())  # or a WRITE under way would show the old mode as newer
+            # Cache the result, or a concurrent WRITE would return the old mode as if it were newer.
+            self._files.learn(wcc.after, self._inodes.now())
             return wcc
         _require_writable(who, file.known)
         if new.size > FILE_BYTES_MAX:
@@ -232,30 +246,33 @@ class FileData:
         return wcc_data(None, file.known)
 
     async def before_naming(self, who: Credentials, obj: int, replaces: bool = False) -> None:
-        """The file layer's, after a sync of this server's own: only that has clients send failed writes again."""
+        """Flush a file's unstable writes before it gets a new name, then run the file layer's hook.
+
+        This class must do the flush itself, because only then does a failure make clients resend their writes.
+        """
         if (file := self._files.find(obj)) is not None and file.dirty and not file.removed:
             with self._files.using(obj):
                 await self._make_stable(file)
         await self._layer.before_naming(who, obj, replaces)
 
     async def report_idle(self) -> None:
-        """Until cancelled: tell the replicas of writes that no COMMIT follows."""
+        """Periodically commit unstable writes that no COMMIT has followed, until cancelled."""
         while True:
             await trio.sleep(REPORT_AFTER_S / 2)
             await self._report_until(trio.current_time() - REPORT_AFTER_S)
 
     async def close(self) -> None:
-        """Report all writes, as far as the replicas answer."""
+        """Commit all unstable writes.  Failures are not raised."""
         await self._report_until(trio.current_time())
 
     async def settle(self, obj: int) -> None:
-        """Report a file's writes now."""
+        """Commit a file's unstable writes now.  Failures are not raised."""
         file = self._files.find(obj)
         if file is not None and file.dirty:
             await self._report(file)
 
     async def discard(self) -> None:
-        """Drop all uncommitted writes to replicated contents, and have those under way start over."""
+        """Drop all uncommitted writes to replicated contents, and make writes in progress start over."""
         self._discards += 1
         for file in self._files.all():
             if file.users and file.dirty and file.replicated is not None:
@@ -265,7 +282,8 @@ class FileData:
 
     async def _report_until(self, moment: float) -> None:
         for file in list(self._unstable):
-            if file in self._unstable and self._unstable[file] <= moment:  # a call may have closed it meanwhile
+            # A call may have committed the file meanwhile.
+            if file in self._unstable and self._unstable[file] <= moment:
                 await self._report(file)
 
     async def _report(self, file: OpenFile) -> None:
@@ -273,7 +291,7 @@ class FileData:
             with self._files.using(file.object):
                 await self._make_stable(file)
         except EXPECTED as error:
-            status_of(error)  # for the log
+            status_of(error)  # Called only to log the error.
 
     @contextlib.asynccontextmanager
     async def _opened(self, who: Credentials, obj: int, flags: int, permit: Permit) -> AsyncIterator[Handle]:
@@ -289,7 +307,7 @@ class FileData:
         return self._seen(file.known)
 
     async def _make_stable(self, file: OpenFile) -> None:
-        """Or drop what was written, if somebody else has changed the file."""
+        """Commit a file's writes durably, or drop them if another writer has changed the file."""
         try:
             await self._layer.commit(file, durable=True)
         except EXPECTED as error:
@@ -322,7 +340,10 @@ class FileData:
 
 
 def _wcc(before: fattr3, expected: fattr3, after: fattr3) -> wcc_data:
-    """A client keeps its cache if it had ``before``, so that is told only if nobody else has changed the file."""
+    """Build the wcc data for a reply, omitting ``before`` if another writer has also changed the file.
+
+    A client keeps its cache if ``before`` matches its cached attributes.
+    """
     is_alone = (expected.size, expected.mtime, expected.ctime) == (after.size, after.mtime, after.ctime)
     return wcc_data(wcc_attr(before.size, before.mtime, before.ctime) if is_alone else None, after)
 
@@ -343,7 +364,7 @@ def _require_regular(_who: Credentials, attributes: fattr3) -> None:
 
 def _require_readable(who: Credentials, attributes: fattr3) -> None:
     _require_regular(who, attributes)
-    require_any(who, attributes, READ | EXECUTE)  # to run a program is to read it
+    require_any(who, attributes, READ | EXECUTE)  # Executing a program over NFS requires READ.
 
 
 def _require_writable(who: Credentials, attributes: fattr3) -> None:

@@ -1,6 +1,6 @@
-"""File handles: an export, its root and an object, with a MAC so that no client can make one up.
+"""NFS file handles: the ids of an export, its root and an object, with a MAC that prevents forgery.
 
-They depend on nothing but the key, so they survive restarts and renames and are the same at every server.
+A handle depends on no server state but the key, so it survives restarts and renames and is valid at every server.
 """
 
 import contextlib
@@ -28,12 +28,12 @@ _MAC_BYTES: Final = HANDLE_BYTES - _FIELDS.size
 
 
 class Handles:
-    """Makes and checks the handles of some exported paths."""
+    """Encoder and verifier of file handles for a set of exported paths."""
 
     def __init__(self, key: bytes, paths: Iterable[bytes]) -> None:
         self._key = key
         self.fsid: Final[dict[bytes, int]] = {}
-        """To clients each export is a file system of its own."""
+        """Map from an exported path to its fsid.  Clients see each export as a separate file system."""
         self.add(paths)
 
     def add(self, paths: Iterable[bytes]) -> None:
@@ -42,12 +42,12 @@ class Handles:
         self._paths = {fsid: path for path, fsid in self.fsid.items()}
 
     def make(self, path: bytes, root: int, obj: int) -> bytes:
-        """The handle of an object that was reached from an export."""
+        """Return the handle of an object that was reached through the export at ``path``."""
         fields = _FIELDS.pack(self.fsid[path], root, obj)
         return fields + self._mac(fields)
 
     def open_untrusted(self, handle: bytes) -> tuple[bytes, int, int]:
-        """What a handle was made of.  Raises StatusError."""
+        """Verify a handle, and return its export path, root id and object id.  Raises StatusError."""
         if len(handle) != HANDLE_BYTES:
             raise StatusError(nfsstat3.NFS3ERR_BADHANDLE)
         fsid, root, obj = _FIELDS.unpack_from(handle)
@@ -60,7 +60,7 @@ class Handles:
 
 
 def load_key(directory: Path) -> bytes:
-    """The key in a cluster's directory, which the first server makes.  Raises LocalError."""
+    """Load the file handle key from a cluster directory, creating it on first use.  Raises LocalError."""
     path = directory / KEY_NAME
     try:
         if not path.exists():
@@ -70,7 +70,7 @@ def load_key(directory: Path) -> bytes:
         if error.errno != errno.EINVAL:
             remedy = f"run the server as the owner of {directory}" if error.errno == errno.EACCES else "mend that first"
             raise LocalError(f"{path}: {error.strerror}; {remedy}") from error
-        key = b""  # huge, or not a file
+        key = b""  # The file is too large, or is not a regular file.
     except ValueError:
         key = b""
     if len(key) != _KEY_BYTES:
@@ -82,7 +82,7 @@ def _make_key(path: Path) -> None:
     draft = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
     try:
         write_new(draft, secrets.token_hex(_KEY_BYTES) + "\n")
-        with contextlib.suppress(FileExistsError):  # another server was faster
+        with contextlib.suppress(FileExistsError):  # Another server may have created the key first.
             os.link(draft, path)
         sync_directory(path.parent)
     finally:

@@ -1,7 +1,7 @@
-"""What names were last seen to be bound to.
+"""A cache of the object id that each name last referred to, used as a hint for removals.
 
-With that, a removal needs no lookup, which in a busy directory would wait for other updates and keep them from forming
-a group.  The replicas check the hint, so an outdated one costs only another attempt.
+With a hint, a removal needs no lookup.  In a busy directory a lookup would wait for other updates and prevent them from
+being batched.  The replicas verify the hint, so a stale one costs only a retry.
 """
 
 from typing import Final
@@ -12,7 +12,7 @@ _NAMES_KEPT: Final = 16_384
 
 
 class Hints:
-    """Of the names that clients have looked up, listed or made lately."""
+    """Map from (directory, name) to object id, for names that clients recently looked up, listed or created."""
 
     def __init__(self) -> None:
         self._bound: Recent[tuple[int, bytes], int] = Recent(_NAMES_KEPT)

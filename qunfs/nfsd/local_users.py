@@ -1,4 +1,4 @@
-"""Which user of this machine is at the other end of a connection.  The kernel finds it at once (sock_diag(7))."""
+"""Find the local user who owns the other end of a TCP connection, with a non-blocking sock_diag(7) query."""
 
 import errno
 import functools
@@ -16,23 +16,29 @@ _NETLINK_SOCK_DIAG: Final = 4
 _SOCK_DIAG_BY_FAMILY: Final = 20
 _NLM_F_REQUEST: Final = 1
 _CONNECTED: Final = (1, 4, 5)
-"""ESTABLISHED, FIN_WAIT1 and FIN_WAIT2.  Where a caller is gone, a listener or a new socket may be found."""
+"""TCP states ESTABLISHED, FIN_WAIT1 and FIN_WAIT2.
+
+If the caller is gone, the query may find a listener or a new socket on its port instead.
+"""
 _ANY: Final = 0xFFFFFFFF
 _REQUEST: Final = struct.Struct("=IHH8xBB2xI4s16s16s4xII")
-"""nlmsghdr and inet_diag_req_v2."""
+"""Layout of ``nlmsghdr`` followed by ``inet_diag_req_v2``."""
 _REPLY: Final = struct.Struct("=4xH10xxB62xII")
-"""Of nlmsghdr the type; of inet_diag_msg state, uid and inode."""
+"""Layout of the reply: the type from ``nlmsghdr``, then state, uid and inode from ``inet_diag_msg``."""
 _SHORTAGES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
 _UNPRIVILEGED_FROM: Final = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 
 
 def is_roots(peer: Peer) -> bool:
-    """Whether no plain user of this machine can have that port."""
+    """Return whether the peer's port is one that only root can bind on this machine."""
     return peer.is_privileged and peer.port < _first_open_port()
 
 
 def user_at(peer: Peer, here: Peer) -> int | None:
-    """Who is connected from loopback, if that can be known.  Raises OSError if it may be known later."""
+    """Return the uid that owns a loopback peer's socket, or None if it cannot be determined.
+
+    Raises OSError on a temporary shortage of descriptors or memory.
+    """
     try:
         reply = _ask(peer, here)
     except OSError as error:
@@ -47,13 +53,13 @@ def user_at(peer: Peer, here: Peer) -> int | None:
     if len(reply) < _REPLY.size:
         return None
     kind, state, uid, inode = _REPLY.unpack_from(reply)
-    # A socket that has been closed has no inode, and may pass for root's.
+    # A closed socket has no inode, and may wrongly appear to belong to root.
     return uid if kind == _SOCK_DIAG_BY_FAMILY and inode and state in _CONNECTED else None
 
 
 @functools.cache
 def _first_open_port() -> int:
-    """Containers often let everybody use all ports."""
+    """Return the lowest port that unprivileged users may bind.  Containers often allow all ports."""
     try:
         return int(_UNPRIVILEGED_FROM.read_text())
     except FileNotFoundError:

@@ -1,4 +1,4 @@
-"""The MOUNT program, version 3 (RFC 1813, appendix I): from a path to its first handle."""
+"""The MOUNT program, version 3 (RFC 1813, appendix I), which gives a client the file handle for a path."""
 
 import logging
 import os
@@ -23,7 +23,7 @@ log = logging.getLogger("qunfs.nfs")
 MOUNT_PROGRAM: Final = 100005
 MOUNT_V3: Final = 3
 LISTED_MAX: Final = 256
-"""Mounts that DUMP tells.  The list is only a hint, since clients need not say when they unmount."""
+"""Maximum mounts that DUMP lists.  The list is only advisory, since clients need not report unmounting."""
 
 _MNT: Final = 1
 _DUMP: Final = 2
@@ -38,7 +38,10 @@ _MOUNTSTAT3: Final = (
 
 
 class Mounts:
-    """``own`` is the server's user, who finds the roots of exports: clients need not be able to search above them."""
+    """The MOUNT procedures, and the list of current mounts.
+
+    Export roots are looked up as ``own``, the server's user, so clients need no search permission above them.
+    """
 
     def __init__(self, service: MetadataService, access: Access, own: Credentials) -> None:
         self._service, self._access, self._own = service, access, own
@@ -49,7 +52,7 @@ class Mounts:
         self.program: Final = Program(MOUNT_PROGRAM, MOUNT_V3, dict(enumerate(procedures, 1)), lists, refusals)
 
     async def root_of(self, path: bytes) -> int:
-        """The directory at an exported path.  Raises StatusError."""
+        """Return the id of the directory at an exported path.  Raises StatusError."""
         return await self._walk(self._own, ROOT, names_in(path))
 
     async def _walk(self, who: Credentials, directory: int, names: list[bytes]) -> int:
@@ -94,7 +97,7 @@ class Mounts:
         return b""
 
     async def _export(self, call: RpcCall) -> bytes:
-        """Only what is exported to the caller."""
+        """Handle EXPORT, listing only the exports that are available to the caller."""
         exports = self._access.exports
         own = filter(None, [exports.find(path, call.peer.address) for path in exports.by_path])
         return linked([opaque(export.path) + linked([opaque(str(export.network).encode())]) for export in own])

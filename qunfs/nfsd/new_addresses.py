@@ -1,6 +1,7 @@
-"""Addresses that this machine has just got, perhaps from another NFS server (docs/internals/nfs-server.md).
+"""Delay service on IP addresses that this machine has just acquired, perhaps by failover from another server.
 
-That server's last calls arrived before the address did.  So once it is RECENT_S old here, none of them is recent.
+The other server received its last calls before the address moved.  So once the address has been here for RECENT_S
+seconds, all those calls are too old to run (docs/internals/nfs-server.md).
 """
 
 import errno
@@ -22,16 +23,19 @@ _NOTICE_BYTES: Final = 8192
 
 
 class NewAddresses:
-    """All are new at first, but for those of loopback."""
+    """A netlink watcher for newly added IP addresses.  At startup, all but loopback addresses count as new."""
 
     def __init__(self) -> None:
         self._kernel: socket.socket | None = None
         self._all_new_until = trio.current_time() + RECENT_S
         self._notices: list[tuple[float, bytes]] = []
-        """Until when each counts.  One that has an address's bytes by chance costs only a wait."""
+        """Recent netlink messages, each with its expiry time.
+
+        They are searched for an address's bytes instead of being parsed.  A false match only causes a delay.
+        """
 
     async def watch(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Until cancelled."""
+        """Collect the kernel's address notifications until cancelled."""
         try:
             self._kernel = kernel = _subscribe()
         except OSError as error:
@@ -53,7 +57,7 @@ class NewAddresses:
                 self._kernel = None
 
     def old_at(self, address: Address) -> float:
-        """From when on clients may be served at an address of this machine."""
+        """Return the time from which clients may be served at a local address."""
         if address.is_loopback:
             return -math.inf
         self._take_notices()
@@ -67,7 +71,7 @@ class NewAddresses:
                 self._notices.append((now + RECENT_S, self._kernel.recv(_NOTICE_BYTES, socket.MSG_DONTWAIT)))
             except BlockingIOError:
                 return
-            except OSError as error:  # some are lost
+            except OSError as error:  # Notifications were lost, so treat every address as new.
                 self._all_new_until = now + RECENT_S
                 if error.errno != errno.ENOBUFS:
                     return

@@ -1,4 +1,4 @@
-"""The NFS program, version 3: its table of procedures."""
+"""The procedure table of the NFS program, version 3."""
 
 from collections.abc import Callable
 from functools import partial
@@ -26,11 +26,11 @@ NFS_V3: Final = 3
 _NO_ATTRIBUTES: Final = FALSE
 _NO_WCC: Final = FALSE + FALSE
 _AROUND_DATA_BYTES: Final = 256
-"""A reply's header and attributes."""
+"""Allowance for a reply's header and attributes, in addition to its data."""
 
 
 def _counted(skipped: int, arguments: Reader) -> int:
-    """For a procedure whose last argument is a count, so many bytes after its handle."""
+    """Return the maximum reply size for a call whose count argument is ``skipped`` bytes after its file handle."""
     read_handle(arguments)
     arguments.fixed(skipped)
     return min(arguments.uint(), DATA_BYTES_MAX) + _AROUND_DATA_BYTES
@@ -45,7 +45,11 @@ _LONG_REPLIES: Final[dict[int, Callable[[Reader], int]]] = {
 
 
 def nfs_program(service: MetadataService, access: Access, data: FileData, locks: LockManager | None = None) -> Program:
-    """The procedures in the order of RFC 1813, each with what follows the status when it raises an error."""
+    """Build the NFS program.
+
+    The table lists the procedures in the order of RFC 1813, each with the bytes that follow the status in an error
+    reply.
+    """
     hints, once = Hints(), Duplicates().once
     queries, updates = Queries(service, access, data, hints, locks), Updates(service, access, data, hints, locks)
     table: list[tuple[Procedure, bytes]] = [
@@ -76,9 +80,11 @@ def nfs_program(service: MetadataService, access: Access, data: FileData, locks:
 
 
 async def _guarded(procedure: Procedure, failed: bytes, call: RpcCall) -> bytes:
+    """Run a procedure, and turn an expected error into its status followed by ``failed``."""
     try:
         return await procedure(call)
-    except LockLost:  # the locker goes by users alone; a call that is sent again is judged by its address too
+    # The locker fences by user only.  Force a retransmission, which is also checked by client address.
+    except LockLost:
         raise Late("a lock of that user was lost during a change") from None
     except EXPECTED as error:
         return uint(status_of(error)) + failed

@@ -1,4 +1,4 @@
-"""The NFS procedures that change nothing (RFC 1813, section 3.3): arguments in, a result out."""
+"""The read-only NFS procedures (RFC 1813, section 3.3).  Each decodes its arguments and encodes its result."""
 
 from typing import Final
 
@@ -19,11 +19,11 @@ _OK: Final = nfsstat3.NFS3_OK
 _CHANGING: Final = ACCESS3_MODIFY | ACCESS3_EXTEND | ACCESS3_DELETE
 _PAGE_BYTES: Final = 4096
 _DEPTH_MAX: Final = 2048
-"""Directories between one and the root of its export: what a path of 4096 bytes can have."""
+"""Maximum directory depth below an export's root.  A path of 4096 bytes cannot be deeper."""
 
 
 class Queries:
-    """Each method is the procedure of its name."""
+    """Handlers of the read-only NFS procedures.  Each public method is named after its procedure."""
 
     def __init__(
         self, service: MetadataService, access: Access, data: FileData, hints: Hints, locks: LockManager | None = None
@@ -57,7 +57,10 @@ class Queries:
         return uint(_OK) + opaque(self._access.handle(grant, got.object)) + both
 
     async def _require_within(self, grant: Grant, directory: int) -> None:
-        """A directory that was moved out of an export must not lead to all the rest."""
+        """Raise StatusError unless a directory is inside the export.
+
+        Otherwise ``..`` in a directory that was moved out of an export would lead to the whole file system.
+        """
         for _ in range(_DEPTH_MAX):
             if grant.root in (ROOT, directory):
                 return
@@ -103,7 +106,8 @@ class Queries:
         head = self._result(grant, got.status, got.dir_attributes, got.cookieverf)
         if got.status is not _OK:
             return head
-        room = most - len(head) - 2 * UNIT  # the service has reckoned with shorter handles
+        # Recompute how many entries fit, because the metadata service assumed shorter file handles.
+        room = most - len(head) - 2 * UNIT
         entries: list[bytes] = []
         for entry in got.entries:
             known = entry.name_attributes
@@ -140,7 +144,10 @@ class Queries:
 
 
 def _read_position(reader: Reader) -> tuple[bytes, int]:
-    """Directory and cookie.  The verifier is ignored: cookies never expire, and clients forget it with their caches."""
+    """Decode the directory handle and the cookie of READDIR or READDIRPLUS.
+
+    The cookie verifier is ignored: cookies never expire, and clients forget the verifier when they drop their caches.
+    """
     handle, cookie = read_handle(reader), reader.hyper()
     reader.fixed(len(COOKIE_VERIFIER))
     return handle, cookie

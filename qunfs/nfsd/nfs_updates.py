@@ -1,4 +1,4 @@
-"""The NFS procedures that change something (RFC 1813, section 3.3): arguments in, a result out."""
+"""The modifying NFS procedures (RFC 1813, section 3.3).  Each decodes its arguments and encodes its result."""
 
 from collections.abc import Awaitable, Callable
 from enum import IntEnum
@@ -28,7 +28,7 @@ _DEVICES: Final = (ftype3.NF3BLK, ftype3.NF3CHR)
 
 
 class stable_how(IntEnum):
-    """How far a WRITE has to get before it is answered."""
+    """The durability that a WRITE must reach before the server replies."""
 
     UNSTABLE = 0
     DATA_SYNC = 1
@@ -36,7 +36,7 @@ class stable_how(IntEnum):
 
 
 class Updates:
-    """Each method is the procedure of its name."""
+    """Handlers of the modifying NFS procedures.  Each public method is named after its procedure."""
 
     def __init__(
         self, service: MetadataService, access: Access, data: FileData, hints: Hints, locks: LockManager | None = None
@@ -45,7 +45,10 @@ class Updates:
         self._namespace = data.namespace
 
     def _check(self, call: RpcCall) -> Check:
-        """Whether a call that begins now is still wanted later.  If it is sent again, it is admitted anew."""
+        """Return a function that raises Late once the call is too old, or its client has lost a lock since now.
+
+        The client then retransmits the call, which is checked afresh.
+        """
         if self._locks is None:
             return call.arrival.require_recent
         lost = partial(self._locks.losses.at, call.peer.address)
@@ -59,7 +62,10 @@ class Updates:
         return check
 
     def _once(self, call: RpcCall) -> MetadataService:
-        """The service for a call whose arguments have not been read yet."""
+        """Return a metadata service that records a receipt, so that a retransmission gets the same result.
+
+        Call this before the call's arguments are read.
+        """
         return self._service.with_receipt(tag_of(call), WALL.now(), self._check(call))
 
     async def _grant(self, call: RpcCall, handle: bytes) -> Grant:
@@ -84,7 +90,8 @@ class Updates:
         if len(data) != count:
             raise Garbage("count and data differ")
         grant = await self._grant(call, handle)
-        verifier = self._data.verifier  # from before, lest it vouch for a write that was lost meanwhile
+        # Read the verifier first, or it could vouch for a write that is lost during this call.
+        verifier = self._data.verifier
         stable = how is not stable_how.UNSTABLE
         stable, wcc = await self._data.write(grant.credentials, grant.obj, offset, data, stable, self._check(call))
         committed = stable_how.FILE_SYNC if stable else stable_how.UNSTABLE
@@ -96,7 +103,7 @@ class Updates:
         wcc = await self._data.commit(grant.credentials, grant.obj)
         return uint(_OK) + pack_wcc(wcc, grant.fsid) + self._data.verifier
 
-    # ---- new names
+    # ---- creating names
 
     async def create(self, call: RpcCall) -> bytes:
         service, (handle, name), how = self._once(call), read_place(call.arguments), call.arguments.enum(createmode3)
@@ -153,7 +160,7 @@ class Updates:
         attributes = pack_post_op(self._data.shown(got.file_attributes), grant.fsid)
         return uint(got.status) + attributes + pack_wcc(got.linkdir_wcc, grant.fsid)
 
-    # ---- names that go
+    # ---- removing and renaming
 
     async def remove(self, call: RpcCall, *, directory: bool = False) -> bytes:
         service, (handle, name) = self._once(call), read_place(call.arguments)
@@ -172,16 +179,20 @@ class Updates:
         to_dir = self._access.beside(grant, to_handle)
 
         async def before_hiding(who: Credentials, obj: int, replaces: bool) -> None:
-            """A client removes an open file by such a name, which announces no bytes."""
+            """Prepare a silly rename (to .nfsXXXX), by which a client removes a file that is still open.
+
+            The rename does not publish the file's data, so a failed flush matters only if another file is replaced.
+            """
             await (self._data.before_naming(who, obj, replaces) if replaces else self._data.settle(obj))
 
         before = before_hiding if to_name.startswith(HIDDEN) else None
         got = await self._namespace.rename(service, grant.credentials, (grant.obj, name), (to_dir, to_name), 0, before)
-        status = got.unfit or got.status  # clients hand it to rename(2) as it is
+        # Prefer the POSIX error to the RFC's, because clients return the status from rename(2) unchanged.
+        status = got.unfit or got.status
         return uint(status) + pack_wcc(got.fromdir_wcc, grant.fsid) + pack_wcc(got.todir_wcc, grant.fsid)
 
 
 def _was_there(made: CREATE3res) -> bool:
-    """Whether CREATE has found its file, and left the directory as it was."""
+    """Return whether CREATE may have found an existing file, because it is not known to have changed the directory."""
     before, after = made.dir_wcc
     return before is None or after is None or before.ctime == after.ctime

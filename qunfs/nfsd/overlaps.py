@@ -1,7 +1,7 @@
-"""Where exports overlap, and exports(5) would take another one than this server does.
+"""Warn about overlapping exports for which qunfs and exports(5) would apply different options.
 
-Here the smallest network counts.  There a single host goes before networks, networks before ``*``, and of one kind
-the first counts.
+qunfs picks the export to the smallest network. exports(5) prefers a single host to a network and a network to ``*``,
+and among equals picks the first.
 """
 
 import ipaddress
@@ -15,11 +15,11 @@ from qunfs.nfsd.exports import Export, Network
 _LOCALHOST: Final = ipaddress.ip_network("127.0.0.1")
 
 _Key = tuple[bytes, int, int, int]
-"""A path, and a network's version, length and leading bits."""
+"""An export's path, and its network's IP version, prefix length and prefix bits."""
 
 
 def surprises(exports: Sequence[Export]) -> list[str]:
-    """A line for each pair of clients between which that makes a difference."""
+    """Return a warning for each pair of overlapping clients on which qunfs and exports(5) disagree."""
     here: dict[_Key, Export] = {}
     there: dict[_Key, tuple[int, int]] = {}
     for place, export in enumerate(exports):
@@ -49,7 +49,7 @@ def _network_there(export: Export) -> Network:
 
 
 def _outwards(path: bytes, network: Network) -> Iterator[_Key]:
-    """A network, and all that it lies in."""
+    """Yield the keys of a network and of all networks that contain it, smallest first."""
     bits = int(network.network_address)
     for length in range(network.prefixlen, -1, -1):
         yield path, network.version, length, bits >> network.max_prefixlen - length

@@ -1,4 +1,4 @@
-"""The portmapper's protocol (RFC 1833): a table that tells of one server and never changes, and asking another."""
+"""The portmapper protocol (RFC 1833): a built-in portmapper with a fixed table, and a client for port lookups."""
 
 import ipaddress
 import re
@@ -20,7 +20,7 @@ RPCBIND_V4: Final = 4
 SET: Final = 1
 UNSET: Final = 2
 GET: Final = 3
-"""GETPORT in version 2, GETADDR later."""
+"""Procedure number of GETPORT in version 2, and of GETADDR in later versions."""
 DUMP: Final = 4
 
 _TEXT_BYTES_MAX: Final = 255
@@ -29,7 +29,7 @@ _UNIVERSAL: Final = re.compile(rb"(.+)\.([0-9]{1,3})\.([0-9]{1,3})")
 
 
 class Entry(NamedTuple):
-    """Where a program is served."""
+    """A portmapper entry: the transport, host and port at which a version of a program is served."""
 
     program: int
     version: int
@@ -47,7 +47,7 @@ class Entry(NamedTuple):
 
 
 def read_entry(reader: Reader) -> Entry:
-    """An rpcb, less its owner."""
+    """Decode an ``rpcb`` structure, discarding its owner field."""
     entry = Entry(reader.uint(), reader.uint(), reader.opaque(_TEXT_BYTES_MAX), *_read_address(reader))
     reader.opaque(_TEXT_BYTES_MAX)
     return entry
@@ -59,7 +59,7 @@ def _read_address(reader: Reader) -> tuple[bytes, int]:
 
 
 def entries_of(programs: Sequence[Program], protocol: bytes, host: str, port: int) -> list[Entry]:
-    """Those for the programs on one socket."""
+    """Return the portmapper entries for the programs that are served on one socket."""
     places = [(protocol + b"6" if ":" in host else protocol, host.encode())]
     if host == "::":
         places.append((protocol, b"0.0.0.0"))
@@ -67,7 +67,7 @@ def entries_of(programs: Sequence[Program], protocol: bytes, host: str, port: in
 
 
 class Portmapper:
-    """Answers questions.  It takes no registrations and forwards no calls."""
+    """A portmapper that only replies to lookups.  It refuses registrations and forwards no calls."""
 
     def __init__(self, entries: Sequence[Entry], host: str) -> None:
         old = {SET: _refuse, UNSET: _refuse, GET: self._getport, DUMP: self._dump_ports}
@@ -78,7 +78,7 @@ class Portmapper:
         self._entries = [*own, *entries]
 
     async def _getport(self, call: RpcCall) -> bytes:
-        """Whatever the version, as with rpcbind: the program itself then says which it has."""
+        """Handle GETPORT.  Like rpcbind, ignore the version: the program itself reports a version mismatch."""
         program, _version, protocol, _port = (call.arguments.uint() for _ in range(4))
         ports = (one.port for one in self._entries if (one.program, _PROTOCOLS.get(one.netid)) == (program, protocol))
         return uint(next(ports, 0))
@@ -106,7 +106,10 @@ async def _refuse(_call: RpcCall) -> bytes:
 
 
 async def ask_for_port(stream: trio.SocketStream, address: Address, program: int, version: int) -> int:
-    """A program's TCP port, from the portmapper at an address.  A host in the answer is ignored.  Raises FAILURES."""
+    """Query the portmapper at ``address`` for a program's TCP port.  Raises one of FAILURES.
+
+    A host address in the reply is ignored.
+    """
     if address.version == 4:
         question = uints(program, version, socket.IPPROTO_TCP, 0)
         port = (await RpcClient(stream, PORTMAP_PROGRAM, PORTMAP_V2).call(GET, question)).uint()

@@ -1,4 +1,4 @@
-"""A server's entries in this machine's rpcbind.  Those of others are never replaced or removed."""
+"""Register this server with the local rpcbind.  Other servers' entries are never replaced or removed."""
 
 import contextlib
 import logging
@@ -16,7 +16,7 @@ from qunfs.protocol.model.errors import LocalError
 log = logging.getLogger("qunfs.nfs")
 
 RPCBIND_SOCKET: Final = "/run/rpcbind.sock"
-"""rpcbind takes registrations only here, where it can tell who makes them."""
+"""The only socket on which rpcbind accepts registrations, because there it can identify the caller."""
 LOOK_AGAIN_S: Final = 30.0
 _PATIENCE_S: Final = 10.0
 _RIVALS: Final = {NLM_PROGRAM: "lock manager (the kernel's lockd?)", NSM_PROGRAM: "status monitor (rpc.statd?)"}
@@ -25,11 +25,14 @@ _RIVALS: Final = {NLM_PROGRAM: "lock manager (the kernel's lockd?)", NSM_PROGRAM
 async def keep_registered(
     entries: Sequence[Entry], task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
-    """Until cancelled.  Raises LocalError, but only before it has started."""
+    """Register the entries and keep them registered until cancelled, then remove them.
+
+    Raises LocalError if the first registration fails.  Later failures are logged.
+    """
     try:
         await _register(entries)
         task_status.started()
-        while True:  # rpcbind may be restarted, and a lockd that starts takes our place without asking
+        while True:  # Check periodically: rpcbind may restart, and a starting lockd overwrites our entries.
             await trio.sleep(LOOK_AGAIN_S)
             try:
                 await _register(entries)
@@ -43,7 +46,10 @@ async def keep_registered(
 
 
 async def _register(entries: Sequence[Entry]) -> None:
-    """An entry with our address and port is ours, even if a killed server has left it."""
+    """Add the entries that rpcbind lacks.  Raises LocalError if another server has registered the same programs.
+
+    An entry with our address and port counts as ours, even if a killed server left it behind.
+    """
     wanted = {(entry.program, entry.version) for entry in entries}
     async with _rpcbind() as (rpcbind, present):
         for other in present:
@@ -60,7 +66,7 @@ async def _register(entries: Sequence[Entry]) -> None:
 
 @contextlib.asynccontextmanager
 async def _rpcbind() -> AsyncIterator[tuple[RpcClient, list[Entry]]]:
-    """A connection, and what is registered."""
+    """Connect to rpcbind, and yield the RPC client and the current registrations."""
     try:
         with trio.fail_after(_PATIENCE_S):
             async with await trio.open_unix_socket(RPCBIND_SOCKET) as stream:

@@ -1,24 +1,24 @@
-"""Record marking (RFC 5531, section 11): where messages begin and end in a stream."""
+"""RPC record marking (RFC 5531, section 11), which delimits messages in a TCP stream."""
 
 from typing import Final
 
 from qunfs.nfsd.xdr import UNIT, Garbage, uint
 
 DATA_BYTES_MAX: Final = 512 * 1024
-"""Of one READ or WRITE."""
+"""Maximum data size of one READ or WRITE."""
 RECORD_BYTES_MAX: Final = DATA_BYTES_MAX + 4096
 FRAGMENTS_MAX: Final = 4096
-"""Of one record; without a bound, empty ones could go on for ever."""
+"""Maximum fragments in one record.  Without a limit, a client could send empty fragments forever."""
 _LAST: Final = 1 << 31
 
 
 def marked(message: bytes) -> bytes:
-    """A record of one fragment: some clients cannot join several."""
+    """Frame a message as a single-fragment record, because some clients cannot reassemble fragments."""
     return uint(_LAST | len(message)) + message
 
 
 class RecordDecoder:
-    """Joins fragments.  It holds only bytes that have come, whatever a header announces."""
+    """Reassembles records from fragments.  It buffers only received bytes, whatever length a header announces."""
 
     def __init__(self) -> None:
         self._stream = bytearray()
@@ -27,34 +27,37 @@ class RecordDecoder:
 
     @property
     def held(self) -> int:
-        """Bytes that have been fed and not taken."""
+        """Number of bytes that have been fed but not yet returned as a record."""
         return len(self._stream) + len(self._record)
 
     @property
     def head(self) -> bytes:
-        """What has come of a record that could not be taken."""
+        """The part of the incomplete record that has been received so far."""
         return bytes(self._record + self._stream[UNIT:])
 
     @property
     def announced(self) -> int:
-        """How long that record is at most."""
+        """Upper bound on the length of the incomplete record."""
         header = self._header()
         return len(self._record) + (header & ~_LAST) if header & _LAST else RECORD_BYTES_MAX
 
     @property
     def missing(self) -> int:
-        """Bytes of it that are certain to come yet."""
+        """Number of bytes that are still needed to complete the current fragment."""
         return UNIT + (self._header() & ~_LAST) - len(self._stream)
 
     def _header(self) -> int:
         return int.from_bytes(self._stream[:UNIT]) if len(self._stream) >= UNIT else 0
 
     def feed(self, data: bytes) -> None:
-        """Add what has come."""
+        """Append received bytes to the buffer."""
         self._stream += data
 
     def take_untrusted(self) -> bytes | None:
-        """The next record, if it is complete.  Raises Garbage, after which the stream is of no use."""
+        """Remove and return the next record, or None if it is incomplete.
+
+        Raises Garbage if the record is too large, after which the stream is unusable.
+        """
         stream = self._stream
         while len(stream) >= UNIT:
             header = int.from_bytes(stream[:UNIT])

@@ -1,4 +1,4 @@
-"""Memory that is asked for before it is used, so that those for whom there is none wait."""
+"""Memory budgets: a task reserves bytes before it uses them, and waits while too few are free."""
 
 from collections import OrderedDict
 
@@ -6,9 +6,9 @@ import trio
 
 
 class Room:
-    """Bytes, handed out in the order of asking.  Who has them here has them in the room around it too.
+    """A FIFO semaphore of bytes.  Each reservation also counts against the parent budget.
 
-    A room takes no more of that one than it leaves over, so a few cannot fill it.
+    A budget takes no more of its parent than it leaves free, so a few children cannot exhaust the parent.
     """
 
     __slots__ = ("_around", "_claimed", "_size", "_waiting", "held")
@@ -17,17 +17,17 @@ class Room:
         self._size, self._around = size, around
         self._waiting: OrderedDict[trio.Event, int] = OrderedDict()
         self._claimed = 0
-        """Held by the rooms in this one, some of which may still wait for it here."""
+        """Bytes held by child budgets, including those that are still waiting to be granted here."""
         self.held = 0
 
     @property
     def is_wanted_around(self) -> bool:
-        """Whether others wait for what is held here."""
+        """True if this budget holds bytes while tasks are waiting on one of its ancestors."""
         around = self._around
         return bool(self.held) and around is not None and (bool(around._waiting) or around.is_wanted_around)
 
     async def take(self, count: int) -> None:
-        """More than there is can be had alone."""
+        """Reserve ``count`` bytes, waiting if necessary.  An oversized request is granted when nothing is held."""
         if not self._waiting and self._fits(count):
             self._hold(count)
         else:
@@ -40,7 +40,7 @@ class Room:
                 raise
 
     def give(self, count: int) -> None:
-        """Some of what has been taken."""
+        """Release ``count`` reserved bytes, which may be part of a reservation."""
         self._free(count)
         if self._around is not None:
             self._around.give(count)

@@ -1,4 +1,4 @@
-"""ONC RPC (RFC 5531): from a call's bytes to its procedure, and from the result to a reply's bytes."""
+"""The server side of ONC RPC (RFC 5531): decode a call, dispatch it to its procedure, and encode the reply."""
 
 import logging
 import struct
@@ -36,7 +36,7 @@ Address = IPv4Address | IPv6Address
 
 
 class accept_stat(IntEnum):
-    """What became of a call that was accepted."""
+    """The status in the reply to an accepted call."""
 
     SUCCESS = 0
     PROG_UNAVAIL = 1
@@ -47,64 +47,67 @@ class accept_stat(IntEnum):
 
 
 class Peer(NamedTuple):
-    """Where a call comes from."""
+    """The network endpoint that a call came from."""
 
     address: Address
     port: int
     uid: int | None = None
-    """The user of this machine who calls, where only some are served."""
+    """The local user who made the call.  Set only if the server is restricted to certain local users."""
     local: Address | None = None
-    """The address of this machine that was called."""
+    """The server address to which the call was sent."""
 
     @property
     def is_privileged(self) -> bool:
-        """Whether only the client's superuser can use that port."""
+        """True if the source port is below 1024, which only the client's superuser can bind."""
         return self.port < _PRIVILEGED_PORTS
 
 
 class RpcCall(NamedTuple):
-    """A call whose header has been read."""
+    """An RPC call with its header decoded and its arguments still unread."""
 
     peer: Peer
     xid: int
     procedure: int
     machine: bytes
-    """What the client calls itself."""
+    """The machine name that the client gives in its credential."""
     credentials: Credentials | None
-    """As claimed; None for AUTH_NONE."""
+    """The identity that the client claims, unverified.  None for AUTH_NONE."""
     arguments: Reader
     arrival: Arrival = NEVER_LATE
 
     @property
     def uid(self) -> int | None:
-        """The user as claimed, before an export maps it."""
+        """The uid that the client claims, before any squashing.  None for AUTH_NONE."""
         return self.credentials.uid if self.credentials else None
 
 
 Procedure = Callable[[RpcCall], Awaitable[bytes]]
-"""Gives the encoded result.  It reads all its arguments, which may raise Garbage, before it does anything."""
+"""An RPC handler, which returns the encoded result.
+
+It must decode all its arguments, which may raise Garbage, before it has any effect.
+"""
 
 
 class Program(NamedTuple):
-    """One version of a program.  Procedure 0, NULL, goes without saying."""
+    """One version of an RPC program.  Procedure 0 (NULL) is implicit."""
 
     number: int
     version: int
     procedures: Mapping[int, Procedure]
     long_replies: Mapping[int, Callable[[Reader], int]] = MappingProxyType({})
-    """For procedures that may answer with more than a few hundred bytes: how many, going by their arguments."""
+    """For procedures whose reply can exceed a few hundred bytes, a function from arguments to maximum reply size."""
     refusals: Mapping[int, bytes] = MappingProxyType({})
-    """Results for strangers.  Other procedures are denied to them by RPC."""
+    """Encoded results for clients that are not admitted.  Other procedures give them an RPC authentication error."""
 
 
 class Dispatcher:
-    """The programs on one port."""
+    """Routes the RPC calls on one port to their programs."""
 
     def __init__(self, programs: Sequence[Program]) -> None:
         self._programs = {(program.number, program.version): program for program in programs}
 
     def reply_bytes_untrusted(self, head: bytes) -> int:
-        """The room for the reply to a message that begins so; none for a short one."""
+        """Return the bytes to reserve for the reply to a call that begins with ``head``, or 0 for a short reply."""
         if len(head) < _CALLED.size:
             return 0
         number, version, procedure = _CALLED.unpack_from(head)
@@ -113,7 +116,7 @@ class Dispatcher:
             return 0
         reader = Reader(head[_CALLED.size :])
         try:
-            skip_verifier(reader)  # a credential has the same form
+            skip_verifier(reader)  # Skip the credential, which has the same layout as a verifier.
             skip_verifier(reader)
             return program.long_replies[procedure](reader)
         except Garbage:
@@ -122,7 +125,10 @@ class Dispatcher:
     async def answer_untrusted(
         self, record: bytes, peer: Peer, admitted: bool = True, arrival: Arrival | None = None
     ) -> bytes:
-        """The reply to a message that arrived then, or now.  Raises Late, and Garbage if that is no call at all."""
+        """Run the call in a record and return the encoded reply.  ``arrival`` defaults to now.
+
+        Raises Late if the call must be retransmitted, and Garbage if the record is not an RPC call.
+        """
         reader = Reader(record)
         xid = reader.uint()
         if reader.uint() != CALL:
@@ -134,14 +140,15 @@ class Dispatcher:
             machine, credentials = _caller(reader)
         except Garbage:
             return uints(xid, REPLY, _MSG_DENIED, _AUTH_ERROR, _AUTH_BADCRED)
-        if procedure and not admitted:  # NULL tells nothing, and a client that is denied it may not say why
+        # NULL is open to all: it reveals nothing, and a client whose NULL is denied may not report the cause.
+        if procedure and not admitted:
             return self._refusal(xid, number, version, procedure)
         call = RpcCall(peer, xid, procedure, machine, credentials, reader, arrival or Arrival.now())
         status, result = await self._run(number, version, call)
         return uints(xid, REPLY, _MSG_ACCEPTED, AUTH_NONE, 0, status) + result
 
     def _refusal(self, xid: int, number: int, version: int, procedure: int) -> bytes:
-        """Linux makes EACCES of it at once."""
+        """Return the reply for a client that is not admitted.  Linux turns it into EACCES immediately."""
         program = self._programs.get((number, version))
         if program is None or procedure not in program.refusals:
             return uints(xid, REPLY, _MSG_DENIED, _AUTH_ERROR, _AUTH_TOOWEAK)
@@ -163,23 +170,23 @@ class Dispatcher:
             return accept_stat.GARBAGE_ARGS, b""
         except Late:
             raise
-        except Exception:  # a bug may cost one call, but not the server
+        except Exception:  # A bug should fail one call, not crash the server.
             log.exception("procedure %d of program %d failed", call.procedure, number)
             return accept_stat.SYSTEM_ERR, b""
 
 
 def skip_verifier(reader: Reader) -> None:
-    """That of a call or a reply: with AUTH_NONE and AUTH_SYS it proves nothing."""
+    """Skip the verifier of a call or reply.  With AUTH_NONE and AUTH_SYS it proves nothing."""
     reader.uint()
     reader.opaque(_AUTH_BYTES_MAX)
 
 
 def _caller(reader: Reader) -> tuple[bytes, Credentials | None]:
-    """Read credential and verifier (RFC 5531, appendix A)."""
+    """Decode the credential and verifier (RFC 5531, appendix A), and return the machine name and claimed identity."""
     flavor, body = reader.at_most(AUTH_SYS), Reader(reader.opaque(_AUTH_BYTES_MAX))
     skip_verifier(reader)
     if flavor == AUTH_NONE:
         return b"", None
-    body.uint()  # the stamp
+    body.uint()  # Skip the stamp field.
     machine, uid, gid = body.opaque(_MACHINE_BYTES_MAX), body.uint(), body.uint()
     return machine, Credentials(uid, gid, tuple([body.uint() for _ in range(body.at_most(_GROUPS_MAX))]))

@@ -1,4 +1,4 @@
-"""The few calls that a server makes itself: to rpcbind, and back to its clients."""
+"""A minimal RPC client, for the server's calls to rpcbind and its callbacks to NFS clients."""
 
 import secrets
 from typing import Final
@@ -11,34 +11,34 @@ from qunfs.nfsd.xdr import Garbage, Reader, uints
 
 
 class NotRun(Exception):
-    """The other side has certainly not run a call."""
+    """The remote side has definitely not executed the call."""
 
 
 FAILURES: Final = (NotRun, Garbage, OSError, trio.BrokenResourceError, trio.TooSlowError)
 
 
 def reason(error: Exception) -> str:
-    """One of the failures in words."""
+    """Describe one of the exceptions in FAILURES for a log or error message."""
     cause = error.__cause__ or error
     return (cause.strerror if isinstance(cause, OSError) else str(error)) or "no answer"
 
 
 class RpcClient:
-    """One call at a time to one program.  Methods raise FAILURES."""
+    """An RPC client for one program, with one call outstanding at a time.  Methods raise one of FAILURES."""
 
     def __init__(self, stream: trio.SocketStream, program: int, version: int, reply_bytes_max: int = 4096) -> None:
         self.stream: Final = stream
         self._program, self._version, self._reply_bytes_max = program, version, reply_bytes_max
 
     async def send(self, procedure: int, arguments: bytes) -> int:
-        """Make a call without waiting for a reply; its xid."""
+        """Send a call without waiting for the reply, and return its xid."""
         xid = secrets.randbits(32)
         header = uints(xid, CALL, VERSION, self._program, self._version, procedure, AUTH_NONE, 0, AUTH_NONE, 0)
         await self.stream.send_all(marked(header + arguments))
         return xid
 
     async def call(self, procedure: int, arguments: bytes = b"") -> Reader:
-        """The result, which is as untrusted as any call."""
+        """Send a call and return a reader for its result, which is untrusted input."""
         xid, decoder = await self.send(procedure, arguments), RecordDecoder()
         while (record := decoder.take_untrusted()) is None:
             if decoder.held >= self._reply_bytes_max:

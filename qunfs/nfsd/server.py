@@ -1,4 +1,4 @@
-"""An NFS server, put together: its programs on one port."""
+"""Assemble the NFS server, which serves all its RPC programs on one port."""
 
 import contextlib
 import errno
@@ -27,7 +27,7 @@ from qunfs.protocol.model.operation import Credentials
 
 NFS_PORT: Final = 2049
 FINAL_REPORT_S: Final = 5.0
-"""How long unstable writes may take to be reported at the end; clients send them again anyway."""
+"""Timeout for committing unstable writes at shutdown.  Clients resend uncommitted writes anyway."""
 
 _REMEDIES: Final = {
     errno.EADDRINUSE: "stop what listens there (see: ss -ltunp), or choose another port",
@@ -41,7 +41,10 @@ _PORTMAP_BYTES: Final = 1024 * 1024
 
 
 class NfsServer:
-    """Serves the namespace of a service and the contents of ``data``; ``own`` is the user who runs it."""
+    """An NFS server for the namespace in ``service`` and the file contents in ``data``.
+
+    ``own`` is the identity of the user who runs the server.
+    """
 
     def __init__(
         self,
@@ -64,7 +67,7 @@ class NfsServer:
         access.exports.on_update.append(self.connections.review)
 
     async def serve(self, listener: socket.socket) -> None:
-        """Until cancelled."""
+        """Serve clients until cancelled, then try to commit the remaining unstable writes."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._data.report_idle)
@@ -78,7 +81,10 @@ class NfsServer:
                 await self._data.close()
 
     async def advertise(self, host: str, port: int, as_portmapper: bool, *, task_status: trio.TaskStatus[None]) -> None:
-        """Until cancelled: let clients find the programs, and take calls for locks over UDP too.  Raises LocalError."""
+        """Publish the programs through a portmapper and serve lock calls over UDP, until cancelled.
+
+        With ``as_portmapper``, run the built-in portmapper instead of registering with rpcbind.  Raises LocalError.
+        """
         entries = entries_of(self._programs, b"tcp", host, port) + entries_of(self._lock_programs, b"udp", host, port)
         if self._locks:
             self._locks.is_advertised = True
@@ -92,7 +98,11 @@ class NfsServer:
                 await serve_datagrams(datagrams, Dispatcher(self._lock_programs), self._admits, self._users)
 
     async def _be_portmapper(self, host: str, entries: list[Entry], *, task_status: trio.TaskStatus[None]) -> None:
-        """For all users: it tells only ports, and root too asks it over UDP from any port."""
+        """Run the built-in portmapper on TCP and UDP.
+
+        It is open to all users, because it reveals only ports, and even root queries it over UDP from an arbitrary
+        port.
+        """
         dispatcher = Dispatcher(Portmapper(entries, host).programs)
         with listen(host, PORTMAP_PORT) as listener, listen(host, PORTMAP_PORT, socket.SOCK_DGRAM) as datagrams:
             task_status.started()
@@ -102,7 +112,7 @@ class NfsServer:
 
 
 def parse_listen(text: str) -> tuple[str, int]:
-    """``ADDRESS[:PORT]``, with an IPv6 address in brackets.  Raises LocalError."""
+    """Parse ``ADDRESS[:PORT]``, with an IPv6 address in brackets.  Raises LocalError."""
     host, _, port = text.rpartition(":") if ":" in text and not text.endswith("]") else (text, "", str(NFS_PORT))
     try:
         if host.startswith("[") and host.endswith("]"):
@@ -117,13 +127,13 @@ def parse_listen(text: str) -> tuple[str, int]:
 
 
 def listen(host: str, port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> socket.socket:
-    """A socket that takes connections, or datagrams.  Raises LocalError."""
+    """Return a listening TCP socket or a bound UDP socket.  Raises LocalError."""
     try:
         with contextlib.ExitStack() as on_failure:
             sock = on_failure.enter_context(socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, kind))
             if host == "::":
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, False)
-            # With UDP this would let two servers share the port.
+            # TCP only: with UDP, SO_REUSEADDR would let two servers share the port.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
             if kind == socket.SOCK_DGRAM:
                 report_destinations(sock)

@@ -1,4 +1,4 @@
-"""What a client is told when a procedure raises an error."""
+"""Map exceptions to NFS status codes."""
 
 import errno
 import logging
@@ -31,7 +31,10 @@ _OF_ERRNO: Final = {
 
 
 def status_of(error: Exception) -> nfsstat3:
-    """The status for one of the expected errors.  What only the operator can mend is logged."""
+    """Return the NFS status for one of the EXPECTED errors.
+
+    Errors other than StatusError are logged, because only the operator can fix them.
+    """
     if isinstance(error, StatusError):
         return error.status
     log.warning("a call fails: %s", error)

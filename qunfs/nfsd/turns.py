@@ -1,4 +1,4 @@
-"""Calls that must not overtake each other."""
+"""Per-key locks that keep related calls in order."""
 
 import contextlib
 from collections.abc import AsyncIterator, Hashable
@@ -7,13 +7,14 @@ import trio
 
 
 class Turns:
-    """A queue for each key, for as long as somebody is in it."""
+    """A FIFO lock for each key.  A lock exists only while a task holds it or waits for it."""
 
     def __init__(self) -> None:
         self._locks: dict[Hashable, trio.StrictFIFOLock] = {}
 
     @contextlib.asynccontextmanager
     async def taken(self, key: Hashable) -> AsyncIterator[None]:
+        """Hold the lock for ``key`` within the block."""
         lock = self._locks.setdefault(key, trio.StrictFIFOLock())
         try:
             async with lock:
@@ -23,7 +24,7 @@ class Turns:
                 self._locks.pop(key, None)
 
     async def wait(self, key: Hashable) -> None:
-        """For those who have a turn or wait for one."""
+        """Wait until all tasks that now hold or wait for the lock on ``key`` have released it."""
         if key in self._locks:
             async with self.taken(key):
                 pass

@@ -1,4 +1,4 @@
-"""XDR (RFC 4506): reading what anybody may have sent, and writing."""
+"""XDR (RFC 4506): a decoder for untrusted input, and encoding helpers."""
 
 import struct
 from enum import IntEnum
@@ -15,11 +15,11 @@ hyper: Final = struct.Struct(">Q").pack
 
 
 class Garbage(Exception):
-    """Bytes are not what their type says."""
+    """The input is not a valid XDR value or RPC message."""
 
 
 class Reader:
-    """Takes one value after the other from untrusted bytes.  Each method raises Garbage and nothing else."""
+    """A sequential XDR decoder for untrusted bytes.  On bad input its methods raise only Garbage."""
 
     __slots__ = ("_at", "_data")
 
@@ -27,7 +27,7 @@ class Reader:
         self._data, self._at = data, 0
 
     def fixed(self, length: int) -> bytes:
-        """Opaque data of a known length."""
+        """Read fixed-length opaque data and skip its padding."""
         start = self._at
         self._at = start + length + -length % UNIT
         if self._at > len(self._data):
@@ -41,7 +41,7 @@ class Reader:
         return int.from_bytes(self.fixed(2 * UNIT))
 
     def at_most(self, most: int) -> int:
-        """An unsigned integer with a bound, such as a length."""
+        """Read an unsigned integer, such as a length, that must not exceed ``most``."""
         number = self.uint()
         if number > most:
             raise Garbage(f"{number} where at most {most} is allowed")
@@ -57,24 +57,24 @@ class Reader:
             raise Garbage(str(error)) from None
 
     def opaque(self, most: int) -> bytes:
-        """Opaque data or a string, of at most so many bytes."""
+        """Read variable-length opaque data or a string of at most ``most`` bytes."""
         return self.fixed(self.at_most(most))
 
     def rest(self) -> bytes:
-        """What has not been read; it still can be."""
+        """Return the unread bytes without consuming them."""
         return self._data[self._at :]
 
 
 def opaque(data: bytes) -> bytes:
-    """Opaque data or a string, with its length."""
+    """Encode variable-length opaque data or a string, with its length and padding."""
     return b"".join((uint(len(data)), data, FALSE[: -len(data) % UNIT]))
 
 
 def uints(*numbers: int) -> bytes:
-    """Unsigned integers, booleans and enums in a row."""
+    """Encode a sequence of unsigned integers, booleans or enums."""
     return struct.pack(f">{len(numbers)}I", *numbers)
 
 
 def linked(items: list[bytes]) -> bytes:
-    """A list in which each item points to the next."""
+    """Encode already encoded items as an XDR linked list."""
     return b"".join([TRUE + item for item in items]) + FALSE

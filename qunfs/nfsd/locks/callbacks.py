@@ -1,4 +1,7 @@
-"""The server calls a client at the address that its call came from.  It never resolves a name that a client gives."""
+"""RPC calls from the server to a client's lockd, rpc.statd and portmapper.
+
+They go to the address that the client called from.  A host name that a client supplies is never resolved.
+"""
 
 import contextlib
 import errno
@@ -34,9 +37,9 @@ log = logging.getLogger("qunfs.nfs")
 
 PATIENCE_S: Final = 10.0
 PASSED_OVER_S: Final = 300.0
-"""A silent address gets no offers for so long.
+"""How long an unresponsive client address gets no GRANTED callbacks.
 
-Each offer keeps a free lock from all others, so a few silent clients could block it for ever.
+A free lock is reserved for the duration of each callback, so a few unresponsive clients could block it forever.
 """
 NO_LOCKD: Final = 0
 _SILENT_KEPT: Final = 4096
@@ -44,7 +47,10 @@ _NULL: Final = 0
 
 
 class Callbacks:
-    """Calls leave from the address that a client has mounted, since it believes no other.  ``host`` is listened on."""
+    """The sender of callbacks to NFS clients.  ``host`` is the address on which the server listens.
+
+    Callbacks are sent from the server address that the client has mounted, because it ignores any other source.
+    """
 
     def __init__(self, host: str, portmap_port: int) -> None:
         self._source = None if ipaddress.ip_address(host).is_unspecified else host
@@ -52,19 +58,20 @@ class Callbacks:
         self._silent_until: Recent[Address, float] = Recent(_SILENT_KEPT)
 
     def has_address(self, local: Address) -> bool:
-        """Return whether calls to an address come to this server."""
+        """Return whether this machine currently has the address ``local`` and the server listens on it."""
         try:
             with socket.socket(socket.AF_INET if local.version == 4 else socket.AF_INET6, socket.SOCK_DGRAM) as sock:
                 sock.bind((str(local), 0))
-                sock.connect(sock.getsockname())  # With ip_nonlocal_bind, only this fails.
+                # With ip_nonlocal_bind, bind() succeeds for any address and only this fails.
+                sock.connect(sock.getsockname())
         except OSError as error:
             return error.errno not in (errno.EADDRNOTAVAIL, errno.ENETUNREACH)
         return self._source in (None, str(local))
 
     async def granted(self, waiter: Waiter) -> bool:
-        """Tell a client of an offer, and return whether it may now believe that it has the lock.
+        """Send GRANTED for a waiting request, and return whether the client may now consider itself the holder.
 
-        The call is never repeated, because a client that has taken the lock would refuse it the second time.
+        The call is never retried, because a client that has taken the lock would refuse it the second time.
         """
         link = link_of(waiter.lock)
         address, is_sent = link.address, False
@@ -85,7 +92,7 @@ class Callbacks:
             return is_sent and not isinstance(error, NotRun)
 
     async def result(self, link: Link, procedure: int, result: bytes) -> None:
-        """Answer a call of the form _MSG."""
+        """Send the result of an asynchronous (_MSG) call as a _RES call."""
         try:
             async with self._reach(link, NLM_PROGRAM, NLM_V4) as client:
                 await client.send(procedure, result)
@@ -93,20 +100,22 @@ class Callbacks:
             _warn(link.address, "the answer to a call", "lockd", error)
 
     async def state_of(self, link: Link) -> int | None:
-        """Return the state number of a client's rpc.statd, 0 if it tells none, or None if it does not answer."""
+        """Return the state number of a client's rpc.statd, 0 if it replies without one, or None if it is silent."""
         state = None
         with contextlib.suppress(*FAILURES):
             async with self._reach(link, NSM_PROGRAM, NSM_V1) as client:
                 await client.call(_NULL)
                 state = 0
-                result = await client.call(SM_STAT, opaque(b"localhost"))  # It resolves the name, so spare it DNS.
+                # rpc.statd resolves this name, so use one that needs no DNS.
+                result = await client.call(SM_STAT, opaque(b"localhost"))
                 _is_resolved, state = result.uint(), result.uint()
         return state
 
     async def lockd_port(self, link: Link, last_port: int) -> int | None:
-        """Return the port at which a client's lockd answers, NO_LOCKD if it runs none, or None if that is unclear.
+        """Return the port at which a client's lockd replies, NO_LOCKD if it runs none, or None if that is unknown.
 
-        Linux runs none for mounts with ``nolock``.  The last port is tried too, since rpcbind may have been stopped.
+        Linux runs no lockd for mounts with ``nolock``.  ``last_port`` is the fallback, since rpcbind may have been
+        stopped.
         """
         with contextlib.suppress(*FAILURES), trio.fail_after(PATIENCE_S):
             registered = 0
@@ -128,7 +137,7 @@ class Callbacks:
         return False
 
     async def restarted(self, link: Link, state: int) -> bool:
-        """Ask a client to reclaim its locks, and return whether it has heard that."""
+        """Send SM_NOTIFY so that a client reclaims its locks, and return whether it acknowledged the call."""
         try:
             async with self._reach(link, NSM_PROGRAM, NSM_V1) as client:
                 await client.call(SM_NOTIFY, opaque(client.stream.socket.getsockname()[0].encode()) + uint(state))

@@ -1,4 +1,4 @@
-"""This module gives an NFS server its locker, and connects that to the server's files."""
+"""Run an NFS server's locker, its agent for cluster-wide locks, and connect it to the server's file data."""
 
 import contextlib
 import os
@@ -20,17 +20,19 @@ MakeData = Callable[[MetadataService, ContentStore], FileData]
 
 
 class ServerLocks:
-    """This implements Cached.
+    """An NFS server's locker, with the metadata service and file data that the locker fences.
 
-    The server keeps only unstable writes between calls, and clients see to their own caches.
+    It implements the locker's ``Cached`` interface.  Between calls the server keeps only unstable writes, and NFS
+    clients manage their own caches.
     """
 
     def __init__(
         self, service: MetadataService, client: int, store: ContentStore, make_data: MakeData, nursery: trio.Nursery
     ) -> None:
-        """Whoever has this very folder is the next run of this locker, even on another machine.
+        """Create the locker, identified by its contents folder.
 
-        A copy of the folder does not count.
+        The next server that uses the same folder, even on another machine, is its successor.  A server that uses a copy
+        of the folder is not.
         """
         place = blake2b(store.identity + b"%d" % store.folder.stat().st_ino, digest_size=PLACE_BYTES).digest()
         label = f"{socket.gethostname()}:{os.getpid()} nfs"
@@ -40,22 +42,22 @@ class ServerLocks:
         self.data: Final = make_data(self.service, store)
 
     async def refresh(self, obj: int) -> None:
-        """Do nothing, because every NFS call asks the replicas anyway."""
+        """Do nothing, because every NFS call queries the replicas anyway."""
 
     async def settle(self, obj: int, _users: Collection[int], /) -> None:
-        """Commit the file.  Clients do that before they unlock, but not before they reboot."""
+        """Commit the file's unstable writes.  Clients do that before they unlock, but not before they reboot."""
         await self.data.settle(obj)
 
     async def discard(self, _obj: int, _users: Collection[int], /) -> None:
-        """Drop all unstable writes, since their writers are unknown.  Clients that are not fenced send theirs again."""
+        """Drop all unstable writes, since their writers are unknown.  Clients that are not fenced resend theirs."""
         await self.data.discard()
 
 
 def server_locks(
     service: MetadataService, client: int, store: ContentStore, make_data: MakeData
 ) -> contextlib.AbstractAsyncContextManager[ServerLocks]:
-    """Run a locker within the block.
+    """Return a context manager that runs the server's locker.
 
-    What clients hold stays claimed afterwards, so that they can reclaim it from the next run.
+    The clients' locks stay claimed at the replicas on exit, so that clients can reclaim them after a restart.
     """
     return running_locker(lambda tasks: ServerLocks(service, client, store, make_data, tasks), keep=True)

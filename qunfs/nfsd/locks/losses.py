@@ -1,7 +1,7 @@
-"""This module remembers the locks that clients have lost and still believe in.
+"""Track locks that were lost, but that their clients still think they hold.
 
-NLM cannot tell a client of a loss, and a WRITE does not say under which lock it is made.  So all changes of that user
-at that address fail until it unlocks.
+NLM cannot notify a client of a lost lock, and a WRITE does not name the lock that covers it.  So the user is fenced:
+all changes by that user from that address fail until the lock is unlocked.
 """
 
 from collections.abc import Sequence
@@ -13,7 +13,7 @@ from qunfs.nfsd.rpc import Address
 
 
 class Losses:
-    """Lost locks keep nobody out, and only fence their users."""
+    """Lost locks by client address.  They conflict with no other lock, and only fence their users."""
 
     def __init__(self, quota: Quota) -> None:
         self.quota: Final = quota
@@ -27,7 +27,7 @@ class Losses:
         return [lock for locks in self._lost.values() for lock in locks]
 
     def of_owner(self, lock: Lock) -> list[Lock]:
-        """Return what a lock's owner has lost of that file."""
+        """Return the lost locks that have the same owner and file as ``lock``."""
         return [one for one in self.at(address_of(lock)) if one.obj == lock.obj and one.owner == lock.owner]
 
     def add(self, lock: Lock) -> None:
@@ -35,7 +35,7 @@ class Losses:
         self.quota.count(address_of(lock), 1)
 
     def unlock(self, gap: Lock) -> None:
-        """Forget the lost locks in a range.  This may raise Full, since a hole makes two locks of one."""
+        """Forget the owner's lost locks in a range.  This may raise Full, because it can split a lock in two."""
         address = address_of(gap)
         if lost := self.at(address):
             left = [part for lock in lost for part in (without([lock], gap) if lock.obj == gap.obj else [lock])]
@@ -43,7 +43,7 @@ class Losses:
             self._store(address, left)
 
     def free(self, doomed: Doomed) -> int:
-        """Forget the lost locks of some hosts, and return how many there were."""
+        """Forget the lost locks that ``doomed`` selects, and return how many there were."""
         ended = 0
         for address, lost in list(self._lost.items()):
             left = [lock for lock in lost if not is_doomed(doomed, lock)]

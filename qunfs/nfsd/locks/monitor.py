@@ -1,4 +1,8 @@
-"""The status monitor finds out which locks clients believe in (docs/internals/nfs-locks.md)."""
+"""The status monitor, which finds out which locks each client thinks it holds.
+
+The only way to do so is to send SM_NOTIFY, which makes the client reclaim all its locks.  A *review* does this and then
+releases the locks that were not reclaimed.  See docs/internals/nfs-locks.md.
+"""
 
 import logging
 import math
@@ -21,18 +25,18 @@ log = logging.getLogger("qunfs.nfs")
 RECLAIM_S: Final = 1.0
 """A client normally sends its next reclaim within this time."""
 REVIEW_S: Final = 15.0
-"""A client that has sent no reclaim for so long has no more locks."""
+"""Time without a reclaim after which a review assumes that the client has no more locks."""
 UNREACHABLE_S: Final = 2.0
-"""A newcomer of which neither lockd nor rpc.statd has answered by then is taken for one without locks."""
+"""Time after which a new client is assumed to have no locks if neither its lockd nor its rpc.statd replies."""
 _RECONNECT_STEPS: Final = 3
-"""The first reclaim after a restart may take so many times RECLAIM_S longer, since lockd has to reconnect."""
+"""Extra wait for the first reclaim after a restart, in units of RECLAIM_S, since lockd has to reconnect."""
 _CLIENTS_KEPT: Final = 16_384
 
 Job = Callable[[], Awaitable[None]]
 
 
 class State(Enum):
-    """The states of a client."""
+    """The server's knowledge of a client's locks.  See "States of a client" in docs/internals/nfs-locks.md."""
 
     UNKNOWN = auto()
     NOTIFYING = auto()
@@ -43,7 +47,7 @@ class State(Enum):
 
 @dataclass(eq=False, slots=True)
 class Client:
-    """The state of one client at one server address."""
+    """The monitoring state of one client at one server address."""
 
     link: Link
     boot: Boot = field(default_factory=Boot)
@@ -52,20 +56,23 @@ class Client:
     seen_at: float = -math.inf
     reclaims: int = 0
     is_unaware: bool = False
-    """An earlier run has listed it, and it has not heard of the restart."""
+    """True if the client is in the saved monitor list, and has yet to be notified of the server's restart."""
     is_cut_off: bool = False
-    """It fell silent in the grace period, and may have missed some reclaims."""
+    """True if the client stopped replying during the grace period, so some of its reclaims may be missing."""
     is_suspect: bool = False
-    """It may have dropped locks without telling this server."""
+    """True if the client may have dropped locks without notifying this server."""
     needs_no_monitor: bool = False
-    """It has called SHARE or NM_LOCK."""
+    """True if the client has called SHARE or NM_LOCK, which are meant for clients without a status monitor."""
     doubted: dict[int, list[Lock]] = field(default_factory=dict)
-    """The ranges of each file that it has yet to reclaim in a review."""
+    """Map from file id to the locks that the client has yet to reclaim in the current review."""
     last_review: float = -math.inf
     next_review: float = -math.inf
 
     def moved(self) -> None:
-        """Note that the server's address has left or come.  A running review may have missed reclaims."""
+        """Reset the client after its server address has left or joined this machine.
+
+        A running review is voided, because it may have missed reclaims.
+        """
         self.state, self.is_suspect, self.doubted = State.UNKNOWN, True, {}
 
     def reclaimed(self, lock: Lock) -> None:
@@ -75,7 +82,7 @@ class Client:
 
 
 class Monitor:
-    """Moves clients between their states.  ``start`` runs a job in the background."""
+    """The state machine that probes, notifies and reviews clients.  ``start`` runs a job in the background."""
 
     def __init__(
         self,
@@ -107,25 +114,29 @@ class Monitor:
         return [client for known in self._clients.values() for client in known.values()]
 
     def prune(self) -> None:
-        """Forget the oldest unlisted clients if there are too many."""
+        """Forget the oldest clients if there are too many, except those in the monitor list."""
         for address in list(self._clients)[:-_CLIENTS_KEPT]:
             if not any(link in self._listed.boots for link in self._clients[address]):
                 del self._clients[address]
 
     def is_served(self, link: Link) -> bool:
-        """Return whether a client's reclaim would be read now."""
+        """Return whether this machine has the link's server address and is already reading calls sent to it."""
         is_here = link.local is None or self._callbacks.has_address(link.local)
         return is_here and self.opens_at(link.local or link.address) <= trio.current_time()
 
     async def probe(self, client: Client, patience_s: float = math.inf) -> tuple[int | None, int | None]:
-        """Return a client's state number and its lockd's port, each None if there is no answer."""
+        """Return a client's NSM state number and its lockd's port, each None if there is no reply.
+
+        If either has changed, a client in the monitor list is marked as suspect of a reboot.
+        """
         state, port, own_state = None, None, self._listed.state
 
         async def find_lockd() -> None:
             nonlocal port
             port = await self._callbacks.lockd_port(client.link, client.boot.port)
             if port:
-                nursery.cancel_scope.deadline = math.inf  # Its rpc.statd may be slow.
+                # The client runs lockd, so keep waiting for its rpc.statd, which may be slow.
+                nursery.cancel_scope.deadline = math.inf
 
         async with trio.open_nursery() as nursery:
             nursery.cancel_scope.deadline = trio.current_time() + patience_s
@@ -133,14 +144,14 @@ class Monitor:
             if (state := await self._callbacks.state_of(client.link)) is not None:
                 nursery.cancel_scope.deadline = trio.current_time() + UNREACHABLE_S
         if state and own_state <= state <= self._listed.state:
-            state = 0  # For a client on this machine, the server itself has answered.
+            state = 0  # The client is on this machine, and the reply came from this server itself.
         old, client.boot = client.boot, Boot(state or client.boot.state, port or client.boot.port)
         has_changed = any(was and now not in (None, was) for was, now in zip(old, (state or None, port), strict=True))
         client.is_suspect = client.link in self._listed.boots and (client.is_suspect or has_changed)
         return state, port
 
     def notify(self, client: Client) -> trio.Event:
-        """Have a client show its locks.  The event is set when it has left the state NOTIFYING."""
+        """Start asking a client to reclaim its locks.  Return an event that is set when that has finished."""
         if client.state is not State.NOTIFYING:
             client.state, client.settled = State.NOTIFYING, trio.Event()
             self._start(partial(self._settle, client, client.settled))
@@ -159,16 +170,17 @@ class Monitor:
             client.state = state
             client.is_unaware &= state is State.UNREACHABLE
             client.is_cut_off &= client.is_unaware
-        client.seen_at = trio.current_time()  # Otherwise a call that is late by now would start over.
+        # Otherwise a call that became too old while waiting would trigger another notification when it is resent.
+        client.seen_at = trio.current_time()
         settled.set()
 
     async def check_contact(self, client: Client) -> None:
-        """Make a client unknown if it does not answer at the end of the grace period."""
+        """Mark a client as unknown and cut off if its rpc.statd is silent at the end of the grace period."""
         if await self._callbacks.state_of(client.link) is None:
             client.state, client.is_unaware, client.is_cut_off = State.UNKNOWN, True, True
 
     def review(self, client: Client, lost: list[Lock], held: list[Lock], end: Callable[[list[Lock]], None]) -> None:
-        """Start a review, which calls ``end`` with the ranges that the client no longer believes in."""
+        """Start asking a client to reclaim its locks, and call ``end`` with the ranges that it no longer holds."""
         if lost or held:
             for lock in (*lost, *held):
                 client.doubted.setdefault(lock.obj, []).append(lock)
@@ -183,7 +195,7 @@ class Monitor:
             await self._await_reclaims(client, REVIEW_S)
         if (is_told or port == NO_LOCKD) and await self._callbacks.runs_portmapper(client.link):
             gaps = [lock for locks in client.doubted.values() for lock in locks]
-        else:  # A firewall may refuse all calls, which must not cost a held lock.
+        else:  # A firewall may be refusing all callbacks, which must not cost the client a held lock.
             client.is_suspect |= holds
             gaps = lost if port == NO_LOCKD and not is_told else []
         if gaps:
@@ -198,7 +210,10 @@ class Monitor:
         return await self._callbacks.restarted(link, self._listed.state)
 
     async def _await_reclaims(self, client: Client, quiet_s: float) -> None:
-        """Wait until no reclaim has come for so long.  Steps are counted, since this process may be suspended."""
+        """Wait until no reclaim has arrived for ``quiet_s``, or for RECLAIM_S if no lock is in doubt.
+
+        Sleeps are counted instead of elapsed time, because this process may be suspended.
+        """
         silent_s = -_RECONNECT_STEPS * RECLAIM_S if client.is_unaware else 0.0
         while silent_s < (quiet_s if client.doubted else RECLAIM_S):
             before, was_busy = client.reclaims, self._is_reclaiming(client.link)

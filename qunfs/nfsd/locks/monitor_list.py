@@ -1,4 +1,7 @@
-"""A file lists the hosts that may have locks.  The next server on this contents folder tells them to reclaim those."""
+"""The persistent list of hosts that may hold locks, stored in the contents folder.
+
+After a restart, the server notifies these hosts so that they reclaim their locks.
+"""
 
 import ipaddress
 import json
@@ -22,36 +25,37 @@ FORMAT: Final = 1
 _FILE_BYTES_MAX: Final = 512 << 20
 _STATES: Final = 1 << 31
 _NAME_ENCODING: Final = "latin-1"
-"""This encoding has a character for every byte."""
+"""Encoding of host names in the JSON file.  Latin-1 can represent any bytes."""
 
 
 class Boot(NamedTuple):
-    """A client's state number and its lockd's port, or 0 for what is unknown.  A reboot usually changes both."""
+    """A client's NSM state number and its lockd's port, each 0 if unknown.  A reboot usually changes both."""
 
     state: int = 0
     port: int = 0
 
 
 class MonitorList:
-    """The list is written without yielding, so nothing comes between listing a host and granting its lock.
+    """The monitored hosts and their lost locks, mirrored in a file.
 
-    Such writes are rare.
+    The file is written without yielding to the event loop, so no other task runs between listing a host and granting
+    its lock.  Such writes are rare.
     """
 
     def __init__(self, folder: Path, quota: Quota) -> None:
-        """Raises LocalError."""
+        """Load the list from a contents folder.  Raises LocalError."""
         self.path: Final = folder / FILE_NAME
         self._quota = quota
         last, self.hosts, self.boots, self.lost = _read(self.path)
-        """The hosts may reclaim locks.  All clients that may believe in a lock have an entry in ``boots``."""
+        """``hosts`` may reclaim locks.  ``boots`` has an entry for every client that may think it holds a lock."""
         self._is_saved = True
         self.state = _after(last)
-        """Clients are told this number with a restart."""
+        """The server's own NSM state number, which SM_NOTIFY sends to clients."""
         for host in self.hosts:
             quota.count(host.address, 1)
 
     def add(self, host: Host, boot: Boot) -> None:
-        """List a host, and make sure that the file is up to date.  Raises Full and OSError."""
+        """Add a host, and make sure that the file is up to date.  Raises Full and OSError."""
         if host not in self.hosts:
             self._quota.require(host.address)
             self.update(self.hosts | {host}, self.boots | {host.link: boot}, self.lost)
@@ -59,12 +63,12 @@ class MonitorList:
             self._write()
 
     def renew_state(self) -> None:
-        """Choose a new state number.  The step is random, or two servers might count alike."""
+        """Choose a new state number.  The increment is random, or two servers might send the same numbers."""
         self.state, self._is_saved = _after(_after(self.state) + secrets.randbelow(1 << 14)), False
         self.update(self.hosts, self.boots, self.lost)
 
     def update(self, hosts: frozenset[Host], boots: dict[Link, Boot], lost: list[Lock]) -> None:
-        """Change the list.  If it cannot be written, log that, and try again at the next call."""
+        """Replace the list and save it.  A write error is logged, and the next call retries the write."""
         self._is_saved &= (hosts, boots, lost) == (self.hosts, self.boots, self.lost)
         for host in hosts ^ self.hosts:
             self._quota.count(host.address, 1 if host in hosts else -1)
@@ -86,7 +90,7 @@ class MonitorList:
             (host, svid, handle), origin = owner_of(lock), origin_of(lock)
             numbers = (svid, lock.uid, lock.obj, lock.start, lock.end, origin.state, origin.secure, origin.caller)
             clients[host.link]["lost"].append([host.name.decode(_NAME_ENCODING), handle.hex(), *numbers])
-        # Older programs read only "hosts", and would let those reclaim lost locks.
+        # Older qunfs versions read only "hosts", so omit hosts with lost locks, which they would let reclaim.
         hosts = self.hosts - {owner_of(lock).host for lock in self.lost}
         rows = sorted({(str(host.address), host.name.decode(_NAME_ENCODING)) for host in hosts})
         whole = {"format": FORMAT, "state": self.state, "hosts": rows, "clients": list(clients.values())}
@@ -96,10 +100,10 @@ class MonitorList:
 
 
 def _after(state: int) -> int:
-    """Return the next state number.
+    """Return the next NSM state number, which is odd.
 
-    Clients ignore one that they know, so the clock is used too: the file may be lost, or another server may have had
-    the address.
+    Clients ignore a number that they have already seen, so it also depends on the clock: the file may have been lost,
+    or another server may have had the address.
     """
     return max(state + 2, int(time.time()) // 4) % _STATES | 1
 

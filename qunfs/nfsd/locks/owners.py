@@ -1,4 +1,4 @@
-"""These types say who holds a lock or a share, and how much an address may have."""
+"""Types that identify the owner of a lock or share reservation, and per-address quotas."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -9,11 +9,11 @@ from qunfs.nfsd.rpc import Address
 
 
 class Full(Exception):
-    """A bound is reached; the text names it."""
+    """A quota is exhausted.  The message states the limit."""
 
 
 class Quota:
-    """A quota counts things of one kind, for each address and in all."""
+    """A counter for one kind of resource, with a limit for each client address and a total limit."""
 
     def __init__(self, what: str, of_address: int, in_all: int) -> None:
         self._what, self._of_address, self._in_all = what, of_address, in_all
@@ -21,7 +21,7 @@ class Quota:
         self._total = 0
 
     def require(self, address: Address, more: int = 1) -> None:
-        """Raises Full unless there is room for so many more."""
+        """Raise Full if ``more`` additional items would exceed either limit."""
         if more > 0 and self._used[address] + more > self._of_address:
             raise Full(f"an address may have {self._of_address} {self._what}")
         if more > 0 and self._total + more > self._in_all:
@@ -35,14 +35,14 @@ class Quota:
 
 
 class Link(NamedTuple):
-    """A client's address, and the server's address that it has mounted, if that is known."""
+    """A client's address, paired with the server address that it has mounted, if that is known."""
 
     address: Address
     local: Address | None = None
 
 
 class Host(NamedTuple):
-    """A host is a client machine.  It chooses its own name, which only tells apart the machines behind one address."""
+    """A client machine.  Its self-reported name only serves to distinguish machines that share an address."""
 
     address: Address
     name: bytes
@@ -54,7 +54,7 @@ class Host(NamedTuple):
 
 
 class Owner(NamedTuple):
-    """An owner is a process or an open file."""
+    """An NLM lock owner: a process or an open file on a client."""
 
     host: Host
     svid: int
@@ -62,24 +62,24 @@ class Owner(NamedTuple):
 
 
 class Origin(NamedTuple):
-    """A lock's origin decides whether news of a reboot ends it."""
+    """The circumstances in which a lock was taken.  They decide whether a reboot or an export change ends it."""
 
     state: int = 0
-    """This is the number of the client's boot, or 0 if it has not told."""
+    """The client's NSM state number, which identifies its boot, or 0 if unknown."""
     secure: bool = False
-    """This is true if the export demands a privileged port."""
+    """True if the export requires a privileged port."""
     is_monitored: bool = True
     export: bytes = b""
     """The exported path through which the lock was taken."""
     caller: int | None = None
-    """The user as the client names it.  The exports may map it to another one later."""
+    """The uid that the client sent, before squashing.  After a reload the exports may map it differently."""
 
 
 Doomed = Callable[[Host, Origin], bool]
 
 
 def owner_of(lock: Lock) -> Owner:
-    """Return the owner of a lock that an NFS client has asked for."""
+    """Return the owner of a lock that an NFS client has requested."""
     return cast(Owner, lock.owner)
 
 
@@ -89,15 +89,15 @@ def address_of(lock: Lock) -> Address:
 
 
 def link_of(lock: Lock) -> Link:
-    """Return the addresses between which a lock was asked for."""
+    """Return the client and server addresses through which a lock was requested."""
     return owner_of(lock).host.link
 
 
 def origin_of(lock: Lock) -> Origin:
-    """Return a lock's origin, which is kept as its note."""
+    """Return a lock's origin, which is stored in its ``note`` field."""
     return cast(Origin, lock.note)
 
 
 def is_doomed(doomed: Doomed, lock: Lock) -> bool:
-    """Apply a choice to a lock."""
+    """Return whether the predicate ``doomed`` selects a lock, given the lock's host and origin."""
     return doomed(owner_of(lock).host, origin_of(lock))

@@ -16,7 +16,7 @@ from qunfs.nfsd.rpc import Procedure, Program, RpcCall
 from qunfs.nfsd.xdr import uint
 
 _RESULT_TIMEOUT_S: Final = 2.0
-"""Short, because the call occupies one of the server's slots meanwhile.  A client without a result asks again."""
+"""Timeout for sending a _RES callback.  It is short because the call holds a server slot, and clients retry."""
 
 
 def read_only_locks(access: Access, callbacks: Callbacks) -> Program:
@@ -24,7 +24,7 @@ def read_only_locks(access: Access, callbacks: Callbacks) -> Program:
 
     async def lock(number: int, call: RpcCall) -> bytes:
         if number in (nlm4_proc.LOCK, nlm4_proc.CANCEL):
-            call.arguments.boolean()  # Whether to block.
+            call.arguments.boolean()  # Skip the "block" flag.
         exclusive = number != nlm4_proc.UNLOCK and call.arguments.boolean()
         await access.grant(call, wire.read_lock(call).file, to_change=exclusive and number == nlm4_proc.LOCK)
         return uint(nlm4_stats.GRANTED)

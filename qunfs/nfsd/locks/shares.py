@@ -1,4 +1,4 @@
-"""DOS and Windows make a share reservation when they open a file.  Reservations exclude only each other."""
+"""Share reservations, which DOS and Windows clients make on open.  They conflict only with each other."""
 
 from typing import Final, NamedTuple
 
@@ -9,7 +9,7 @@ WRITING: Final = 2
 
 
 class Share(NamedTuple):
-    """A share says what an owner does with a file, and what it denies to others: READING, WRITING, both or none."""
+    """A share reservation: the access that an owner uses and denies to others, as masks of READING and WRITING."""
 
     access: int
     denied: int
@@ -17,14 +17,14 @@ class Share(NamedTuple):
 
 
 class Shares:
-    """Each owner has at most one reservation on an object."""
+    """The table of share reservations.  Each owner has at most one on an object."""
 
     def __init__(self, quota: Quota) -> None:
         self._quota = quota
         self._shares: dict[int, dict[Owner, Share]] = {}
 
     def share(self, obj: int, owner: Owner, wanted: Share) -> bool:
-        """Make or replace a reservation if none is in the way.  Raises Full."""
+        """Add or replace a reservation unless another conflicts, and return whether it was granted.  Raises Full."""
         shares = self._shares.get(obj, {})
         others = (share for other, share in shares.items() if other != owner)
         if any(share.access & wanted.denied or share.denied & wanted.access for share in others):
@@ -42,7 +42,7 @@ class Shares:
                 del self._shares[obj]
 
     def free(self, doomed: Doomed) -> int:
-        """End the reservations of some hosts, and return how many there were."""
+        """Remove the reservations that ``doomed`` selects, and return how many there were."""
         ended = [
             (obj, owner)
             for obj, shares in self._shares.items()

@@ -18,17 +18,17 @@ SM_NOTIFY: Final = 6
 
 NETOBJ_BYTES_MAX: Final = 1024
 NAME_BYTES_MAX: Final = 255
-"""AUTH_SYS and DNS have the same bound."""
+"""Maximum length of a host name, as in AUTH_SYS and DNS."""
 
 _SVIDS: Final = 1 << 32
 
 AS_MESSAGE: Final = 5
 AS_RESULT: Final = 10
-"""Added to the number of a procedure, these give its forms _MSG and _RES."""
+"""Offsets from a procedure's number to those of its asynchronous _MSG and _RES forms."""
 
 
 class nlm4_proc(IntEnum):
-    """These are the procedures of NLM."""
+    """NLM procedure numbers."""
 
     TEST = 1
     LOCK = 2
@@ -42,7 +42,7 @@ class nlm4_proc(IntEnum):
 
 
 class nlm4_stats(IntEnum):
-    """These are the results of NLM's procedures."""
+    """NLM status codes."""
 
     GRANTED = 0
     DENIED = 1
@@ -56,7 +56,7 @@ class nlm4_stats(IntEnum):
 
 
 class nlm4_lock(NamedTuple):
-    """This is a range as a client names it."""
+    """A lock as it appears in an NLM call: file handle, owner and byte range."""
 
     file: bytes
     owner: Owner
@@ -64,15 +64,16 @@ class nlm4_lock(NamedTuple):
     length: int
 
     def on(self, obj: int, exclusive: bool, origin: Origin | None = None) -> Lock:
-        """Return the range as a lock.
+        """Convert to a ``Lock`` on the object ``obj``.
 
-        Clients send flock(2) as a lock of the whole file, so such a lock counts as both kinds.
+        Clients send flock(2) as a whole-file lock, so such a lock counts as both a flock and a record lock.
         """
         start, (host, svid, handle) = min(self.offset, END - 1), self.owner
         end = min(self.offset + self.length, END) if self.length else END
         kind = Kind.BOTH if (start, end) == (0, END) else Kind.RECORD
         where = str(host.address).encode() + b" " + host.name
-        owner = Owner(host, svid, blake2b(handle, digest_size=8).digest())  # This bounds the monitor list's size.
+        # Hash the owner's handle, to bound the size of the monitor list.
+        owner = Owner(host, svid, blake2b(handle, digest_size=8).digest())
         return Lock(obj, owner, start, end, exclusive, kind, svid, origin, where)
 
     def encoded(self) -> bytes:
@@ -81,18 +82,18 @@ class nlm4_lock(NamedTuple):
 
 
 def read_names(call: RpcCall) -> tuple[Host, bytes, bytes]:
-    """Read the host, the file handle and the owner's handle, with which locks and shares begin."""
+    """Decode the host, file handle and owner handle with which lock and share arguments begin."""
     host = Host(call.peer.address, call.arguments.opaque(NAME_BYTES_MAX), call.peer.local)
     return host, call.arguments.opaque(NETOBJ_BYTES_MAX), call.arguments.opaque(NETOBJ_BYTES_MAX)
 
 
 def read_lock(call: RpcCall) -> nlm4_lock:
-    """Read the next argument as a lock."""
+    """Decode an ``nlm4_lock`` argument."""
     host, file, handle = read_names(call)
     return nlm4_lock(file, Owner(host, call.arguments.uint(), handle), call.arguments.hyper(), call.arguments.hyper())
 
 
 def holder(lock: Lock) -> bytes:
-    """Encode an nlm4_holder.  The owner's handle is left empty, because it is nobody else's business."""
+    """Encode an ``nlm4_holder``.  The owner's handle is left empty, so as not to reveal it to other clients."""
     length = 0 if lock.end == END else lock.end - lock.start
     return uints(lock.exclusive, lock.pid % _SVIDS) + opaque(b"") + hyper(lock.start) + hyper(length)
