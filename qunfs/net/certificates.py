@@ -1,4 +1,7 @@
-"""Making the self-signed certificates that a cluster pins (apart, because only ``qunfs init`` needs the imports)."""
+"""Generate the self-signed certificates that a cluster pins.
+
+A separate module, so that only commands that create keys, such as ``qunfs init``, pay for its imports.
+"""
 
 from datetime import UTC, datetime
 
@@ -9,11 +12,11 @@ from cryptography.x509.oid import NameOID
 
 _NOT_BEFORE = datetime(2000, 1, 1, tzinfo=UTC)
 _NOT_AFTER = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
-"""The pin decides, not the date: RFC 5280 section 4.1.2.5 gives this value to certificates without an end."""
+"""Expiry date meaning "never" (RFC 5280 section 4.1.2.5).  Trust comes from pinning, not from dates."""
 
 
 def self_signed(common_name: str) -> tuple[str, str]:
-    """A fresh Ed25519 key with its certificate: (certificate PEM, private key PEM)."""
+    """Generate an Ed25519 key and a self-signed certificate, and return (certificate PEM, private key PEM)."""
     key = Ed25519PrivateKey.generate()
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
     certificate = (

@@ -1,4 +1,7 @@
-"""An established connection: frames in, frames out, one TLS write (none within a machine) and one send per flush."""
+"""An established connection that sends and receives frames.
+
+Output is queued.  Each flush makes one TLS write (none on a Unix socket) and one send(2).
+"""
 
 import contextlib
 import errno
@@ -17,42 +20,46 @@ from qunfs.protocol.model.errors import MalformedMessage
 RECEIVE: Final = select.EPOLLIN
 RECEIVE_AND_SEND: Final = select.EPOLLIN | select.EPOLLOUT
 PAUSED: Final = select.EPOLLET
-"""Not even that the peer has hung up is told more than once: there may be something to read before that."""
+"""Epoll mask while reading is paused.  Edge-triggered, so a hangup behind unread data is reported only once."""
 _RECEIVE_BYTES_MIN: Final = 4096
-"""One recv(2) on each connection of a peer that has many: together they bring little more than a single one."""
+"""Minimum recv(2) size for a peer with many connections.
+
+The usual size is divided among them, so that together they deliver little more than a single connection.
+"""
 
 
 class Owner(Protocol):
-    """What a connection needs of its reactor."""
+    """The interface that a connection needs from its reactor."""
 
     network: NetworkLimits
     frame_bytes_max: int
     batch: "list[tuple[Connection, bytes]]"
-    """Frames of this wake-up."""
+    """Frames received in the current wake-up of the event loop."""
     unflushed: "list[Connection]"
-    """Connections with output that nobody has tried to send yet."""
+    """Connections with queued output that has not been flushed yet."""
 
     def output_of(self, peer: Peer) -> int:
-        """How many bytes wait for a peer on all its connections."""
+        """Return the number of unsent bytes on all connections to a peer."""
 
     def watch(self, fd: int, events: int, callback: Callable[[int], None]) -> None:
-        """Start to call back on these epoll events."""
+        """Register ``callback`` for these epoll events on a descriptor."""
 
     def rewatch(self, fd: int, events: int) -> None:
-        """Change the events."""
+        """Change the epoll events for which a descriptor is registered."""
 
     def unwatch(self, fd: int) -> None:
-        """Stop."""
+        """Unregister a descriptor."""
 
     def ended(self, connection: "Connection", reason: str) -> None:
-        """A connection is over; called once."""
+        """Handle the closing of a connection.  Called once per connection."""
 
 
 class Connection:
     """A connection to an authenticated peer.
 
-    ``bytes_in`` and ``bytes_out`` count what went over the socket, TLS included.  The peer can go at any time, so
-    sending to a closed connection does nothing; the handler hears of the end once, whoever caused it.
+    ``bytes_in`` and ``bytes_out`` count bytes on the socket, including TLS overhead.  The peer can disconnect at any
+    time, so sending on a closed connection does nothing.  The handler is notified of the close once, whichever side
+    caused it.
     """
 
     __slots__ = (
@@ -83,18 +90,18 @@ class Connection:
     def __init__(
         self, owner: Owner, sock: socket.socket, channel: TlsChannel | None, decoder: FrameDecoder, peer: Peer
     ) -> None:
-        """Without a channel bytes pass as they are: the peer is on this machine."""
+        """Wrap an authenticated socket.  ``channel`` is None for a local peer, whose traffic is unencrypted."""
         self.peer = peer
         self.local = channel is None
         self.closed = False
         self.bytes_in = 0
         self.bytes_out = 0
         self.sharers = 1
-        """How many connections the peer has: they share what one may have."""
+        """Number of connections that this peer has.  They share the per-peer limits."""
         self.caller: Caller | None = None
-        """The peer says this about itself, if it has called."""
+        """The peer's self-reported versions, on an inbound connection."""
         self.protocol = 0
-        """The peer has greeted with this, if it was called."""
+        """The protocol number in the peer's greeting on an outbound connection, and 0 on an inbound one."""
         self._owner = owner
         self._socket = sock
         self._fd = sock.fileno()
@@ -109,22 +116,22 @@ class Connection:
         self._queued_bytes = 0
         self._unsent: memoryview | None = None
         self._receive = RECEIVE
-        """The events that it waits for when there is nothing to send."""
+        """Epoll events to wait for while there is no unsent output."""
         owner.watch(self._fd, RECEIVE, self._on_ready)
 
     @property
     def file_version(self) -> int | None:
-        """Which version of the cluster's file the peer says that it goes by, if it has called."""
+        """The version of cluster.toml that the peer reports using, on an inbound connection."""
         return None if self.caller is None else self.caller.file_version
 
     def fileno(self) -> int:
-        """The socket: readable when the peer has sent something."""
+        """Return the socket's file descriptor."""
         return self._fd
 
     def send(self, *parts: bytes) -> None:
-        """Queue one frame made of the parts; it leaves with the next flush.
+        """Queue the concatenated ``parts`` as one frame, to be sent by the next flush.
 
-        Raises LocalError when it is too large for a frame.
+        Raises LocalError if the payload is too large for a frame.
         """
         if self.closed:
             return
@@ -139,7 +146,7 @@ class Connection:
             self._check_backlog()
 
     def send_now(self, head: bytes, body: bytes) -> None:
-        """Send one frame at once; within a machine, a large body is not copied on its way to the socket."""
+        """Send one frame immediately.  On an idle Unix socket, this avoids copying a large ``body``."""
         if self.closed or not self.local or self.backlog():
             self.send(head, body)
             self.flush()
@@ -158,12 +165,12 @@ class Connection:
             self._owner.rewatch(self._fd, self._receive | select.EPOLLOUT)
 
     def widen(self, buffer_bytes: int) -> None:
-        """Let a Unix socket take so much at once, as far as the system allows.  TCP finds its own size."""
+        """Set a Unix socket's send buffer size, up to the system limit.  TCP sizes its buffers automatically."""
         if self.local and not self.closed:
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, buffer_bytes)
 
     def flush(self) -> None:
-        """Encrypt, unless the peer is local, what is queued and give the socket what it takes."""
+        """Encrypt the queued frames, unless the peer is local, and send as much as the socket accepts."""
         if self.closed or (self._unsent is not None and not self._send_rest(self._unsent)) or not self._queue:
             return
         plaintext = b"".join(self._queue)
@@ -183,28 +190,28 @@ class Connection:
             self._owner.rewatch(self._fd, self._receive | select.EPOLLOUT)
 
     def pause(self, paused: bool) -> None:
-        """Leave what the peer sends in the socket, or read on; what is to be sent to it leaves as ever."""
+        """Stop or resume reading from the socket.  Sending is not affected."""
         if not self.closed:
             self._receive = PAUSED if paused else RECEIVE
             self._owner.rewatch(self._fd, self._receive if self._unsent is None else self._receive | select.EPOLLOUT)
 
     def close(self, reason: str) -> None:
-        """Send what the socket takes without waiting, then end the connection."""
+        """Send as much queued output as possible without blocking, then close the connection."""
         self.flush()
         if self.closed:
             return
         if self._unsent is None and self._channel is not None:
-            with contextlib.suppress(OSError):  # it is over anyway
+            with contextlib.suppress(OSError):  # The TLS close_notify is best effort.
                 self.bytes_out += self._send(self._channel.seal_end())
         self._end(reason)
 
     def end_if_cut(self) -> None:
-        """Give the connection up if the network does not carry its packets any more."""
+        """Close a TCP connection whose packets are no longer acknowledged, as in a network partition."""
         if not self.local and not self.closed and is_cut(self._socket):
             self._end(CUT)
 
     def resume(self, payloads: list[bytes]) -> None:
-        """Deliver what came right behind the handshake: these payloads and what TLS still holds."""
+        """Deliver the frames that arrived with the end of the handshake: ``payloads``, and any buffered in TLS."""
         self._owner.batch += [(self, payload) for payload in payloads]
         if self._channel is None:
             return
@@ -215,7 +222,7 @@ class Connection:
             self._end(str(error))
 
     def _on_ready(self, events: int) -> None:
-        """Put the frames that have come into the wake-up's batch, and send what the socket did not take before."""
+        """Handle epoll events: send leftover output, and add received frames to the reactor's batch."""
         if events != RECEIVE:
             if events & select.EPOLLOUT:
                 self.flush()
@@ -251,13 +258,13 @@ class Connection:
             self._end(f"{self.sharers} connections, and on this one {self._decoder.held_bytes()} bytes of a frame")
 
     def _how_it_ended(self) -> str:
-        """What the end of the stream means: TLS says goodbye first, a local peer has no need to."""
+        """Return the close reason for an end of stream.  A clean close needs a close_notify, except locally."""
         if self._decoder.inside_frame():
             return "lost inside a frame"
         return "closed by the peer" if self._channel is None else "lost without a TLS end"
 
     def _has_had_its_turn(self, received: int, frames: int) -> bool:
-        """Whether the peer has, if all its connections bring as much."""
+        """Return whether this connection has used up its share of the peer's input limit for one wake-up."""
         network = self._owner.network
         return (
             self.sharers * frames >= network.frames_per_wakeup
@@ -265,7 +272,7 @@ class Connection:
         )
 
     def _send_rest(self, unsent: memoryview) -> bool:
-        """Whether the socket took all of the ciphertext left from before."""
+        """Send the output left over from a partial send, and return whether the socket accepted all of it."""
         try:
             sent = self._send(unsent)
         except BlockingIOError:
@@ -282,7 +289,10 @@ class Connection:
         return True
 
     def _cannot_send(self, error: OSError) -> None:
-        """A local peer that has closed may have answered before: that, and then its end, is still to be read."""
+        """Handle a send error, normally by closing the connection.
+
+        If a local peer has closed its end, only drop the output, because its last replies may still be unread.
+        """
         if self._channel is not None or error.errno not in (errno.EPIPE, errno.ECONNRESET):
             self._end(_lost(error))
             return
@@ -293,10 +303,11 @@ class Connection:
         self._queued_bytes = 0
 
     def backlog(self) -> int:
-        """How many bytes wait for the peer."""
+        """Return the number of unsent bytes on this connection."""
         return self._queued_bytes + (0 if self._unsent is None else len(self._unsent))
 
     def _check_backlog(self) -> None:
+        """Close the connection if too much unsent output has piled up for the peer."""
         backlog, most = self.backlog(), self._owner.network.output_bytes_max
         if backlog <= most // self.sharers:
             return
@@ -315,15 +326,18 @@ class Connection:
 
 
 def call_back(callbacks: dict[int, Callable[[int], None]], ready: list[tuple[int, int]]) -> None:
-    """Tell whoever watches a descriptor what epoll says of it."""
+    """Call the registered callback of each ready descriptor with its epoll events."""
     for fd, events in ready:
         callback = callbacks.get(fd)
-        if callback is not None:  # the callback of another has not forgotten it
+        if callback is not None:  # An earlier callback may have unregistered this descriptor.
             callback(events)
 
 
 def send_each(connections: dict[int, Connection], outgoing: list[tuple[int, bytes]]) -> int:
-    """Queue payloads for peers by index, as far as there is a connection; the last of these peers, -1 if none."""
+    """Queue each (peer index, payload) pair on that peer's connection, skipping peers that have none.
+
+    Return the index of the last peer for which a payload was queued, or -1.
+    """
     last = -1
     for index, payload in outgoing:
         connection = connections.get(index)
@@ -334,7 +348,7 @@ def send_each(connections: dict[int, Connection], outgoing: list[tuple[int, byte
 
 
 def flush_each(connections: list[Connection]) -> None:
-    """Send what is queued on some connections, as far as the sockets take it."""
+    """Flush the queued output of each connection without blocking."""
     for connection in connections:
         connection.flush()
 

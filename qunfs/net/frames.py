@@ -12,14 +12,14 @@ _header_at: Final = HEADER.unpack_from
 
 
 def frame_header(payload_bytes: int, frame_bytes_max: int) -> bytes:
-    """The header of a payload.  Raises LocalError when the payload is too large for a frame."""
+    """Return the length header for a payload.  Raises LocalError if the payload is too large for a frame."""
     if payload_bytes > frame_bytes_max:
         raise LocalError(f"a frame of {payload_bytes} bytes exceeds the limit of {frame_bytes_max}")
     return _pack_header(payload_bytes)
 
 
 class FrameDecoder:
-    """Cuts a stream into payloads; holds at most one incomplete frame."""
+    """Splits a byte stream into frame payloads.  It buffers at most one incomplete frame."""
 
     __slots__ = ("_frame_bytes_max", "_needed", "_partial")
 
@@ -27,26 +27,26 @@ class FrameDecoder:
         self._frame_bytes_max = frame_bytes_max
         self._partial = bytearray()
         self._needed = 0
-        """Bytes that the incomplete frame must reach before it is worth looking at again."""
+        """Size that the buffered incomplete frame must reach before it is parsed again."""
 
     def inside_frame(self) -> bool:
-        """Whether the stream may not end here."""
+        """Return whether an incomplete frame is buffered."""
         return bool(self._partial)
 
     def held_bytes(self) -> int:
-        """How much there is of the incomplete frame."""
+        """Return the number of buffered bytes of the incomplete frame."""
         return len(self._partial)
 
     def feed_untrusted(self, chunk: bytes) -> list[bytes]:
-        """The payloads that this chunk completes, in order.
+        """Add a chunk of the stream, and return the payloads that it completes, in order.
 
-        Raises MalformedMessage on a length beyond the limit, before any of that frame is kept.
+        Raises MalformedMessage if a length exceeds the limit, without buffering that frame's payload.
         """
         data: bytes | bytearray = chunk
         if not self._partial and len(chunk) > _HEADER_BYTES:
             (length,) = _header_at(chunk)
             if length == len(chunk) - _HEADER_BYTES and length <= self._frame_bytes_max:
-                return [chunk[_HEADER_BYTES:]]  # one frame and no more: the usual chunk
+                return [chunk[_HEADER_BYTES:]]  # Fast path: the chunk is exactly one frame.
         if self._partial:
             self._partial += chunk
             if len(self._partial) < self._needed:

@@ -1,11 +1,12 @@
-"""A connection on its way: connect, TLS, who is it, greeting.
+"""Connection setup: connect, run the TLS handshake, identify the peer and exchange a greeting.
 
-The side that accepts sends a greeting once it has identified the peer; only then does the dialling side take the
-connection for established.  (In TLS 1.3 the dialling side finishes first and would not know that it is about to be
-refused, RFC 8446 section 4.4.)
+The accepting side sends a greeting once it has identified the peer.  Only then does the connecting side consider the
+connection established. (In TLS 1.3 the client finishes first, and would not know that it is about to be refused; RFC
+8446 section 4.4.)
 
-On a Unix socket TLS ends there.  The greeting says so, the dialling side, now that it knows who greets it, answers that
-everything from then on is plain, and the accepting side believes nothing plain before it has that answer through TLS.
+On a Unix socket, TLS is used only for this setup.  The greeting announces that, and the connecting side, having
+authenticated the server, replies that all further data is plaintext.  The accepting side accepts no plaintext until it
+has received that reply over TLS.
 """
 
 import errno
@@ -23,10 +24,10 @@ from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.protocols import PROTOCOL
 
 GREETING: Final = greeting(PROTOCOL, False)
-"""This is the first frame of the accepting side once an upgrade to this release is finished."""
+"""The accepting side's first frame over TCP, once the cluster has finished upgrading to this release."""
 
 _PLAIN: Final = b"plain from here on"
-"""The last frame that the dialling side of a Unix socket sends through TLS."""
+"""The last frame that the connecting side of a Unix socket sends over TLS."""
 
 _RECEIVE_BYTES: Final = 16 * 1024
 
@@ -35,7 +36,7 @@ Address = tuple[socket.AddressFamily, Any]
 
 
 class Dialled(NamedTuple):
-    """Whom we called, and under which name of host and port."""
+    """The target of an outbound connection: the expected peer, and its host and port."""
 
     peer: Peer
     host: str
@@ -43,28 +44,28 @@ class Dialled(NamedTuple):
 
 
 class HandshakeOwner(Owner, Protocol):
-    """What a handshake needs of its reactor."""
+    """The interface that a handshake needs from its reactor."""
 
     peers: PeerDirectory
 
     def watch_caller(self, fd: int, events: int, callback: Callable[[int], None]) -> None:
-        """As ``watch``, for somebody who calls and is not known yet."""
+        """Register a descriptor like ``watch``, for an inbound connection that is not yet authenticated."""
 
     def refusal_of(self, peer: Peer) -> str:
-        """Return what this peer is told in place of a greeting, or an empty string if it is welcome."""
+        """Return the refusal to send to this peer instead of a greeting, or "" if it is admitted."""
 
     def may_connect(self, peer: Peer) -> bool:
-        """Whether this peer may have one more connection."""
+        """Return whether this peer may open one more connection."""
 
     def established(self, handshake: "Handshake", connection: Connection) -> None:
-        """The connection is ready; called once, and then not :meth:`broken`."""
+        """Handle a completed handshake.  Exactly one of this and :meth:`broken` is called, once."""
 
     def broken(self, handshake: "Handshake", reason: str) -> None:
-        """It came to nothing; called once."""
+        """Handle a failed handshake.  Called once."""
 
 
 class Handshake:
-    """One attempt, dialled or accepted; ends in ``established`` or ``broken`` of its owner."""
+    """One outbound or inbound connection attempt.  It ends by calling ``established`` or ``broken`` on its owner."""
 
     __slots__ = (
         "_addresses",
@@ -85,7 +86,7 @@ class Handshake:
     def __init__(
         self, owner: HandshakeOwner, channel: TlsChannel, deadline: float, dialled: Dialled | None, *, local: bool
     ) -> None:
-        """``deadline`` is for the owner, who alone has a clock; ``local`` means a Unix socket."""
+        """Create the handshake.  The owner has the clock and enforces ``deadline``.  ``local`` means a Unix socket."""
         self.deadline = deadline
         self.dialled = dialled
         self.local = local
@@ -97,13 +98,13 @@ class Handshake:
         self._addresses: list[Address] = []
         self._socket: socket.socket | None = None
         self._called: Address | None = None
-        """Where it has called and has no answer yet."""
+        """The address to which a connect(2) is still pending."""
         self._second: socket.socket | None = None
-        """A later call to that address."""
+        """A second, parallel connection attempt to that address."""
         self._step: Callable[[socket.socket], None] = self._shake
 
     def accept(self, sock: socket.socket) -> None:
-        """Go on with an accepted socket."""
+        """Start the handshake on an accepted socket."""
         try:
             self._adopt(sock, RECEIVE)
         except OSError as error:
@@ -111,28 +112,31 @@ class Handshake:
             self.fail(error.strerror or str(error))
 
     def go_on(self, sock: socket.socket) -> None:
-        """Go on with a socket that is connected to whom we called."""
+        """Start the handshake on an outbound socket that is already connected."""
         self._step = self._finish_connect
         self._adopt(sock, RECEIVE_AND_SEND)
 
     def connect(self, addresses: Sequence[Address]) -> None:
-        """Call the addresses in turn until one answers."""
+        """Try the addresses in order until one accepts the connection."""
         self._addresses = list(addresses)
         self._connect_next("no address")
 
     def has_begun(self) -> bool:
-        """Whether it has had an address or a socket."""
+        """Return whether the handshake has a socket or has ended, so that it no longer waits for an address."""
         return self.over or self._socket is not None
 
     def hurry(self) -> None:
-        """It takes long: do not sit out the pauses that TCP makes when packets are lost."""
+        """Avoid waiting for TCP's retransmission backoff in a slow handshake.
+
+        While connecting, start a parallel attempt.  Once connected, fail if packets are going unacknowledged.
+        """
         if self._called is not None:
             self._call_again(self._called)
         elif self._socket is not None and not self.local and tcp.is_cut(self._socket):
             self.fail(tcp.CUT)
 
     def fail(self, reason: str) -> None:
-        """Give up."""
+        """Abort the handshake and notify the owner, unless it has already ended."""
         if self.over:
             return
         self._end()
@@ -140,11 +144,14 @@ class Handshake:
         self._owner.broken(self, reason)
 
     def _end(self) -> None:
-        """A method of its own in ``_step`` is a cycle, which would keep the TLS buffers long after the connection."""
+        """Mark the handshake as over, and clear ``_step``.
+
+        The bound method there is a reference cycle, which would keep the TLS buffers alive long after the connection.
+        """
         self.over, self._step = True, _nothing
 
     def _connect_next(self, reason: str) -> None:
-        """Call the next address; ``reason`` is why the one before did not do."""
+        """Connect to the next address.  If none is left, fail with the last error, which is ``reason`` at first."""
         self._drop_socket()
         self._step = self._finish_connect
         while self._addresses:
@@ -160,16 +167,16 @@ class Handshake:
         self.fail(reason)
 
     def _call_again(self, address: Address) -> None:
-        """The first call stays open beside the latest: the way may only be long."""
+        """Start a parallel connection attempt.  The first stays open, because the route may just be slow."""
         self._drop_second()
         try:
             self._second = _call(address)
         except OSError:
-            return  # the first one tells why
+            return  # The first attempt will report the error.
         self._owner.watch(self._second.fileno(), RECEIVE_AND_SEND, self._on_second)
 
     def _on_second(self, events: int) -> None:
-        """The later call is answered first, and takes the place of the other."""
+        """Switch to the parallel connection attempt, which has finished before the first."""
         second, called = self._second, self._called
         if second is None:
             return
@@ -208,7 +215,7 @@ class Handshake:
         try:
             self._step(self._socket)
         except BlockingIOError:
-            pass  # nothing has arrived after all
+            pass  # The wake-up was spurious.
         except OSError as error:
             self.fail(error.strerror or str(error))
         except MalformedMessage as error:
@@ -222,7 +229,7 @@ class Handshake:
         try:
             sock.getpeername()
         except OSError:
-            return  # not there yet: the event was for the descriptor's previous use
+            return  # Not connected yet: the event was for an earlier socket with this descriptor number.
         self._called = None
         self._drop_second()
         self._owner.rewatch(sock.fileno(), RECEIVE)
@@ -234,7 +241,7 @@ class Handshake:
 
     def _await_greeting(self, sock: socket.socket) -> None:
         received = _receive_untrusted(sock)
-        # On a Unix socket one record alone, so that nothing of what is behind it is taken in.
+        # On a Unix socket, decrypt only one record, so that any data after it stays unconsumed.
         plaintext = self._channel.open_one_untrusted(received) if self.local else self._channel.open_untrusted(received)
         payloads = self._decoder.feed_untrusted(plaintext)
         if payloads and self.dialled is not None:
@@ -246,7 +253,7 @@ class Handshake:
             raise MalformedMessage("closed instead of a greeting")
 
     def _go_plain(self, sock: socket.socket, more: bool) -> None:
-        """Tell the peer, who has been identified, that everything from now on is plain."""
+        """Notify the authenticated local peer that all further data is plaintext."""
         if more or self._decoder.inside_frame() or self._channel.rest() or self._channel.ended:
             raise MalformedMessage("sent more than a greeting")
         _send(sock, self._channel.seal(frame_header(len(_PLAIN), self._owner.frame_bytes_max) + _PLAIN))
@@ -257,16 +264,17 @@ class Handshake:
             return
         if self._decoder.feed_untrusted(plaintext) != [_PLAIN] or self._decoder.inside_frame() or self._peer is None:
             raise MalformedMessage("does not speak as local peers do")
-        if not self._owner.may_connect(self._peer):  # it has used its other calls since it was greeted
+        # Check again: the peer may have completed other connections since the greeting.
+        if not self._owner.may_connect(self._peer):
             raise MalformedMessage(f"too many connections of {self._peer}")
         self._establish(sock, self._peer, self._decoder.feed_untrusted(self._channel.rest()))
 
     def _advance_untrusted(self, sock: socket.socket, ciphertext: bytes) -> None:
-        """One step of TLS.  Raises MalformedMessage when the peer is not who it should be."""
+        """Advance the TLS handshake.  Raises MalformedMessage if the peer is not the expected one."""
         try:
             complete = self._channel.handshake_untrusted(ciphertext)
         except MalformedMessage:
-            _send(sock, self._channel.outgoing())  # the alert tells the peer why
+            _send(sock, self._channel.outgoing())  # Send the TLS alert, which gives the peer the reason.
             raise
         if not complete:
             _send(sock, self._channel.outgoing())
@@ -294,7 +302,8 @@ class Handshake:
 
     def _establish(self, sock: socket.socket, peer: Peer, payloads: list[bytes], protocol: int = 0) -> None:
         if self._owner.peers.identify_untrusted(self._channel.peer_certificate()) != peer:
-            raise MalformedMessage(f"{peer} has other keys by now")  # since it was identified
+            # The cluster's keys were reloaded after the peer was identified.
+            raise MalformedMessage(f"{peer} has other keys by now")
         self._end()
         self._socket = None
         self._owner.unwatch(sock.fileno())
@@ -306,11 +315,11 @@ class Handshake:
 
 
 def _nothing(_sock: socket.socket) -> None:
-    """The step of a handshake that is over."""
+    """Do nothing.  Used as the step of a finished handshake."""
 
 
 def _call(address: Address) -> socket.socket:
-    """A socket that is being connected.  Raises OSError."""
+    """Start a non-blocking connect, and return the socket.  Raises OSError."""
     sock = socket.socket(address[0], socket.SOCK_STREAM)
     sock.setblocking(False)
     code = sock.connect_ex(address[1])
@@ -328,7 +337,7 @@ def _receive_untrusted(sock: socket.socket) -> bytes:
 
 
 def _send(sock: socket.socket, ciphertext: bytes) -> None:
-    """Send a flight of a handshake; a fresh socket takes it whole unless the peer plays games."""
+    """Send handshake data in one go.  A new socket always accepts it all, unless the peer misbehaves."""
     try:
         sent = sock.send(ciphertext) if ciphertext else 0
     except BlockingIOError:

@@ -1,7 +1,7 @@
-"""Both ends of a connection tell each other which protocols they speak, and the caller decides whether that will do.
+"""Version negotiation: each end announces its protocol numbers, and the connecting side checks compatibility.
 
-The caller does so in the name that it calls a server by (RFC 6066 section 3), since names are of no other use here.
-The server does so in its greeting.  Neither form may ever change, because all releases must understand each other's.
+The connecting side encodes its versions in the TLS server name (SNI, RFC 6066 section 3), which has no other use here.
+The server sends its own in the greeting.  Neither format may ever change, because all releases must understand it.
 """
 
 import re
@@ -12,16 +12,16 @@ from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
 
 RELEASE: Final = release.version()
-"""This is read once, because the package may be replaced under a running process."""
+"""The installed qunfs release.  Read once, because the package may be upgraded while the process runs."""
 
 _LOCAL: Final = b" on this machine"
-"""Who hears this through TLS on a Unix socket knows that no other transport has been put between."""
+"""Greeting suffix on a Unix socket.  Sent over TLS, it shows that no relay to another transport is in between."""
 _GREETING: Final = re.compile(rb"qunfs ([0-9]{1,5})(?: up to ([0-9]{1,5}))?(%s)?" % _LOCAL)
 _NAME: Final = re.compile(r"version-([1-9][0-9]{0,15})(?:\.protocol-([0-9]{1,5})\.([A-Za-z0-9.-]{1,60}))?\.qunfs")
 
 
 class Caller(NamedTuple):
-    """A caller says this about itself."""
+    """The versions that a connecting peer reports: of its cluster.toml, its newest protocol, and its release."""
 
     file_version: int
     newest_protocol: int
@@ -29,13 +29,13 @@ class Caller(NamedTuple):
 
 
 def name_to_call(file_version: int) -> str:
-    """Return the name that tells a server about this process."""
+    """Return the TLS server name (SNI) that encodes this process's versions."""
     label = ".".join(filter(None, re.sub(r"[^A-Za-z0-9.]", "-", RELEASE)[:60].split("."))) or "unknown"
     return f"version-{file_version}.protocol-{PROTOCOL}.{label}.qunfs"
 
 
 def caller_untrusted(name: str) -> Caller | None:
-    """Return what a name says, or None if it says nothing."""
+    """Decode the versions in a TLS server name, or return None if it has another format."""
     found = _NAME.fullmatch(name)
     return None if found is None else Caller(int(found[1]), int(found[2] or 0), (found[3] or "").replace("-", "+", 1))
 
@@ -46,9 +46,10 @@ def greeting(protocol: int, local: bool) -> bytes:
 
 
 def greeted_untrusted(payload: bytes, protocol: int, local: bool) -> int:
-    """Return the protocol of a server's cluster.toml.  ``protocol`` is that of the caller's.
+    """Check a server's greeting, and return the protocol number in the server's cluster.toml.
 
-    Raises MalformedMessage, with the remedy, when the two cannot work together.
+    ``protocol`` is the number in our own cluster.toml.  Raises MalformedMessage if the server refuses us or the two
+    sides are incompatible; for a version mismatch, the message includes the remedy.
     """
     found, said = _GREETING.fullmatch(payload), payload[:200].decode("ascii", "replace")
     if found is None:

@@ -1,46 +1,54 @@
-"""Every bound of the network layer in one place, each with its reason (what a frame may hold is in protocol.limits)."""
+"""All limits of the network layer, each with its reason.  Limits on a frame's content are in protocol.model.limits."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
 class NetworkLimits:
-    """Bounds of one process's connections; they need not be the same everywhere."""
+    """Limits on one process's connections.  They may differ between processes."""
 
     receive_bytes: int = 64 * 1024
-    """One recv(2); larger buffers cost page faults on every small message."""
+    """Buffer size of one recv(2).  Larger buffers cause page faults on every small message."""
 
     receive_bytes_per_wakeup_max: int = 1024 * 1024
-    """A busy peer, with all its connections, yields to the others after this much; the rest stays in its sockets."""
+    """Bytes read from one peer per wake-up, over all its connections.  The rest waits in its sockets."""
 
     frames_per_wakeup: int = 1024
-    """A busy peer yields after so many frames as well: small ones cost far more time and memory than bytes."""
+    """Frames read from one peer per wake-up.  Small frames cost far more time and memory than their size suggests."""
 
     output_batch_bytes: int = 1024 * 1024
-    """Output queued beyond this is encrypted at once instead of at the end of the wake-up."""
+    """Queued output above which a connection is flushed at once, instead of at the end of the wake-up."""
 
     output_bytes_max: int = 64 * 1024 * 1024
-    """Unsent output of one peer, each of its connections having its part, but two frames at least while all together
-    keep to this; a connection that is read slower than this allows is closed."""
+    """Maximum unsent output for one peer.  A connection whose peer reads too slowly to stay below it is closed.
+
+    It is divided among the peer's connections, but each may queue two frames while the total stays within it.
+    """
 
     handshake_seconds_max: float = 10.0
-    """Connecting, TLS and the greeting together; an honest one needs milliseconds."""
+    """Timeout for connecting, the TLS handshake and the greeting together.  An honest peer needs milliseconds."""
 
     handshakes_inbound_max: int = 256
-    """Strangers that may be half-way in; past this the oldest goes, so that a flood cannot lock others out."""
+    """Maximum pending inbound handshakes.  Above it the oldest is dropped, so a flood cannot lock others out."""
 
     connections_per_peer_max: int = 64
-    """A client's mounts and benchmark processes; dead ones are noticed within seconds."""
+    """Maximum connections per peer, for a client's mounts and benchmark processes.  Dead ones close in seconds."""
 
     accepts_per_wakeup_max: int = 8
-    """Calls answered at once: each costs a tenth of a millisecond."""
+    """Maximum connections accepted from a listener per wake-up.  Each costs about 0.1 ms."""
 
     input_bytes_max: int = 64 * 1024 * 1024
-    """Incomplete frames of one peer, each of its connections having its part: 1 MiB of the most that it may have,
-    and no honest request is larger.  Who sends more there is cut off."""
+    """Maximum buffered bytes of incomplete frames for one peer, divided among its connections.
+
+    With the most connections allowed, each gets 1 MiB, and no honest request is larger.  A connection that exceeds its
+    share is closed.
+    """
 
     handshake_steps_per_wakeup: int = 4
-    """A step costs up to half a millisecond: all who call have together no more than one who is connected."""
+    """Maximum inbound handshake steps per wake-up.
+
+    A step costs up to 0.5 ms, so all unauthenticated peers together get no more time than one connected peer.
+    """
 
 
 DEFAULT_NETWORK_LIMITS = NetworkLimits()

@@ -1,8 +1,8 @@
-"""Unix stream sockets between processes of one machine, and whom to trust there.
+"""Unix stream sockets between processes on one machine, and their ownership checks.
 
-A server listens at a socket in its own directory beside its TCP address.  Whoever calls it looks there first and takes
-TCP when anything is amiss, so that nothing has to be set.  Both ends make sure that only the user they run as, or root,
-can be at the other: bytes pass as they are (decisions.md, "Unix sockets within a machine").
+Besides its TCP address, a server listens on a socket in its own directory.  Clients try that first and fall back to TCP
+on any problem, so it needs no configuration.  The traffic is not encrypted, so each end verifies that the other runs as
+the same user or as root (decisions.md, "Unix sockets within a machine").
 """
 
 import contextlib
@@ -16,20 +16,20 @@ from typing import Final
 NAME: Final = "socket"
 """The socket's name in a server's directory."""
 _DRAFT: Final = "socket.new"
-"""Its name until it listens: one that is dialled takes calls or has lost its process."""
+"""The socket's name until it is listening, so that a socket at NAME either accepts or has lost its process."""
 _BACKLOG: Final = 512
 _PEER_CREDENTIALS: Final = struct.Struct("iII")
-"""Process, user and group (unix(7), SO_PEERCRED)."""
+"""Layout of SO_PEERCRED: pid, uid and gid (unix(7))."""
 _NOBODY: Final = 65534
-"""What all users look like that a user namespace does not know (user_namespaces(7))."""
+"""The overflow uid, which stands for every user that a user namespace does not map (user_namespaces(7))."""
 _OTHERS_WRITE: Final = stat.S_IWGRP | stat.S_IWOTH
 
 
 class LocalListener:
-    """A listening socket in a directory that is ours."""
+    """A listening Unix socket in a directory that only our user and root can write to."""
 
     def __init__(self, directory: Path) -> None:
-        """In place of what a killed process has left there.  Raises OSError."""
+        """Listen in ``directory``, replacing any socket that a killed process left there.  Raises OSError."""
         with contextlib.ExitStack() as undo:
             self._directory = _open_trusted(directory)
             undo.callback(os.close, self._directory)
@@ -50,7 +50,7 @@ class LocalListener:
             os.unlink(_DRAFT, dir_fd=self._directory)
 
     def close(self) -> None:
-        """Take no more calls; another's socket of the same name stays."""
+        """Stop listening and remove the socket file, unless another process has replaced it."""
         with contextlib.suppress(OSError):
             if os.stat(NAME, dir_fd=self._directory).st_ino == self._inode:
                 os.unlink(NAME, dir_fd=self._directory)
@@ -59,20 +59,21 @@ class LocalListener:
 
 
 def call_locally(directory: Path) -> socket.socket | None:
-    """A connection to who listens in a directory, None when there is nobody or none to be trusted."""
+    """Connect to the Unix socket in a directory.  Return None if that fails or the listener is not trusted."""
     with contextlib.ExitStack() as undo, contextlib.suppress(OSError):
         opened = _open_trusted(directory)
         undo.callback(os.close, opened)
         sock = undo.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
         sock.setblocking(False)
-        sock.connect(_path_in(opened, NAME))  # done or failed, never under way (unix(7))
+        # On a Unix socket this succeeds or fails at once, without EINPROGRESS (unix(7)).
+        sock.connect(_path_in(opened, NAME))
         if is_trusted(sock):
             return socket.socket(fileno=sock.detach())
     return None
 
 
 def is_trusted(sock: socket.socket) -> bool:
-    """Whether the process at the other end belongs to our user or to root."""
+    """Return whether the process at the other end belongs to our user or to root."""
     credentials = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER_CREDENTIALS.size)
     return _is_ours(_PEER_CREDENTIALS.unpack(credentials)[1])
 
@@ -82,7 +83,7 @@ def _is_ours(user: int) -> bool:
 
 
 def _open_trusted(directory: Path) -> int:
-    """A directory in which nobody but our user and root can put a socket.  Raises OSError for any other."""
+    """Open a directory, and raise OSError if anyone but our user and root could create a socket in it."""
     opened = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     found = os.fstat(opened)
     if not _is_ours(found.st_uid) or found.st_mode & _OTHERS_WRITE:
@@ -92,5 +93,5 @@ def _open_trusted(directory: Path) -> int:
 
 
 def _path_in(directory: int, name: str) -> str:
-    """A path short enough for a socket's address (108 bytes), wherever the directory is."""
+    """Return a path to ``name`` that fits a socket address (108 bytes), however deep the directory is."""
     return f"/proc/self/fd/{directory}/{name}"

@@ -1,15 +1,15 @@
-"""The event loop of a process: one epoll set for all sockets, one handler call and one flush per wake-up.
+"""A process's event loop: one epoll set for all sockets, with one batch of frames and one flush per wake-up.
 
-Theory of operation.  ``poll`` waits, drains every ready socket, then tells the handler, in this order: the connections
-that are new, all frames of the wake-up in one call, the connections and calls that came to an end.  Then every
-connection with output gets one TLS write and one send.  Coalescing is what carries load: the handler can put all frames
-of a wake-up into one storage transaction, and a peer's answers share one TLS record.
+A wake-up is one call of ``poll``.  It waits, reads every ready socket, and then notifies the handler in this order: new
+connections, all received frames in one call, closed connections and failed connection attempts.  Then each connection
+with output gets one TLS write and one send.  This batching is what sustains high load: the handler can put all frames
+of a wake-up into one storage transaction, and the replies to a peer share one TLS record.
 
-Those who call have an epoll set of their own within the first, of which a wake-up takes a few events only: handshakes
-are the dearest thing that somebody without a key can ask for.
+Listeners and unauthenticated inbound connections are in a nested epoll set, from which a wake-up takes only a few
+events.  Handshakes are the most expensive work that a peer without a key can cause.
 
-Nothing blocks but the wait.  Everything runs in the caller's thread except :meth:`Reactor.wake` and the look-up of host
-names.  Handler methods may call anything except ``poll``; what ends meanwhile is told in the next wake-up.
+Only the wait blocks.  Everything runs in the caller's thread, except :meth:`Reactor.wake` and DNS lookups.  Handler
+methods may call anything except ``poll``.  Connections that close meanwhile are reported in the next wake-up.
 """
 
 import contextlib
@@ -40,27 +40,30 @@ _log = logging.getLogger(__name__)
 _EVENTS_MAX: Final = 1024
 _BACKLOG: Final = 512
 LOOK_S: Final = 0.4
-"""How often a wake-up looks for what a cut has stalled (:mod:`qunfs.net.tcp`).  Poll once a second at least."""
+"""Interval between checks for connections stalled by a network outage (:mod:`qunfs.net.tcp`).
+
+The checks run in ``poll``, so call that at least once a second.
+"""
 
 
 class Handler(Protocol):
-    """What a reactor tells its user, always from within ``poll``."""
+    """The callbacks through which a reactor reports events, always from within ``poll``."""
 
     def on_connected(self, connection: Connection) -> None:
-        """A connection is established and its peer known."""
+        """Handle a new, authenticated connection."""
 
     def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
-        """All frames of this wake-up, in order per connection; some of these may have ended since."""
+        """Handle all frames of this wake-up, in order per connection.  Some connections may already be closed."""
 
     def on_closed(self, connection: Connection, reason: str) -> None:
-        """A connection is over, whoever ended it: once for each ``on_connected``."""
+        """Handle a connection that either side has closed.  Called once for each ``on_connected``."""
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
-        """A call came to nothing: this or ``on_connected`` follows each ``dial`` once."""
+        """Handle a failed connection attempt.  Each ``dial`` leads to one call of this or ``on_connected``."""
 
 
 class Reactor:
-    """All connections of one principal in this process."""
+    """An epoll event loop that owns all connections of one server or client identity in this process."""
 
     def __init__(
         self,
@@ -72,16 +75,16 @@ class Reactor:
         network: NetworkLimits = DEFAULT_NETWORK_LIMITS,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Raises LocalError when the certificate or key of ``tls`` cannot be used."""
+        """Create the reactor.  Raises LocalError if the certificate or key in ``tls`` is unusable."""
         self.peers = peers
         self.network = network
         self.frame_bytes_max = limits.frame_bytes_max
         self.batch: list[tuple[Connection, bytes]] = []
         self.unflushed: list[Connection] = []
         self.strangers_refused = 0
-        """Incoming connections that never got as far as a known peer, for metrics."""
+        """Number of inbound connections that were refused or failed before being established, for metrics."""
         self.gate: Callable[[Peer], str] | None = None
-        """This returns why a known peer is not admitted, or an empty string."""
+        """Optional admission hook.  It returns the reason for refusing an authenticated peer, or "" to admit it."""
         self._handler = handler
         self._clock = clock
         self._dialling, self._accepting = make_contexts(tls, peers)
@@ -90,17 +93,17 @@ class Reactor:
         self._connections: set[Connection] = set()
         self._connections_of: Counter[Peer] = Counter()
         self._handshakes: dict[Handshake, None] = {}
-        """In the order of their deadlines, since all get the same time."""
+        """Pending handshakes.  Insertion order is also deadline order, because all have the same timeout."""
         self._inbound: dict[Handshake, None] = {}
-        """Those of strangers, oldest first."""
+        """Pending inbound handshakes, oldest first."""
         self._new: list[Connection] = []
         self._over: list[Callable[[], None]] = []
-        """Ends that the handler has not been told of."""
+        """Pending handler calls for closed connections and failed connection attempts."""
         self._readers: list[Callable[[], None]] = []
-        """Callbacks of ``add_reader`` that this wake-up owes."""
+        """Callbacks from ``add_reader`` that are due in this wake-up."""
         self._looked_up: SimpleQueue[tuple[Handshake, Sequence[Address], str]] = SimpleQueue()
         self._addresses: dict[Dialled, Sequence[Address]] = {}
-        """What names stood for the last time: a cut may hold up the name server's answer too."""
+        """The last DNS result for each target, used when a network outage delays the name server too."""
         self._next_look = 0.0
         self._polling = False
         self._closing = self._closed = False
@@ -113,16 +116,17 @@ class Reactor:
         self.watch(self._wake_fd, RECEIVE, self._on_wake)
         self.watch(self._callers.fileno(), RECEIVE, self._on_callers)
 
-    # For the user
+    # Public interface
 
     def fileno(self) -> int:
-        """The epoll descriptor: readable when ``poll`` has something to do (except for what is due by time)."""
+        """Return the epoll descriptor, which is readable when ``poll`` has work other than timeouts."""
         return self._epoll.fileno()
 
     def listen(self, host: str, port: int, directory: Path | None = None) -> int:
-        """Accept connections at an address, and in a directory; the port (chosen by the system if 0).
+        """Listen on a TCP address, and on a Unix socket in ``directory`` if given.  Return the TCP port.
 
-        Raises LocalError when the address cannot be had; nothing is changed in the directory then.
+        If ``port`` is 0, the system chooses one.  Raises LocalError if the address cannot be bound, in which case the
+        directory is left unchanged.
         """
         try:
             family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[
@@ -133,7 +137,8 @@ class Reactor:
                 listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 listener.setblocking(False)
                 listener.bind(address)
-                self.listen_locally(directory)  # first: who waits for the address finds both
+                # Do this first, so that a client that waits for the TCP port also finds the Unix socket.
+                self.listen_locally(directory)
                 listener.listen(_BACKLOG)
             except OSError:
                 listener.close()
@@ -145,7 +150,7 @@ class Reactor:
         return int(listener.getsockname()[1])
 
     def listen_locally(self, directory: Path | None) -> None:
-        """Accept connections of this machine at a socket in a directory, if that can be had: there is TCP as well."""
+        """Listen on a Unix socket in ``directory``.  A failure is only logged, since clients can use TCP."""
         if directory is None:
             return
         try:
@@ -157,9 +162,9 @@ class Reactor:
         self.watch_caller(listener.socket.fileno(), RECEIVE, partial(self._on_accept, listener.socket))
 
     def dial(self, peer: Peer, host: str, port: int, directory: Path | None = None) -> None:
-        """Call a peer; ``on_connected`` or ``on_dial_failed`` follows.  Calling again later is up to the caller.
+        """Start connecting to a peer.  ``on_connected`` or ``on_dial_failed`` follows, and the caller must retry.
 
-        ``directory`` is where it listens locally if it is on this machine; in every other case it is called by TCP.
+        ``directory`` holds the peer's Unix socket if it is on this machine.  If that cannot be used, TCP is.
         """
         dialled = Dialled(peer, host, port)
         sock = None if directory is None else call_locally(directory)
@@ -179,7 +184,7 @@ class Reactor:
             handshake.connect(addresses)
 
     def poll(self, timeout_s: float) -> None:
-        """One wake-up: wait (forever if negative), drain, tell the handler, flush."""
+        """Run one wake-up: wait for events (forever if ``timeout_s`` < 0), read, call the handler, and flush."""
         if self.unflushed:
             self.flush()
         ready = self._epoll.poll(self._wait_s(timeout_s) if self._handshakes else timeout_s, _EVENTS_MAX)
@@ -203,11 +208,11 @@ class Reactor:
             self.wake()
 
     def renew(self, tls: TlsIdentity, peers: PeerDirectory, *, everyone: bool = False) -> None:
-        """Show this certificate from now on and know these peers.
+        """Switch to a new certificate and peer directory.
 
-        Connections end whose peers are not among them any more or have other certificates; with ``everyone`` all do.
-        When the protocol changes, those who have called are hung up on, so that they are greeted anew.
-        Raises LocalError when the certificate or key of ``tls`` cannot be used, and then nothing has changed.
+        Connections are closed if their peer was removed or has a new certificate, and all are with ``everyone``.  If
+        the protocol number changes, inbound connections are closed so that their peers get a new greeting.  Raises
+        LocalError, without changing anything, if the certificate or key in ``tls`` is unusable.
         """
         self._dialling, self._accepting = make_contexts(tls, peers)
         is_raised = peers.protocol != self.peers.protocol
@@ -221,27 +226,27 @@ class Reactor:
             handshake.fail("this side has other keys or another protocol by now")
 
     def flush(self) -> None:
-        """Send what is queued on all connections, as far as the sockets take it."""
+        """Flush the queued output of all connections without blocking."""
         unflushed, self.unflushed = self.unflushed, []
         flush_each(unflushed)
 
     def wake(self) -> None:
-        """Make a current or the next ``poll`` return soon; the only method that other threads may call."""
+        """Make the current or next ``poll`` return soon.  No other method may be called from another thread."""
         with self._wake_lock:
             if not self._closed:
                 with contextlib.suppress(BlockingIOError):
                     os.eventfd_write(self._wake_fd, 1)
 
     def add_reader(self, fd: int, callback: Callable[[], None]) -> None:
-        """Call back, once a wake-up and before ``on_frames``, while a descriptor is readable."""
+        """Call ``callback`` once per wake-up, before ``on_frames``, while a descriptor is readable."""
         self.watch(fd, RECEIVE, lambda _events: self._readers.append(callback))
 
     def remove_reader(self, fd: int) -> None:
-        """Forget a descriptor; it must still be open."""
+        """Undo ``add_reader``.  The descriptor must still be open."""
         self.unwatch(fd)
 
     def close(self) -> None:
-        """End everything; the handler hears no more, except from a ``poll`` that this is called in."""
+        """Close all connections and listeners.  The handler gets no more calls, except from a running ``poll``."""
         self._closing = True
         for connection in list(self._connections):
             connection.close("shutting down")
@@ -259,24 +264,24 @@ class Reactor:
                 self._callers.close()
                 self._epoll.close()
 
-    # For connections and handshakes
+    # Interface for connections and handshakes
 
     def watch(self, fd: int, events: int, callback: Callable[[int], None]) -> None:
-        """Start to call back on these epoll events."""
+        """Register ``callback`` for these epoll events on a descriptor."""
         self._epoll.register(fd, events)
         self._callbacks[fd] = callback
 
     def watch_caller(self, fd: int, events: int, callback: Callable[[int], None]) -> None:
-        """The same for somebody who calls and is not known yet: a few of these have their turn in each wake-up."""
+        """Register a listener or unauthenticated inbound socket.  Only a few of them are served per wake-up."""
         self._callers.register(fd, events)
         self._callbacks_of_callers[fd] = callback
 
     def rewatch(self, fd: int, events: int) -> None:
-        """Change the events."""
+        """Change the epoll events for which a descriptor is registered."""
         self._epoll.modify(fd, events)
 
     def unwatch(self, fd: int) -> None:
-        """Stop."""
+        """Unregister a descriptor."""
         if self._callbacks_of_callers.pop(fd, None) is not None:
             self._callers.unregister(fd)
         else:
@@ -284,32 +289,32 @@ class Reactor:
             self._epoll.unregister(fd)
 
     def connections_of(self, peer: Peer) -> int:
-        """How many connections a peer has."""
+        """Return the number of established connections with a peer."""
         return self._connections_of[peer]
 
     def refusal_of(self, peer: Peer) -> str:
-        """Return what a caller is told in place of a greeting, or an empty string if it is welcome."""
+        """Return the refusal to send to a peer instead of a greeting, or "" if it is admitted."""
         if not self.may_connect(peer):
             return f"too many connections of {peer}"
         return "" if self.gate is None else self.gate(peer)
 
     def may_connect(self, peer: Peer) -> bool:
-        """Whether this peer may have one more connection."""
+        """Return whether this peer may open one more connection."""
         return self._connections_of[peer] < self.network.connections_per_peer_max
 
     def output_of(self, peer: Peer) -> int:
-        """How many bytes wait for a peer on all its connections."""
+        """Return the number of unsent bytes on all connections to a peer."""
         return sum(connection.backlog() for connection in self._connections if connection.peer == peer)
 
     def established(self, handshake: Handshake, connection: Connection) -> None:
-        """A handshake has become a connection."""
+        """Register the connection that a handshake has produced."""
         self._forget(handshake)
         self._connections.add(connection)
         self._count(connection.peer, 1)
         self._new.append(connection)
 
     def broken(self, handshake: Handshake, reason: str) -> None:
-        """A handshake came to nothing; nobody waits for those of strangers."""
+        """Handle a failed handshake: count it if inbound, otherwise fall back to TCP or report it to the handler."""
         self._forget(handshake)
         if handshake.dialled is None:
             self.strangers_refused += 1
@@ -323,12 +328,12 @@ class Reactor:
             self._end_with(partial(self._handler.on_dial_failed, peer, f"{peer} at {where}: {reason}"))
 
     def ended(self, connection: Connection, reason: str) -> None:
-        """A connection is over."""
+        """Unregister a closed connection, and queue the handler's ``on_closed``."""
         self._connections.discard(connection)
         self._count(connection.peer, -1)
         self._end_with(partial(self._handler.on_closed, connection, reason))
 
-    # Inside
+    # Internals
 
     def _count(self, peer: Peer, more: int) -> None:
         self._connections_of[peer] += more
@@ -355,7 +360,7 @@ class Reactor:
             self.wake()
 
     def _tell(self) -> None:
-        """Call the handler about this wake-up; what these calls bring to an end waits for the next."""
+        """Deliver this wake-up's events to the handler.  Closes that it causes are reported in the next one."""
         new, batch, over, readers = self._new, self.batch, self._over, self._readers
         self._new, self.batch, self._over, self._readers = [], [], [], []
         for connection in new:
@@ -368,7 +373,7 @@ class Reactor:
             tell()
 
     def _wait_s(self, timeout_s: float) -> float:
-        """The time-out, cut to the next deadline of the handshakes."""
+        """Return ``timeout_s``, shortened to the earliest handshake deadline."""
         remaining_s = max(0.0, next(iter(self._handshakes)).deadline - self._clock())
         return remaining_s if timeout_s < 0 else min(timeout_s, remaining_s)
 
@@ -380,6 +385,7 @@ class Reactor:
             handshake.fail(f"no answer within {self.network.handshake_seconds_max:g} s")
 
     def _look_for_cuts(self) -> None:
+        """Close connections that a network outage has stalled, and speed up or abort stalled handshakes."""
         now = self._clock()
         self._next_look = now + LOOK_S
         for connection in list(self._connections):
@@ -409,7 +415,7 @@ class Reactor:
                 self.strangers_refused += 1
                 continue
             if len(self._inbound) >= self.network.handshakes_inbound_max:
-                # The oldest that came the same way: those from elsewhere push nobody out who is on this machine.
+                # Drop the oldest on the same transport, so that a TCP flood does not push out local peers.
                 oldest = next((other for other in self._inbound if other.local == local), next(iter(self._inbound)))
                 oldest.fail("too many handshakes")
             handshake = self._start(TlsChannel(self._accepting, accepting=True), None, local=local)
@@ -417,14 +423,17 @@ class Reactor:
             handshake.accept(sock)
 
     def _turn_away(self, listener: socket.socket) -> None:
-        """Out of descriptors: use the spare one to hang up on the caller, or epoll would report it for ever."""
+        """Accept and close a connection using the spare descriptor, when the process has run out of them.
+
+        Otherwise epoll would report the pending connection forever.
+        """
         os.close(self._spare_fd)
         with contextlib.suppress(OSError):
             listener.accept()[0].close()
         self._spare_fd = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
 
     def _look_up_name(self, handshake: Handshake, host: str, port: int) -> None:
-        """In a thread of its own: a name server may take its time."""
+        """Resolve a host name and queue the result.  Runs in its own thread, because DNS may be slow."""
         try:
             self._looked_up.put((handshake, _look_up(host, port, 0), ""))
         except OSError as error:

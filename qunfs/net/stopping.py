@@ -1,4 +1,4 @@
-"""How a process that serves in a loop of its own is told to stop, or to read its files again."""
+"""Signal handling for a process with its own event loop: SIGTERM and SIGINT to stop, SIGHUP to reload."""
 
 import contextlib
 import os
@@ -10,20 +10,20 @@ from qunfs.net.reactor import Reactor
 
 
 class Stopping:
-    """Whether SIGTERM or SIGINT has come, or SIGHUP."""
+    """A record of received stop and reload signals, for a main loop to check."""
 
     def __init__(self) -> None:
         self.signal: signal.Signals | None = None
         self.hung_up = False
-        """Whether SIGHUP has come; whoever heeds it sets it back first."""
+        """True once SIGHUP has arrived.  The main loop resets it before reloading."""
 
     def listen(self) -> None:
-        """Take these signals as orders to stop from now on."""
+        """Install handlers that record SIGTERM and SIGINT as a request to stop."""
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._on_signal)
 
     def listen_for_hangups(self) -> None:
-        """Take SIGHUP as an order to read files again; it ends a process that does not."""
+        """Install a handler that records SIGHUP as a request to reload.  By default, SIGHUP kills the process."""
         signal.signal(signal.SIGHUP, self._on_hangup)
 
     def _on_hangup(self, _number: int, _frame: object) -> None:
@@ -34,7 +34,7 @@ class Stopping:
 
     @contextlib.contextmanager
     def waking(self, reactor: Reactor) -> Iterator[None]:
-        """Have signals wake a reactor from its sleep within the block, and close it afterwards."""
+        """Make signals wake the reactor's ``poll`` within the block, and close the reactor on exit."""
         wake, ring = socket.socketpair()
         for end in (wake, ring):
             end.setblocking(False)
@@ -55,6 +55,6 @@ def _drain(wake: socket.socket) -> None:
 
 
 def finish_requests_first() -> None:
-    """For replicas that share cores: let a request finish before another process's next begins."""
+    """Switch to SCHED_BATCH, so that replicas that share cores do not preempt each other in mid-request."""
     with contextlib.suppress(OSError):
         os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))

@@ -1,10 +1,10 @@
-"""How TCP is set up, and when a connection is given up because the network has been cut.
+"""TCP socket options, and detection of connections that a network outage (a *cut*) has stalled.
 
-TCP doubles its pause after each packet that gets no answer, so that a connection outlasts a cut by as long again.  A
-new call is quicker.  So either end gives a connection up after the third such pause.  The other end hears of that
-within a second of the network's return, from the answer to its next keep-alive.
+TCP doubles its retransmission timeout after each unacknowledged packet, so a connection can stay stalled for as long
+again as the outage lasted.  Reconnecting is faster, so either end aborts a connection after the third timeout.  The
+other end finds out within a second of the network's recovery, from the reply to its next keep-alive probe.
 
-These answers come from the peer's kernel: a process that is slow, or does not read for a while, keeps its connections.
+Acknowledgements come from the peer's kernel, so a process that is slow or briefly stops reading keeps its connections.
 """
 
 import contextlib
@@ -13,12 +13,16 @@ import struct
 from typing import Final
 
 CUT: Final = "no answer to its packets"
-"""The reason for which such a connection ends."""
+"""The close reason for a connection that is aborted because of an outage."""
 
 _PAUSES_MAX: Final = 3
-"""Seven of TCP's time-outs, which grow with the round trip: 1.5 s within a site."""
+"""Retransmissions after which to abort.  With backoff they take seven base timeouts, or 1.5 s on a LAN."""
 _KEEP_ALIVES_MAX: Final = 5
-"""They leave every second however long the way is, and the last is still under way when it is counted."""
+"""Unanswered keep-alive probes after which to abort.
+
+The limit is higher because probes go out every second whatever the round-trip time, and the last is still in flight
+when it is counted.
+"""
 
 _OPTIONS: Final = (
     (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
@@ -27,22 +31,25 @@ _OPTIONS: Final = (
     (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1),
     (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 30_000),
 )
-"""No delay: a flush is a whole message.  A peer that takes nothing for 30 s is dropped."""
+"""Socket options.  Nagle is off, as each flush is a whole message.  A peer that takes no data for 30 s is dropped."""
 
 _INFO: Final = struct.Struct("xxBBB")
-"""The beginning of ``struct tcp_info``: unanswered repeats, unanswered probes, and doublings of the pause."""
+"""Three fields at the start of ``struct tcp_info``: tcpi_retransmits, tcpi_probes and tcpi_backoff."""
 _NO_LINGERING: Final = struct.pack("ii", 1, 0)
 
 
 def set_up(sock: socket.socket) -> None:
-    """Give a socket the options."""
+    """Apply the no-delay, keep-alive and timeout options to a TCP socket."""
     for level, option, value in _OPTIONS:
         sock.setsockopt(level, option, value)
 
 
 def is_cut(sock: socket.socket) -> bool:
-    """Whether a connected socket is to be given up.  If so, closing it leaves nothing that the kernel sends on."""
-    with contextlib.suppress(OSError):  # what is wrong with it shows when it is read
+    """Return whether a socket has had so many unanswered packets that it should be aborted.
+
+    If so, also set SO_LINGER to zero, so that the kernel stops retransmitting once the socket is closed.
+    """
+    with contextlib.suppress(OSError):  # Any error on the socket will show up at the next read.
         repeats, probes, doublings = _INFO.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size))
         if max(repeats, probes) >= (_PAUSES_MAX if doublings else _KEEP_ALIVES_MAX):
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGERING)

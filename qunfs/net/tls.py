@@ -1,7 +1,7 @@
-"""Who is at the other end: pinned certificates and TLS 1.3 over memory buffers.
+"""Peer authentication with pinned certificates, and TLS 1.3 over memory buffers.
 
-Every principal of a cluster has one self-signed certificate that all others know by its exact bytes.  There is no
-authority and no host name check: the certificate a peer shows must be in the :class:`PeerDirectory`, and that names it.
+Each principal (server or client) of a cluster has one self-signed certificate, which all others know byte for byte.
+There is no CA and no host name check: a peer's certificate must be in the :class:`PeerDirectory`, which identifies it.
 TLS runs between two :class:`ssl.MemoryBIO` and never touches a socket, so a handshake cannot block the reactor.
 """
 
@@ -17,21 +17,24 @@ from qunfs.protocol.model.errors import LocalError, MalformedMessage
 from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
 
 _READ_BYTES: Final = 16 * 1024
-"""The plaintext of one TLS record (RFC 8446 section 5.1): SSL_read never returns more at once."""
+"""Maximum plaintext of one TLS record (RFC 8446 section 5.1).  SSL_read never returns more at once."""
 
 
 _MEANINGS: Final = {
     "certificate verify failed": " (its keys are not those that cluster.toml names here)",
     "tlsv1 alert unknown ca": " (its cluster.toml does not name the keys of this machine)",
 }
-"""What it mostly is that OpenSSL says."""
+"""Map from an OpenSSL error to its usual cause, which is appended to the message."""
 
 
 class Peer(NamedTuple):
-    """A principal: servers count from 0, clients from 1 (a client's number is also in its timestamps)."""
+    """The identity of a server or client.  Servers are numbered from 0 and clients from 1.
+
+    A client's number also appears in its timestamps.
+    """
 
     kind: Literal["server", "client"]
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody calls on a peer
+    index: int  # type: ignore[assignment]  # Shadows tuple.index, which is never called on a peer.
 
     def __str__(self) -> str:
         return f"{self.kind} {self.index}"
@@ -39,7 +42,7 @@ class Peer(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class TlsIdentity:
-    """What one principal shows the others: its certificate and private key, both PEM files."""
+    """A server's or client's own TLS credentials: the paths of its certificate and private key, in PEM format."""
 
     peer: Peer
     certificate: Path
@@ -47,26 +50,29 @@ class TlsIdentity:
 
 
 class PeerDirectory:
-    """The certificates (DER) of all principals of a cluster, each naming its owner."""
+    """Map from the pinned certificate (DER) of each server and client in a cluster to its owner."""
 
     def __init__(self, certificates: Mapping[Peer, bytes], version: int = 1, protocol: int = PROTOCOL) -> None:
-        """``version`` and ``protocol`` are those of the file.  Raises LocalError when two share a certificate."""
+        """Index the certificates.  ``version`` and ``protocol`` come from cluster.toml.
+
+        Raises LocalError if two peers have the same certificate.
+        """
         self.version, self.protocol = version, protocol
         self._peers = {der: peer for peer, der in certificates.items()}
         if len(self._peers) < len(certificates):
             raise LocalError("two principals of the cluster have the same certificate; give each its own")
 
     def certificates(self) -> bytes:
-        """All certificates one after the other, as OpenSSL reads them."""
+        """Return all certificates concatenated, as OpenSSL's ``cadata`` expects them."""
         return b"".join(self._peers)
 
     def changed_in(self, other: "PeerDirectory") -> set[Peer]:
-        """The principals that have another certificate there, or none."""
+        """Return the peers that ``other`` lacks or lists with a different certificate."""
         theirs = other._peers
         return {peer for der, peer in self._peers.items() if theirs.get(der) != peer}
 
     def identify_untrusted(self, certificate_der: bytes | None) -> Peer:
-        """The owner of a certificate.  Raises MalformedMessage when it is not one of ours."""
+        """Return the owner of a certificate.  Raises MalformedMessage if it is not one of the cluster's."""
         peer = self._peers.get(certificate_der or b"")
         if peer is None:
             raise MalformedMessage("the peer's certificate is not in the cluster")
@@ -74,9 +80,9 @@ class PeerDirectory:
 
 
 def make_contexts(identity: TlsIdentity, peers: PeerDirectory) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """TLS 1.3 contexts (for dialling, for accepting) that show our certificate and demand a pinned one.
+    """Return (client, server) TLS 1.3 contexts that present our certificate and require a pinned one.
 
-    Raises LocalError when our files cannot be used, or the cluster's protocol is one that this release has left.
+    Raises LocalError if our certificate or key is unusable, or this release no longer supports the cluster's protocol.
     """
     if peers.protocol < OLDEST:
         raise LocalError(
@@ -93,7 +99,7 @@ def make_contexts(identity: TlsIdentity, peers: PeerDirectory) -> tuple[ssl.SSLC
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.verify_mode = ssl.CERT_REQUIRED
         try:
-            # A password, or OpenSSL would ask the terminal for one.
+            # Pass a password, or OpenSSL would prompt for one on the terminal.
             context.load_cert_chain(identity.certificate, identity.key, password="")
             context.load_verify_locations(cadata=peers.certificates())
         except (OSError, ValueError) as error:
@@ -108,29 +114,29 @@ def _note_name(tls: ssl.SSLObject | ssl.SSLSocket, name: str | None, _context: s
 
 
 class TlsChannel:
-    """One end of a TLS connection between two buffers: ciphertext in, plaintext out, and the reverse."""
+    """One end of a TLS connection that does no I/O itself: it converts between ciphertext and plaintext."""
 
     __slots__ = ("_drain", "_feed", "_incoming", "_read", "_tls", "_write", "ended")
 
     def __init__(self, context: ssl.SSLContext, *, accepting: bool, version: int | None = None) -> None:
-        """``version`` is what who calls says about its file."""
+        """Create the channel.  The connecting side passes its cluster.toml ``version``, to be sent as SNI."""
         outgoing = ssl.MemoryBIO()
         self._incoming = ssl.MemoryBIO()
         name = None if version is None else name_to_call(version)
         self._tls = context.wrap_bio(self._incoming, outgoing, server_side=accepting, server_hostname=name)
         bare: Any = getattr(self._tls, "_sslobj", self._tls)
-        """What an SSLObject wraps, whose read and write only pass their arguments on."""
+        """The C object inside the SSLObject, called directly because the wrapper only forwards read and write."""
         self._read: Callable[[int], bytes] = bare.read
         self._write: Callable[[bytes], int] = bare.write
         self._feed: Callable[[bytes], int] = self._incoming.write
         self._drain: Callable[[], bytes] = outgoing.read
         self.ended = False
-        """Whether the peer has closed its direction properly."""
+        """True once the peer has sent a TLS close_notify."""
 
     def handshake_untrusted(self, ciphertext: bytes) -> bool:
-        """One step of the handshake; whether it is complete.  What :meth:`outgoing` holds afterwards must be sent.
+        """Advance the handshake, and return whether it is complete.  The caller must then send :meth:`outgoing`.
 
-        Raises MalformedMessage when the peer is refused, refuses us or does not speak TLS 1.3.
+        Raises MalformedMessage if the peer is refused, refuses us or does not speak TLS 1.3.
         """
         self._feed(ciphertext)
         try:
@@ -142,37 +148,38 @@ class TlsChannel:
         return True
 
     def peer_certificate(self) -> bytes | None:
-        """The certificate (DER) that the peer proved to own; only after the handshake."""
+        """Return the peer's verified certificate (DER).  Valid only after the handshake."""
         return self._tls.getpeercert(binary_form=True)
 
     def version_untrusted(self) -> int | None:
-        """The version of the file that the caller says it goes by; only after the handshake."""
+        """Return the cluster.toml version that the connecting peer reports.  Valid only after the handshake."""
         caller = self.caller_untrusted()
         return None if caller is None else caller.file_version
 
     def caller_untrusted(self) -> Caller | None:
-        """Return what the caller says about itself; only after the handshake."""
+        """Return the versions that the connecting peer reports.  Valid only after the handshake."""
         return caller_untrusted(vars(self._tls).get("called_as") or "")
 
     def outgoing(self) -> bytes:
-        """Ciphertext to be sent, in order."""
+        """Remove and return the ciphertext that is waiting to be sent."""
         return self._drain()
 
     def seal(self, plaintext: bytes) -> bytes:
-        """The ciphertext to send for some plaintext, with whatever was waiting to go before it."""
+        """Encrypt plaintext, and return it after any ciphertext that was already waiting to be sent."""
         self._write(plaintext)
         return self._drain()
 
     def seal_end(self) -> bytes:
-        """The ciphertext that tells the peer that nothing follows."""
-        with contextlib.suppress(ssl.SSLError):  # it wants the peer's own end, for which nobody waits
+        """Return the ciphertext of a TLS close_notify."""
+        # unwrap() raises because it wants the peer's close_notify, which we do not wait for.
+        with contextlib.suppress(ssl.SSLError):
             self._tls.unwrap()
         return self._drain()
 
     def open_untrusted(self, ciphertext: bytes) -> bytes:
-        """The plaintext that this ciphertext completes; sets ``ended`` at the peer's proper end.
+        """Decrypt ciphertext, and return the plaintext of the complete records.  Set ``ended`` on close_notify.
 
-        Raises MalformedMessage on ciphertext that the peer did not make for us.
+        Raises MalformedMessage if the ciphertext is not authentic.
         """
         self._feed(ciphertext)
         try:
@@ -186,10 +193,9 @@ class TlsChannel:
         return self._open_rest_untrusted(plaintext)
 
     def open_one_untrusted(self, ciphertext: bytes) -> bytes:
-        """The plaintext of the next record alone, nothing while it is incomplete; :meth:`rest` is what came behind it.
+        """Decrypt only the next record, or return b"" if it is incomplete.  :meth:`rest` has the bytes after it.
 
-        Sets ``ended`` at the peer's proper end.
-        Raises MalformedMessage on ciphertext that the peer did not make for us.
+        Sets ``ended`` on close_notify.  Raises MalformedMessage if the ciphertext is not authentic.
         """
         self._feed(ciphertext)
         try:
@@ -202,18 +208,18 @@ class TlsChannel:
         return plaintext
 
     def rest(self) -> bytes:
-        """What has come and is no part of a record looked at (OpenSSL takes in no more than it needs)."""
+        """Remove and return the received bytes that TLS has not consumed.  OpenSSL does not read ahead."""
         return self._incoming.read()
 
     def _open_rest_untrusted(self, plaintext: bytes) -> bytes:
-        """The first record's plaintext (nothing at the peer's end) with that of the others."""
+        """Decrypt the remaining records, and append them to the first one's ``plaintext`` (empty on close_notify)."""
         records = [plaintext]
         try:
             while records[-1] and self._incoming.pending:
                 records.append(self._read(_READ_BYTES))
             self.ended = not records[-1]
         except ssl.SSLWantReadError:
-            pass  # the last record is incomplete
+            pass  # The last record is incomplete.
         except ssl.SSLError as error:
             raise _malformed(error) from error
         return b"".join(records)
