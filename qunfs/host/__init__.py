@@ -1,1 +1,10 @@
-"""This machine: the processes and mounts of a cluster on it, their logs and their signals."""
+"""Management of a cluster's processes and mounts on the local machine.
+
+Start with `processes`, which starts, finds and stops replicas through pid files.
+
+* `units` does the same through systemd, and `notifying` reports readiness to it.
+* `mounts` lists and unmounts mounts, and `fuse_checks` checks that FUSE is usable.
+* `reloading` makes replicas reload cluster.toml.  `whereabouts` ties a process to its cluster directory.
+* `log_file`, `throttle`, `task_dump` and `metrics_channel` provide logs and diagnostics.
+* `threads` reads the state of other programs' threads from /proc.
+"""

@@ -1,4 +1,4 @@
-"""Whether this machine lets this user mount: asked before anything starts that would need it."""
+"""Check that this user can mount FUSE file systems, before starting anything that needs one."""
 
 import errno
 import os
@@ -11,13 +11,13 @@ DEVICE: Final = "/dev/fuse"
 
 
 def require_fuse() -> None:
-    """All that it takes to mount and to unmount.  Raises LocalError."""
+    """Raise LocalError unless /dev/fuse and fusermount3, needed to mount and unmount, are both usable."""
     require_device()
     require_fusermount()
 
 
 def require_device() -> None:
-    """Open it: a container may forbid that whatever its mode says.  Raises LocalError."""
+    """Raise LocalError unless /dev/fuse can be opened.  A container may forbid that regardless of its mode."""
     try:
         os.close(os.open(DEVICE, os.O_RDWR))
     except OSError as error:
@@ -30,14 +30,14 @@ def require_device() -> None:
 
 
 def require_fusermount() -> None:
-    """Raises LocalError unless it runs."""
+    """Raise LocalError unless fusermount3 runs."""
     done = fusermount("-V")
     if done.returncode != 0:
         raise _broken(" ".join(done.stderr.split()) or f"exit code {done.returncode}")
 
 
 def fusermount(*words: str) -> subprocess.CompletedProcess[str]:
-    """Run it.  Raises LocalError when it cannot be started."""
+    """Run fusermount3 with these arguments.  Raises LocalError if it cannot be started."""
     command = ["fusermount3", *words]
     try:
         return subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)

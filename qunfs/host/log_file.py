@@ -1,7 +1,7 @@
-"""Keeps a log in ``DIR/log`` bounded, and follows when logrotate or another process has renamed it.
+"""Rotate a log file in ``DIR/log`` by size, and reopen it after logrotate or another process renames it.
 
-The log is the process's standard error, so that its last words get there too.  A replica shares it with its block
-server.  Any other standard error, such as the journal, is left to whoever has set it up.
+The log is the process's standard error, so that crash output lands there too.  A replica shares it with its block
+server.  If standard error is anything else, such as the systemd journal, it is left alone.
 """
 
 import contextlib
@@ -27,19 +27,21 @@ OLDER_KEPT: Final = 3
 def _size_limit() -> int:
     try:
         return parse_size(os.environ.get(LIMIT_VARIABLE) or str(MEGABYTES), MIB)
-    except LocalError as error:  # no reason to keep a server from starting
+    except LocalError as error:  # A bad setting should not keep a server from starting.
         warn_on_stderr(f"{LIMIT_VARIABLE} is ignored: {error}")
         return MEGABYTES * MIB
 
 
 class _LogFile:
     def __init__(self, path: Path) -> None:
-        self._folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)  # the cluster's directory may be moved
+        # Keep the directory open, because the cluster directory may be moved.
+        self._folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
         self._path = f"/proc/self/fd/{self._folder}/{path.name}"
         self._bytes_max = _size_limit()
 
     def tend(self) -> None:
-        with contextlib.suppress(OSError):  # another process is at it, or the disk is full: the next line tries again
+        # Another process may be rotating, or the disk may be full.  The next log line retries.
+        with contextlib.suppress(OSError):
             if self._is_full():
                 self._rotate()
         if not os.path.exists(self._path) or not os.path.samestat(os.stat(self._path), os.fstat(2)):
@@ -70,6 +72,7 @@ class _LogFile:
 
 @cache
 def _own() -> _LogFile | None:
+    """Return the qunfs log file that standard error points to, or None if it points elsewhere."""
     found = re.fullmatch(
         r"((.*)/log/(?:server-|mount-|upkeep)[^/]*\.log)[^/]*", os.readlink("/proc/self/fd/2"), re.DOTALL
     )
@@ -77,7 +80,10 @@ def _own() -> _LogFile | None:
 
 
 def tend(_record: object = None) -> bool:
-    """To be called before a line is written.  As a filter of a logging handler it lets everything pass."""
+    """Rotate or reopen the log if necessary.  Call this before writing a line.
+
+    It always returns True, so that it can be installed as a logging filter.
+    """
     with contextlib.suppress(OSError):
         if (own := _own()) is not None:
             own.tend()
@@ -85,7 +91,10 @@ def tend(_record: object = None) -> bool:
 
 
 def log_to_standard_error() -> Throttle:
-    """Where the log of a process goes: "up" and "mount" let that be a file.  What keeps it short is returned."""
+    """Set up logging to standard error with rotation and repeat suppression, and return the suppressing filter.
+
+    "qunfs up" and "qunfs mount" redirect standard error to a log file.
+    """
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     throttle = Throttle()
     for handler in logging.getLogger().handlers:

@@ -1,6 +1,7 @@
-"""How the thread that serves /metrics asks an event loop, in this process or a child, for its metrics.
+"""A socket pair over which the /metrics thread queries an event loop, in this process or a child, for metrics.
 
-The loop is asked only when the page is.  It needs no locks, and a loop that hangs shows no metrics instead of old ones.
+The loop is queried only when the page is requested.  It needs no locks, and a hung loop gives no metrics instead of
+stale ones.
 """
 
 import contextlib
@@ -12,22 +13,25 @@ from typing import Any, Final
 Figures = Mapping[str, Any]
 
 ANSWER_S: Final = 4.0
-"""Twice this is within the ten seconds that Prometheus waits by default."""
+"""Timeout for the loop's reply.  Two of these fit in Prometheus's default scrape timeout of ten seconds."""
 _BYTES_MAX: Final = 128 * 1024
 
 
 class Line:
-    """For one asker at a time; the loop calls :func:`answer` when ``far_end`` is readable."""
+    """A channel for requesting metrics from an event loop, for one requester at a time.
+
+    The loop must call :func:`answer` when ``far_end`` is readable.
+    """
 
     def __init__(self) -> None:
         self._near_end, self.far_end = socket.socketpair(type=socket.SOCK_DGRAM)
         self.far_end.setblocking(False)
 
     def ask(self) -> Figures | None:
-        """None when the loop does not answer in time."""
+        """Request the loop's metrics and return them, or None on a timeout."""
         self._near_end.setblocking(False)
-        _drain(self._near_end)  # answers that came too late
-        with contextlib.suppress(BlockingIOError):  # enough questions wait already
+        _drain(self._near_end)  # Discard late replies to earlier requests.
+        with contextlib.suppress(BlockingIOError):  # If the buffer is full, enough requests are already pending.
             self._near_end.send(b"?")
         self._near_end.settimeout(ANSWER_S)
         try:
@@ -37,7 +41,7 @@ class Line:
 
 
 def answer(far_end: socket.socket, figures: Callable[[], Figures]) -> None:
-    """Answer all questions that wait, once."""
+    """Send one reply with the current metrics for all pending requests."""
     _drain(far_end)
     with contextlib.suppress(OSError):
         far_end.send(json.dumps(figures(), default=str).encode())

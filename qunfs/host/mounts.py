@@ -1,7 +1,7 @@
-"""The mounts of a cluster on this machine: who serves which mount point, what it waits for, how it is taken down.
+"""Find a cluster's mounts on this machine, read their status, and unmount them.
 
-A mount keeps ``DIR/run/mount-PID.json`` up to date.  Nothing here touches a file below a mount point: operations on
-a mount wait for a quorum, and looking at a mount must not.
+Each mount keeps its status record, ``DIR/run/mount-PID.json``, up to date.  This module never accesses a file below a
+mount point, because that may block waiting for a quorum, and inspecting a mount must not.
 """
 
 import contextlib
@@ -33,14 +33,15 @@ REFUSED: Final = "updates refused"
 EXPIRED: Final = "snapshot expired"
 """The name of a counter that is 1 if a mount's snapshot has expired or was dropped."""
 _PATHS: Final = ("mountpoint", "contents", "log")
-"""A record's file has their bytes as UTF-8: who reads it may have another locale than the mount."""
+"""Record fields that are paths.  Their bytes are stored as UTF-8, since the reader may have another locale."""
 
 
 @dataclass(frozen=True, slots=True)
 class MountRecord:
-    """What a mount says about itself; ``since`` in seconds since the epoch, ``statistics`` counters of its client.
+    """The status that a mount or NFS server publishes about itself.
 
-    ``suspects`` is what it has seen that speaks against replicas, as :mod:`qunfs.health.replicas` writes it.
+    ``since`` is in seconds since the epoch, and ``statistics`` has its client's counters.  ``suspects`` is its evidence
+    of faulty replicas, in the format of :mod:`qunfs.health.replicas`.
     """
 
     pid: int
@@ -53,20 +54,20 @@ class MountRecord:
     statistics: Mapping[str, float] = field(default_factory=dict)
     suspects: Sequence[Mapping[str, Any]] = field(default_factory=list)
     file_version: int = 1
-    """Of the cluster.toml that it goes by."""
+    """The version of cluster.toml that the mount uses."""
     unreached: Sequence[int] = field(default_factory=list)
-    """The replicas that it has no connection to."""
+    """The replicas to which the mount has no connection."""
     nfs_clients: Sequence[Mapping[str, Any]] | None = None
-    """Of an NFS server, whose ``mountpoint`` is a URL: who is connected."""
+    """The connected clients of an NFS server, whose ``mountpoint`` is a URL.  None for a FUSE mount."""
 
     @property
     def is_still(self) -> str:
-        """The beginning of a sentence which says that it has not ended."""
+        """The message prefix "MOUNTPOINT is still mounted", or "... served" for an NFS server."""
         return f"{self.mountpoint} is still {'mounted' if self.nfs_clients is None else 'served'}"
 
 
 def write_record(cluster: "Cluster", record: MountRecord) -> None:
-    """Publish a mount's record, replacing its earlier one in one step."""
+    """Publish a mount's status record, atomically replacing the previous one."""
     path = _record_file(cluster, record.pid)
     path.parent.mkdir(exist_ok=True)
     paths = {name: os.fsencode(getattr(record, name)).decode(errors="surrogateescape") for name in _PATHS}
@@ -75,7 +76,7 @@ def write_record(cluster: "Cluster", record: MountRecord) -> None:
 
 
 def record_age(cluster: "Cluster", pid: int) -> float:
-    """Seconds since a mount's record last changed; 0 if it is gone."""
+    """Return the seconds since a mount's status record was last written, or 0 if it does not exist."""
     try:
         return time.time() - _record_file(cluster, pid).stat().st_mtime
     except OSError:
@@ -83,24 +84,25 @@ def record_age(cluster: "Cluster", pid: int) -> float:
 
 
 def remove_record(cluster: "Cluster", pid: int) -> None:
-    """Take a mount's record away."""
+    """Delete a mount's status record."""
     _record_file(cluster, pid).unlink(missing_ok=True)
 
 
 def records(cluster: "Cluster") -> list[MountRecord]:
-    """The records of mounts that run."""
+    """Return the status records of the running mounts."""
     return running_and_abandoned(cluster)[0]
 
 
 def running_and_abandoned(cluster: "Cluster") -> tuple[list[MountRecord], list[MountRecord]]:
-    """The records of mounts that run, and of those whose process was killed and that nobody has unmounted since.
+    """Return the status records of running mounts, and of mounts that are still mounted but whose process died.
 
-    What those that were unmounted have left behind is removed.
+    Leftover records of mounts that have been unmounted are deleted.
     """
     running: list[MountRecord] = []
     left: list[tuple[Path, MountRecord]] = []
     for path in sorted(cluster.run_directory.glob("mount-*.json")):
-        with contextlib.suppress(OSError, ValueError, TypeError, RecursionError):  # gone, or of another release
+        # Skip a record that has vanished or is from another release.
+        with contextlib.suppress(OSError, ValueError, TypeError, RecursionError):
             record = _read_record(path)
             if works_in(record.pid, cluster):
                 running.append(record)
@@ -112,13 +114,13 @@ def running_and_abandoned(cluster: "Cluster") -> tuple[list[MountRecord], list[M
         if record.mountpoint not in served and filesystem_at(Path(record.mountpoint)) in OURS:
             dead.append(record)
         else:
-            with contextlib.suppress(OSError):  # gone meanwhile, or somebody else's
+            with contextlib.suppress(OSError):  # The file may be gone already, or belong to another user.
                 path.unlink()
     return running, dead
 
 
 def filesystem_at(mountpoint: Path) -> str | None:
-    """The type of the file system that is mounted at a path, the topmost if several are; None for none."""
+    """Return the type of the topmost file system mounted at a path, or None if nothing is mounted there."""
     wanted, kind = str(canonical(mountpoint)), None
     for where, mounted in _mount_table():
         if where == wanted:
@@ -127,7 +129,7 @@ def filesystem_at(mountpoint: Path) -> str | None:
 
 
 def device_at(mountpoint: Path) -> str | None:
-    """The device number of what is mounted at a path, as ``major:minor``: no two that are in use have the same."""
+    """Return the ``major:minor`` device number of the mount at a path.  It is unique among active file systems."""
     wanted, device = str(canonical(mountpoint)), None
     for row in _rows(MOUNT_DEVICES):
         _, _, number, _, where, *_ = row.split(" ")
@@ -137,7 +139,7 @@ def device_at(mountpoint: Path) -> str | None:
 
 
 def source_at(mountpoint: Path) -> str | None:
-    """The device name of what is mounted at a path."""
+    """Return the source (device name) of the mount at a path, or None."""
     wanted, found = str(canonical(mountpoint)), None
     for row in _rows(MOUNT_TABLE):
         source, where, *_ = row.split(" ")
@@ -153,7 +155,7 @@ def mount_of(path: Path) -> tuple[Path, str]:
 
 
 def mounted_below(directory: Path) -> list[Path]:
-    """Every mount point in or at a directory, the innermost first."""
+    """Return every mount point at or below a directory, innermost first."""
     top = canonical(directory)
     found = [Path(where) for where, _ in _mount_table() if Path(where).is_relative_to(top)]
     return list(reversed(found))
@@ -163,7 +165,7 @@ _OPTIONS_WITH_VALUES: Final = ("--client", "--contents", "--wait", "-o", "--repo
 
 
 def daemons_of(mountpoint: Path) -> list[int]:
-    """The processes that serve a mount point or are about to: none, or one."""
+    """Return the pids of the processes that serve a mount point or are about to.  Normally there is at most one."""
     found = []
     for name in os.listdir("/proc"):
         words = arguments_of(int(name)) if name.isdigit() and int(name) != os.getpid() else []
@@ -174,7 +176,7 @@ def daemons_of(mountpoint: Path) -> list[int]:
 
 
 def _mountpoints_in(words: Sequence[str]) -> Iterator[str]:
-    """What a mount's command line has behind the cluster's directory, less options and their values."""
+    """Yield the positional arguments that follow the cluster directory in a "qunfs mount" command line."""
     before, seen = "", 0
     for word in words[words.index("mount") + 1 :]:
         if not word.startswith("-") and before not in _OPTIONS_WITH_VALUES:
@@ -191,10 +193,10 @@ def unmount(
     seconds_max: float = 60.0,
     on_wait: Callable[[int], None] | None = None,
 ) -> None:
-    """Unmount a qunfs mount point and wait until the process that served it is gone.
+    """Unmount a qunfs mount point and wait for its process to exit.
 
-    ``lazy`` detaches a mount that is in use.  ``on_wait`` is called with the process about once a second meanwhile.
-    Raises LocalError when nothing of ours is mounted there, when it is in use, or when the process does not end.
+    ``lazy`` detaches a mount that is in use.  ``on_wait`` is called with the pid about once a second while waiting.
+    Raises LocalError if qunfs is not mounted there, if the mount is in use, or if the process does not exit.
     """
     mountpoint = followed(mountpoint)
     kind = filesystem_at(mountpoint)
@@ -217,19 +219,19 @@ def unmount(
 
 
 def ending(mountpoint: Path) -> str:
-    """The command that ends a mount, to be copied from an error message."""
+    """Return the shell command that unmounts a mount point, for use in error messages."""
     command = "qunfs umount" if filesystem_at(mountpoint) in OURS else "umount"
     return f"{command} {shlex.quote(str(mountpoint))}"
 
 
 def detach(mountpoint: Path, *, lazy: bool = False) -> None:
-    """Remove a FUSE file system from the mount table.  Raises LocalError when it is in use (not when ``lazy``)."""
+    """Remove a FUSE mount from the mount table.  Raises LocalError, as when it is busy and ``lazy`` is false."""
     done = fusermount("-u", *(["-z"] if lazy else []), "--", str(canonical(mountpoint)))
     if done.returncode == 0 or filesystem_at(mountpoint) is None:
         return
     if "busy" in done.stderr:
         raise LocalError(f"{mountpoint}: in use; leave it (see: fuser -vm {mountpoint}) or give --lazy")
-    if "not found in" in done.stderr:  # it looks among this user's mounts only
+    if "not found in" in done.stderr:  # fusermount3 searches only the current user's mounts.
         raise LocalError(f"{mountpoint}: another user has mounted it; run this as that user or as root")
     require_fusermount()
     raise LocalError(f"{mountpoint}: {done.stderr.strip() or 'fusermount3 failed'}")
@@ -246,14 +248,14 @@ def _record_file(cluster: "Cluster", pid: int) -> Path:
 
 
 def _mount_table() -> Iterator[tuple[str, str]]:
-    """Mount points and file system types, oldest first; the kernel writes blanks as octal escapes."""
+    """Yield (mount point, file system type) for all mounts, oldest first, with octal escapes decoded."""
     for row in _rows(MOUNT_TABLE):
         _, where, kind, *_ = row.split(" ")
         yield _plain(where), kind
 
 
 def _rows(table: Path) -> list[str]:
-    """The lines of a table of the kernel's: only a newline ends them, and names may have all other characters."""
+    """Return the lines of a kernel mount table.  Split only at newlines, since names may have any other character."""
     return os.fsdecode(table.read_bytes()).split("\n")[:-1]
 
 

@@ -1,4 +1,4 @@
-"""Tells systemd that a service of Type=notify is ready (sd_notify(3))."""
+"""Notify systemd that a service of Type=notify is ready (sd_notify(3))."""
 
 import logging
 import os
@@ -12,12 +12,15 @@ log = logging.getLogger(__name__)
 
 
 def is_awaited() -> bool:
-    """Whether a service manager has started this process and wants to be told."""
+    """Return whether a service manager started this process and expects a readiness notification."""
     return bool(os.environ.get(_VARIABLE))
 
 
 def tell_ready(status: str) -> None:
-    """``status`` is one line for "systemctl status"; a later call replaces it."""
+    """Send READY=1 to the service manager, if there is one.
+
+    ``status`` is a line for "systemctl status".  A later call replaces it.
+    """
     if not is_awaited():
         return
     address = os.environ[_VARIABLE]

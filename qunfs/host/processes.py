@@ -1,8 +1,8 @@
-"""The replicas of a cluster that run on this machine: started on their own, found by pid files, stopped for certain.
+"""Start a cluster's replicas on this machine as daemons, find them by their pid files, and stop them reliably.
 
-A replica writes its number to ``DIR/run/server-I.pid``.  The file outlives a killed process, and the number may by
-then be another program's: a process counts, and is signalled, only when ``/proc/PID/cmdline`` names the replica
-and it works in this very directory.
+A replica writes its pid to ``DIR/run/server-I.pid``.  The file outlives a killed process, and the pid may then be
+reused by another program.  So a process counts as the replica, and is signalled, only if ``/proc/PID/cmdline`` names
+the replica and the process belongs to this cluster directory.
 """
 
 import contextlib
@@ -28,39 +28,39 @@ if TYPE_CHECKING:
     from qunfs.cluster import Cluster
 
 START_SECONDS_MAX: Final = 60.0
-"""Opening a large store takes a while; a replica that does not listen by then never will."""
+"""Timeout for a replica to start listening.  It is long because opening a large store takes a while."""
 
 STOP_SECONDS_MAX: Final = 10.0
-"""A replica stops between two commits; one that takes longer is stuck and gets SIGKILL."""
+"""Time from SIGTERM to SIGKILL.  A replica stops between two commits, so one that takes longer is stuck."""
 
 POLL_SECONDS: Final = 0.02
 LINKS_MAX: Final = 40
-"""As many as Linux follows in one path (path_resolution(7))."""
+"""Maximum symbolic links to follow in one path, as in Linux (path_resolution(7))."""
 
 _PID_BYTES: Final = 8
-"""As many as the largest number and the end of its line have."""
+"""Length of the largest pid plus a newline."""
 LOG_TAIL_BYTES: Final = 4096
 LISTENING: Final = "0A"
-"""The state column of /proc/net/tcp for a listening socket."""
+"""Value of the state column in /proc/net/tcp for a listening socket."""
 
 SERVER_SET: Final = "QUNFS_SERVER_SET"
-"""This environment variable is behind --set.  It tells a replica to which set of a resize it belongs."""
+"""Environment variable behind --set, which selects a replica's server set during a resize."""
 
 NO_METRICS: Final = "QUNFS_NO_METRICS"
-"""This environment variable makes a replica ignore --metrics."""
+"""Environment variable that makes a replica ignore --metrics."""
 
 SERVE: Final = "qunfs.cli.main serve"
 """The module that runs a replica, and its first argument."""
 
 _children: dict[int, subprocess.Popen[bytes]] = {}
-"""Those that this process started, kept so that they are reaped when they end."""
+"""Child processes by pid, kept so that they can be reaped when they exit."""
 
 
-# Any process
+# General process helpers
 
 
 def arguments_of(pid: int) -> list[str]:
-    """The command line of a process; empty when it is gone or a zombie."""
+    """Return a process's command line, or [] if it has exited or is a zombie."""
     try:
         raw = Path(f"/proc/{pid}/cmdline").read_bytes()
     except OSError:
@@ -88,7 +88,10 @@ def children_of(pid: int) -> list[int]:
 
 
 def canonical(path: str | Path, start: str | Path = ".") -> Path:
-    """An absolute path without links, found without touching its last part: that may be a mount that hangs."""
+    """Return an absolute path with the symbolic links in its parent resolved.
+
+    The last component is not accessed, because it may be a hung mount.
+    """
     if not os.path.isabs(path):
         path = absolute(Path(start)) / path
     whole = Path(os.path.normpath(path))
@@ -96,29 +99,29 @@ def canonical(path: str | Path, start: str | Path = ".") -> Path:
 
 
 def followed(path: Path) -> Path:
-    """The same, and where it leads if its last part is a link."""
+    """Return the :func:`canonical` path, also following symbolic links in the last component."""
     whole = canonical(path)
     for _ in range(LINKS_MAX):
         try:
             whole = canonical(os.readlink(whole), whole.parent)
-        except OSError:  # no link; the kernel knows that of a mount point without asking whoever serves it
+        except OSError:  # Not a link.  The kernel can tell that for a mount point without querying its daemon.
             break
     return whole
 
 
 def names_path(pid: int, path: Path) -> bool:
-    """Whether an argument of a process is ``path``; relative ones are seen from the process's directory."""
+    """Return whether ``path`` is among a process's arguments, resolving them against its working directory."""
     return path_in(pid, arguments_of(pid)[1:], path)
 
 
 def works_in(pid: int, cluster: "Cluster") -> bool:
-    """Whether a process that ``DIR/run`` names is of this directory, which may be a moved one or a copy."""
+    """Return whether a process listed in ``DIR/run`` belongs to this cluster directory, even after a move or copy."""
     held = whereabouts.holds(pid, cluster.run_directory)
     return names_path(pid, cluster.directory) if held is None else held
 
 
 def path_in(pid: int, words: Iterable[str], path: Path) -> bool:
-    """Whether one of some arguments of a process is ``path``."""
+    """Return whether any of ``words``, resolved against the process's working directory, is ``path``."""
     try:
         start = os.readlink(f"/proc/{pid}/cwd")
     except OSError:
@@ -128,7 +131,7 @@ def path_in(pid: int, words: Iterable[str], path: Path) -> bool:
 
 
 def wait_gone(pids: Sequence[int], seconds_max: float) -> list[int]:
-    """Wait for processes to end; those that did not."""
+    """Wait up to ``seconds_max`` for processes to exit, and return those that are still running."""
     end = time.monotonic() + seconds_max
     left = [pid for pid in pids if _runs(pid)]
     while left and time.monotonic() < end:
@@ -138,7 +141,7 @@ def wait_gone(pids: Sequence[int], seconds_max: float) -> list[int]:
 
 
 def send_signal(pid: int, number: signal.Signals) -> None:
-    """Signal a process; one that is already gone is no error.  Raises LocalError when it belongs to someone else."""
+    """Send a signal, ignoring a process that has already exited.  Raises LocalError if it is another user's."""
     try:
         os.kill(pid, number)
     except ProcessLookupError:
@@ -153,21 +156,22 @@ def detached(
     stdin: BinaryIO | int = subprocess.DEVNULL,
     variables: Mapping[str, str] | None = None,
 ) -> int:
-    """Start a program in a session of its own; its process number."""
+    """Start a program in a new session, and return its pid."""
     env = {**os.environ, **(variables or {})}
     child = subprocess.Popen(command, stdin=stdin, stdout=log, stderr=log, start_new_session=True, cwd="/", env=env)
     _children[child.pid] = child
     while child.poll() is None and not arguments_of(child.pid):
-        time.sleep(0)  # the kernel says that a program has been started a moment before it shows its command line
+        time.sleep(0)  # Just after exec, /proc may not show the command line yet.
     return child.pid
 
 
 def tail_of(log: Path, start: int = 0) -> str:
-    """The last line that a log got after byte ``start``; says so when there is none."""
+    """Return the last non-empty line of a log after byte ``start``, or a message that there is none."""
     try:
         with log.open("rb") as file:
             size = file.seek(0, os.SEEK_END)
-            file.seek(max(start if start <= size else 0, size - LOG_TAIL_BYTES))  # it may have been rotated
+            # The log may have been rotated since ``start`` was taken.
+            file.seek(max(start if start <= size else 0, size - LOG_TAIL_BYTES))
             lines = file.read().decode(errors="replace").split("\n")
     except OSError as error:
         return f"no log ({error.strerror})"
@@ -185,9 +189,9 @@ def _runs(pid: int) -> bool:
 
 
 def set_to_serve(cluster: "Cluster", server: int) -> "Cluster":
-    """Return the cluster with the set to which this process's server belongs.  Raises LocalError.
+    """Return the cluster as seen by the server set that this process is to serve.  Raises LocalError.
 
-    Unless that is given, it is the first set that has the server's folder on this machine.
+    Unless SERVER_SET names the set, it is the first one that has the server's directory on this machine.
     """
     if (given := os.environ.get(SERVER_SET, "")).isdecimal():
         return cluster.require_set(int(given))
@@ -200,7 +204,7 @@ def is_retired(cluster: "Cluster", server: int) -> bool:
         return int(given) < cluster.version and all(one.server_set != int(given) for one in cluster.sets())
     if any(server < one.n and os.path.lexists(one.server_directory(server)) for one in cluster.sets()):
         return False
-    # A missing folder alone proves nothing, since its disk may not be mounted yet.
+    # A missing directory alone proves nothing, since its disk may not be mounted yet.
     if server < cluster.n and cluster.is_here(server):
         return False
     was_here = any(re.fullmatch(rf"(\d+\.)?{server}", path.name) for path in cluster.directory.glob("servers/*"))
@@ -208,21 +212,22 @@ def is_retired(cluster: "Cluster", server: int) -> bool:
 
 
 def log_directory(cluster: "Cluster") -> Path:
-    """Where the processes of a cluster write their logs."""
+    """Return the directory in which a cluster's processes write their logs."""
     return cluster.directory / "log"
 
 
 def server_log(cluster: "Cluster", server: int) -> Path:
-    """The log of a replica that :func:`start` started."""
+    """Return the log file of a replica started by :func:`start`."""
     return log_directory(cluster) / f"server-{cluster.label(server)}.log"
 
 
 def replica_pid(cluster: "Cluster", server: int) -> int | None:
-    """The process that runs a replica on this machine, or None."""
+    """Return the pid of a replica on this machine, or None if it is not running."""
     try:
         pid = int(read_small(_pid_file(cluster, server)))
     except (OSError, ValueError) as error:
-        if isinstance(error, OSError) and process_remedy(error):  # that does not say that none runs
+        # This process lacks resources, which does not mean that the replica is down.
+        if isinstance(error, OSError) and process_remedy(error):
             raise
         return None
     words = arguments_of(pid) if pid > 0 and _runs(pid) else []
@@ -233,7 +238,7 @@ def replica_pid(cluster: "Cluster", server: int) -> int | None:
 
 @contextlib.contextmanager
 def registered(cluster: "Cluster", server: int) -> Iterator[None]:
-    """The block runs a replica: others find this process.  Raises LocalError when the replica runs already."""
+    """Record this process in a replica's pid file within the block.  Raises LocalError if the replica already runs."""
     running = _enter(cluster, server, os.getpid())
     if running != os.getpid():
         raise LocalError(f"server {server} runs already as process {running}; stop it with: kill {running}")
@@ -245,9 +250,9 @@ def registered(cluster: "Cluster", server: int) -> Iterator[None]:
 
 
 def start(cluster: "Cluster", server: int, arguments: Sequence[str] = (), module: str = SERVE) -> int:
-    """Start a replica in a session of its own, logging to its log; its process number.
+    """Start a replica in a new session with its output in its log file, and return its pid.
 
-    ``module`` is the Python module to run, with a first argument if it needs one; ``arguments`` go last.
+    ``module`` is the Python module to run, followed by a first argument if it needs one.  ``arguments`` go last.
     """
     log = server_log(cluster, server)
     command = [sys.executable, "-m", *module.split(), str(cluster.directory), "--server", str(server), *arguments]
@@ -267,9 +272,10 @@ def start_and_wait(
     module: str = SERVE,
     on_listening: Callable[[int], None] | None = None,
 ) -> None:
-    """Start replicas and wait until each one listens; of the same that somebody else starts meanwhile one is enough.
+    """Start replicas and wait until each is listening.
 
-    Raises LocalError that names the first one that died or stayed silent, with the last line of its log.
+    If another process concurrently starts the same replica with the same arguments, that one counts.  Raises LocalError
+    for the first replica that exits (quoting the last line of its log) or does not listen in time.
     """
     sizes = {server: _size(server_log(cluster, server)) for server in servers}
     pids = {server: start(cluster, server, arguments, module) for server in servers}
@@ -293,13 +299,13 @@ def start_and_wait(
                 raise LocalError(f"server {server} does not listen after {START_SECONDS_MAX:.0f} s (log: {log})")
         time.sleep(POLL_SECONDS)
     for server, pid in listening.items():
-        if not _runs(pid):  # what it has stored is damaged where it looked only then
+        if not _runs(pid):  # A replica may find its store damaged only after it has begun to listen.
             _strike(cluster, server, pid)
             raise _ended(cluster, server, "has stopped again", sizes[server])
 
 
 def _ended(cluster: "Cluster", server: int, how: str, log_start: int) -> LocalError:
-    """The error of a replica that has ended, with its last words."""
+    """Return the error for a replica that has exited, quoting the last line of its log."""
     log = server_log(cluster, server)
     reason = tail_of(log, log_start).removeprefix("qunfs: ")
     return LocalError(f"server {server} {how}: {reason} (log: {log})")
@@ -315,7 +321,10 @@ def options_of(pid: int) -> list[str] | None:
 
 
 def stop(cluster: "Cluster", servers: Sequence[int], seconds_max: float = STOP_SECONDS_MAX) -> dict[int, bool]:
-    """Stop replicas with SIGTERM, after ``seconds_max`` with SIGKILL: for each that ran, whether it needed SIGKILL."""
+    """Stop replicas with SIGTERM, and after ``seconds_max`` with SIGKILL.
+
+    Return a map from each replica that was running to whether it needed SIGKILL.
+    """
     running = {server: pid for server in servers if (pid := request_stop(cluster, server)) is not None}
     stuck = wait_gone(list(running.values()), seconds_max)
     for pid in stuck:
@@ -328,7 +337,7 @@ def stop(cluster: "Cluster", servers: Sequence[int], seconds_max: float = STOP_S
 
 
 def request_stop(cluster: "Cluster", server: int) -> int | None:
-    """Ask a replica to stop, without waiting; its process number, None when it does not run on this machine."""
+    """Send SIGTERM to a replica without waiting.  Return its pid, or None if it is not running on this machine."""
     pid = replica_pid(cluster, server)
     if pid is not None:
         send_signal(pid, signal.SIGTERM)
@@ -336,7 +345,7 @@ def request_stop(cluster: "Cluster", server: int) -> int | None:
 
 
 def kill(cluster: "Cluster", server: int) -> None:
-    """Kill a replica on the spot, as a crash would."""
+    """Kill a replica with SIGKILL, as if it had crashed."""
     pid = replica_pid(cluster, server)
     if pid is None:
         raise LocalError(f"server {server} does not run on this machine")
@@ -345,16 +354,16 @@ def kill(cluster: "Cluster", server: int) -> None:
 
 
 def listens(pid: int, port: int) -> bool:
-    """Whether a process has a listening TCP socket on a port; asked of the kernel, so that no connection is made.
+    """Return whether a process listens on a TCP port, using /proc so that no connection is made.
 
-    The tables of all sockets take it milliseconds: they are looked at when the process has one to look for.
+    Reading the socket tables takes milliseconds, so it is skipped while the process has no socket.
     """
     held = {target for _, target in whereabouts.open_files(pid)}
     return any(link.startswith("socket:") for link in held) and any(link in held for link in _listening(port))
 
 
 def _listening(port: int) -> Iterator[str]:
-    """The sockets of this machine that listen on a port, as links in /proc/PID/fd name them."""
+    """Yield the sockets that listen on a TCP port, in the ``socket:[INODE]`` form of /proc/PID/fd links."""
     for table in ("/proc/net/tcp", "/proc/net/tcp6"):
         with contextlib.suppress(OSError):
             for row in Path(table).read_text("ascii").splitlines()[1:]:
@@ -370,7 +379,7 @@ def _pid_file(cluster: "Cluster", server: int) -> Path:
 
 @contextlib.contextmanager
 def _writing(cluster: "Cluster") -> Iterator[None]:
-    """Errors of the disk within the block are LocalErrors."""
+    """Convert an OSError within the block to a LocalError with advice."""
     try:
         yield
     except OSError as error:
@@ -381,7 +390,7 @@ def _writing(cluster: "Cluster") -> Iterator[None]:
 
 @contextlib.contextmanager
 def _pid_files(cluster: "Cluster") -> Iterator[None]:
-    """Nobody else changes pid files within the block: of two that start a replica, one sees the other's."""
+    """Lock the pid files within the block, so that of two processes starting a replica, one sees the other."""
     directory = os.open(cluster.run_directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         fcntl.flock(directory, fcntl.LOCK_EX)
@@ -391,7 +400,7 @@ def _pid_files(cluster: "Cluster") -> Iterator[None]:
 
 
 def _enter(cluster: "Cluster", server: int, pid: int) -> int:
-    """Name the process that runs a replica, unless another one does; whichever it is then."""
+    """Write ``pid`` to a replica's pid file unless another process runs the replica.  Return the pid that won."""
     path = _pid_file(cluster, server)
     with _writing(cluster):
         make_folder(path.parent)
@@ -400,9 +409,10 @@ def _enter(cluster: "Cluster", server: int, pid: int) -> int:
         if running is not None and running != pid:
             return running
         try:
-            with replacing(path) as draft:  # a reader never sees half a number
+            with replacing(path) as draft:  # Replace atomically, so that a reader never sees a partial pid.
                 write_draft(draft, f"{pid}\n")
-        except OSError:  # a full disk; after a crash the old file is still there and takes another number
+        # The disk may be full.  After a crash the old file still exists and can be overwritten in place.
+        except OSError:
             if not path.exists():
                 raise
             with path.open("r+b", buffering=0) as file:
@@ -411,7 +421,7 @@ def _enter(cluster: "Cluster", server: int, pid: int) -> int:
 
 
 def _strike(cluster: "Cluster", server: int, pid: int) -> None:
-    """A process runs a replica no more."""
+    """Delete a replica's pid file if it still contains ``pid``."""
     path = _pid_file(cluster, server)
     with contextlib.suppress(FileNotFoundError, ValueError), _pid_files(cluster):
         if int(read_small(path)) == pid:
@@ -419,7 +429,7 @@ def _strike(cluster: "Cluster", server: int, pid: int) -> None:
 
 
 def _is_started_with(pid: int, module: str, arguments: Sequence[str]) -> bool:
-    """Whether a replica is what :func:`start` would start with these."""
+    """Return whether a process's command line matches what :func:`start` builds from these arguments."""
     words, last = arguments_of(pid), list(arguments)
     called = ["-m", *module.split()]
     return words[1 : 1 + len(called)] == called and words[len(words) - len(last) :] == last
@@ -433,6 +443,6 @@ def _size(path: Path) -> int:
 
 
 def raise_descriptor_limit() -> None:
-    """Allow this process as many descriptors as it may have.  Each open file of a mount or NFS server holds one."""
+    """Raise the file descriptor limit to the hard limit.  Each open file of a mount or NFS server needs one."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

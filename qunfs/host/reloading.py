@@ -1,6 +1,6 @@
-"""How replicas of this machine are told to reload cluster.toml, and how they report the outcome.
+"""Make the replicas on this machine reload cluster.toml, and read their reports of the outcome.
 
-A replica reads the file again on SIGHUP.  It writes the version that it then uses to ``DIR/run/server-I.json``.
+A replica rereads the file on SIGHUP, and then writes the version that it uses to ``DIR/run/server-I.json``.
 """
 
 import json
@@ -18,23 +18,23 @@ if TYPE_CHECKING:
     from qunfs.cluster import Cluster
 
 RELOAD_SECONDS_MAX: Final = 30.0
-"""A replica looks between two batches; one that takes longer is stuck, or has a very slow disk."""
+"""Timeout for a reload.  A replica checks for SIGHUP between batches, so a slower one is stuck or has a slow disk."""
 
 
 @dataclass(frozen=True, slots=True)
 class Word:
-    """A replica's report: which version of the file it uses."""
+    """A replica's report of which version of cluster.toml it uses."""
 
     pid: int
     reads: int
-    """How often it has read the file, which tells this word from the one before."""
+    """How many times the replica has read the file.  It distinguishes a new report from the previous one."""
     version: int
     refused: str | None = None
-    """Why it refused the file that it read last, if it did."""
+    """The reason for which the replica rejected the file that it last read, or None."""
 
 
 def give_word(cluster: "Cluster", server: int, word: Word) -> None:
-    """Report which version this replica uses.  Raises OSError."""
+    """Write this replica's report of which cluster.toml version it uses.  Raises OSError."""
     path = _word_file(cluster, server)
     path.parent.mkdir(parents=True, exist_ok=True)
     with replacing(path) as draft:
@@ -42,7 +42,7 @@ def give_word(cluster: "Cluster", server: int, word: Word) -> None:
 
 
 def last_word(cluster: "Cluster", server: int, pid: int) -> Word | None:
-    """What a replica's process has told last, None when that is nothing: it may be of an older release."""
+    """Return the latest report of the replica process ``pid``, or None if it wrote none, as in older releases."""
     try:
         word = Word(**json.loads(read_small(_word_file(cluster, server))))
     except (OSError, ValueError, TypeError, RecursionError):
@@ -51,21 +51,22 @@ def last_word(cluster: "Cluster", server: int, pid: int) -> Word | None:
 
 
 def reload(cluster: "Cluster", server: int, seconds_max: float = RELOAD_SECONDS_MAX) -> Word | None:
-    """Have a replica reload the file that the cluster was read from; its word, None when it does not run here.
+    """Make a replica reload cluster.toml and return its report, or None if it is not running on this machine.
 
-    Raises LocalError when it says nothing.
+    Raises LocalError if the replica exits or does not report in time.
     """
     pid = processes.replica_pid(cluster, server)
     if pid is None:
         return None
     end = time.monotonic() + seconds_max
-    before = _await_word(cluster, server, pid, -1, 0, end)  # it may have been started just now
+    # Wait for a first report, since the replica may have only just started.
+    before = _await_word(cluster, server, pid, -1, 0, end)
     processes.send_signal(pid, signal.SIGHUP)
     return _await_word(cluster, server, pid, before.reads, cluster.version, end)
 
 
 def _await_word(cluster: "Cluster", server: int, pid: int, reads: int, version: int, end: float) -> Word:
-    """The first word after so many reads that is about this version or a later one, or says why not."""
+    """Wait for a report with more than ``reads`` reads that shows at least ``version``, or a rejection."""
     while True:
         word = last_word(cluster, server, pid)
         if word is not None and word.reads > reads and (word.refused or word.version >= version):

@@ -1,4 +1,4 @@
-"""On SIGUSR1 a process writes to standard error what each of its threads and tasks is at, and goes on."""
+"""On SIGUSR1, write the stacks of all threads and trio tasks to standard error, and keep running."""
 
 import contextlib
 import os
@@ -21,17 +21,18 @@ LINES_MAX: Final = 5000
 
 
 def dump_on_signal() -> None:
-    """From now on."""
+    """Install the SIGUSR1 handler.  Outside the main thread, do nothing."""
     if threading.current_thread() is threading.main_thread():
         signal.signal(signal.SIGUSR1, _dump)
 
 
 def _dump(_number: int, interrupted: FrameType | None) -> None:
-    with contextlib.suppress(Exception):  # it would be raised in whatever the signal has interrupted
+    with contextlib.suppress(Exception):  # An exception here would be raised in the code that the signal interrupted.
         lines = list(islice(_lines(interrupted), LINES_MAX))
         lines.append(f"end of process {os.getpid()}{', cut short' if len(lines) == LINES_MAX else ''}\n")
         log_file.tend()
-        with open(2, "wb", closefd=False) as errors:  # sys.stderr may be in the middle of a line
+        # Bypass sys.stderr, which the signal may have interrupted in the middle of a write.
+        with open(2, "wb", closefd=False) as errors:
             errors.write("\n".join(lines).encode(errors="replace"))
 
 
@@ -42,7 +43,7 @@ def _lines(interrupted: FrameType | None) -> Iterator[str]:
         yield f"thread {thread.name}"
         if frame := frames.get(thread.ident or 0):
             yield from _places(reversed(list(traceback.walk_stack(frame))), "  ")
-    with contextlib.suppress(KeyError, AttributeError, RuntimeError):  # trio is not loaded, or does not run
+    with contextlib.suppress(KeyError, AttributeError, RuntimeError):  # trio may not be imported or running.
         yield from _task_lines(sys.modules["trio"].lowlevel.current_root_task(), "")
 
 
@@ -55,7 +56,7 @@ def _task_lines(task: "Task", indent: str) -> Iterator[str]:
 
 
 def _places(frames: Iterable[tuple[FrameType, int]], indent: str) -> Iterator[str]:
-    """No values of variables: they may be keys or contents."""
+    """Yield one line per stack frame.  Variable values are omitted, because they may be keys or file contents."""
     for frame, line in frames:
-        if frame is not None:  # a coroutine that has just ended
+        if frame is not None:  # A coroutine that has just finished has no frame.
             yield f"{indent}{frame.f_globals.get('__name__')}:{line} in {frame.f_code.co_qualname}"

@@ -1,4 +1,4 @@
-"""What /proc shows of another program's thread: whether a signal is ending it, and which capabilities it has."""
+"""Inspect another program's thread through /proc: whether a signal is killing it, and its capabilities."""
 
 import os
 import signal
@@ -27,21 +27,24 @@ _HARMLESS: Final = sum(
         signal.SIGTTOU,
     )
 )
-"""These signals end no program by default."""
+"""Mask of the signals whose default action does not terminate a process."""
 
 _EXITING: Final = 4
-"""This is PF_EXITING, in the flags of /proc/PID/stat (field 9 of proc(5))."""
+"""PF_EXITING, a bit in the flags of /proc/PID/stat (field 9 in proc(5))."""
 
 _FLAGS_AT: Final = 9 - 3
 _EXIT_CODE_AT: Final = 52 - 3
-"""These are fields of /proc/PID/stat behind the program's name, which is the second."""
+"""Indexes of /proc/PID/stat fields, counted from the one after the program name (field 2)."""
 
 _GONE: Final = (b"Z", b"X")
-"""These are the states of threads that nobody has waited for yet."""
+"""The zombie and dead states, of threads that have exited but have not been reaped."""
 
 
 def status_of(thread: int, proc: Path) -> dict[bytes, list[bytes]]:
-    """Return the lines of a thread's status by name.  Only a newline ends one: a program's name may have any byte."""
+    """Parse /proc/PID/status into a map from field name to values.  Return {} if it cannot be read.
+
+    Lines are split only at newlines, because a program name may contain any other byte.
+    """
     try:
         lines = (proc / str(thread) / "status").read_bytes().split(b"\n")
     except OSError:
@@ -50,40 +53,42 @@ def status_of(thread: int, proc: Path) -> dict[bytes, list[bytes]]:
 
 
 def is_dying(thread: int, proc: Path = PROC) -> bool:
-    """Return whether /proc shows that a signal is ending a thread."""
+    """Return whether /proc shows that a signal is killing a thread."""
     try:
         stat = (proc / str(thread) / "stat").read_bytes().rpartition(b")")[2].split()
     except OSError:
         return False
-    if stat[0] in _GONE:  # another thread waits, with what this one opened
+    # This thread has exited, so the waiter is another thread that uses a file which this one opened.
+    if stat[0] in _GONE:
         return False
     status, names = status_of(thread, proc), (b"SigPnd", b"ShdPnd", b"SigBlk", b"SigIgn", b"SigCgt")
     own, shared, blocked, ignored, caught = (int(status.get(name, [b"0"])[0], 16) for name in names)
     pending, spared = own | shared, blocked | ignored | caught | _HARMLESS
     if pending & _KILL or pending & ~spared:
         return True
-    # The signal is not pending any more when the kernel closes the files of a program that it ended.
+    # By the time the kernel closes a killed program's files, the signal is no longer pending.
     if not int(stat[_FLAGS_AT]) & _EXITING:
         return False
     return bool(int(stat[_EXIT_CODE_AT]) & 0x7F) or not _shows_exit_code(thread, proc)
 
 
 def _shows_exit_code(thread: int, proc: Path) -> bool:
-    """Return whether /proc tells how a thread ends.  Without the right to trace the thread, its exit code reads 0.
+    """Return whether /proc shows a thread's real exit code.  Without ptrace permission, it reads as 0.
 
-    Then every thread that ends counts as killed.  That costs nothing: it would not hear what becomes of its files.
+    In that case every exiting thread counts as killed.  This is harmless, because an exiting thread never sees the
+    result of closing its files.
     """
     try:
         os.readlink(proc / str(thread) / "exe")
     except PermissionError:
         return False
-    except OSError:  # it has let go of its program already
+    except OSError:  # The thread has already released its executable.
         return True
     return True
 
 
 class Capability(IntFlag):
-    """The capabilities(7) that are about the permissions of files, as /proc/PID/status numbers them."""
+    """The capabilities(7) that override file permissions, as bits of the masks in /proc/PID/status."""
 
     CHOWN = 1 << 0
     DAC_OVERRIDE = 1 << 1
@@ -96,14 +101,14 @@ _ANY: Final = Capability.CHOWN | Capability.DAC_OVERRIDE | Capability.DAC_READ_S
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """The capabilities of a thread, and the users and groups over whose objects it has them."""
+    """A thread's effective capabilities, and the uids and gids of the files to which they apply."""
 
     capabilities: int
     users: Sequence[range]
     groups: Sequence[range]
 
     def over(self, attributes: fattr3, one_of: Capability) -> bool:
-        """Return whether the thread has one of these capabilities over an object."""
+        """Return whether the thread has any capability in ``one_of`` for a file with these attributes."""
         return (
             bool(self.capabilities & one_of)
             and any(attributes.uid in users for users in self.users)
@@ -112,7 +117,7 @@ class Held:
 
 
 def held_by(thread: int, proc: Path = PROC) -> Held | None:
-    """Return the capabilities of a thread, or None if /proc shows none."""
+    """Return a thread's file-related capabilities, or None if /proc shows none."""
     effective, folder = int(status_of(thread, proc).get(b"CapEff", [b"0"])[0], 16) & _ANY, proc / str(thread)
     try:
         return Held(effective, _ids(folder / "uid_map"), _ids(folder / "gid_map")) if effective else None
@@ -121,6 +126,6 @@ def held_by(thread: int, proc: Path = PROC) -> Held | None:
 
 
 def _ids(table: Path) -> list[range]:
-    """Return the ids that a user namespace has, as this process calls them."""
+    """Parse a uid_map or gid_map, and return the mapped id ranges as this process sees them."""
     rows = [[int(field) for field in line.split()] for line in table.read_bytes().split(b"\n") if line]
     return [range(outside, outside + count) for _, outside, count in rows]

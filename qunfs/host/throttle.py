@@ -1,4 +1,4 @@
-"""A log in which the same line comes once in a while, however often a program repeats what it is about."""
+"""Rate-limit repeated log lines, so that a program that keeps hitting one problem cannot flood the log."""
 
 import logging
 import threading
@@ -13,10 +13,10 @@ from qunfs.base.recent import remember
 log = logging.getLogger(__name__)
 
 QUIET_SECONDS: Final = 10.0
-"""How long a line that was written is not written again: lines name cause and object, so that others come through."""
+"""How long repeats of a line are suppressed.  Lines name their cause and object, so other problems still appear."""
 
 LINES_MAX: Final = 1024
-"""Lines that are remembered; where more differ within the time, the oldest may be written again."""
+"""Maximum distinct lines remembered.  If more occur within QUIET_SECONDS, the oldest may be logged again early."""
 
 
 @dataclass(slots=True)
@@ -27,21 +27,21 @@ class _Line:
 
 
 class Throttle(logging.Filter):
-    """Holds back lines that were written just now; :meth:`tell` says how many those were.
+    """A logging filter that suppresses repeats of recent lines.  :meth:`tell` logs how many were suppressed.
 
-    Lines with a traceback are bugs, of which each is written.
+    Lines with a traceback indicate bugs, and are never suppressed.
     """
 
     def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
-        """``now``: seconds by a clock that nobody sets."""
+        """Create the filter.  ``now`` is a monotonic clock in seconds."""
         super().__init__()
         self._now = now
         self._lock = threading.RLock()
         self._lines: OrderedDict[str, _Line] = OrderedDict()
-        """By text, in the order of their times."""
+        """Recently logged lines by text, oldest first."""
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Whether to write a line."""
+        """Return whether to log a record.  The first repeat after the quiet period gets the suppressed count."""
         if record.exc_info:
             return True
         text, now = record.getMessage(), self._now()
@@ -56,7 +56,10 @@ class Throttle(logging.Filter):
         return True
 
     def tell(self, *, at_the_end: bool = False) -> None:
-        """Write the counts of lines that have not come for the time, or at the end of all, and forget these."""
+        """Log the suppressed counts of lines whose quiet period is over, and forget those lines.
+
+        With ``at_the_end``, do so for all lines.
+        """
         now = self._now()
         with self._lock:
             over = [(text, line) for text, line in self._lines.items() if at_the_end or line.until <= now]

@@ -28,7 +28,7 @@ log = logging.getLogger(__name__)
 FOLDER: Final = Path("/etc/systemd/system")
 DEFAULT_PREFIX: Final = "qunfs"
 _BOOTED: Final = Path("/run/systemd/system")
-"""This directory exists while systemd runs the machine (sd_booted(3))."""
+"""A directory that exists only if the machine was booted with systemd (sd_booted(3))."""
 _TRANSIENT: Final = Path("/run/systemd/transient")
 _DROP_IN: Final = "resize.conf"
 
@@ -37,7 +37,7 @@ _DROP_IN: Final = "resize.conf"
 
 
 def prefix_in(folder: Path, cluster: Cluster) -> str | None:
-    """Return how the names of the cluster's units in a folder begin: "qunfs" or "qunfs-NAME".  None if it has none."""
+    """Return the name prefix of the cluster's unit files in ``folder``: "qunfs", "qunfs-NAME", or None if absent."""
     for suffix in ("-server@.service", "-upkeep.service", "-nfs.service"):
         for unit in sorted(folder.glob(f"{DEFAULT_PREFIX}*{suffix}")):
             if directory_in(unit) == cluster.directory.resolve():
@@ -54,22 +54,22 @@ def directory_in(unit: Path) -> Path | None:
 
 
 def are_installed(cluster: Cluster) -> bool:
-    """Return whether systemd runs this machine and has a server unit for this very directory."""
+    """Return whether this machine runs systemd and has a server unit for this cluster directory."""
     return _BOOTED.is_dir() and directory_in(_template(cluster)) == cluster.directory.resolve()
 
 
 def shares_machine(cluster: Cluster) -> bool:
-    """Return whether these are the new servers of a resize, and this machine has old ones too."""
+    """Return whether ``cluster`` is the new server set of a resize, and this machine also has old servers."""
     return cluster.is_new_set and bool(servers_with_keys(cluster.sets()[0]))
 
 
 def servers_with_keys(cluster: Cluster) -> list[int]:
-    """Return the servers whose folders are on this machine."""
+    """Return the servers whose directories are on this machine."""
     return [server for server in range(cluster.n) if cluster.server_directory(server).is_dir()]
 
 
 def linked_disks(cluster: Cluster, server: int) -> list[Path]:
-    """Return the targets of those folders of a server that are symbolic links."""
+    """Return the targets of a server's main, data and block directories, for those that are symbolic links."""
     folders = (cluster.server_directory(server), cluster.data_directory(server), cluster.blocks_directory(server))
     return [folder.resolve() for folder in folders if folder.is_symlink()]
 
@@ -81,7 +81,7 @@ def mount_unit(mountpoint: Path) -> str:
 
 
 def plain(path: Path) -> str:
-    """Return a path that needs no escapes between the quotes of systemd, YAML and logrotate, or raise LocalError."""
+    """Return a path as a string, or raise LocalError if it would need escaping in systemd, YAML or logrotate files."""
     if odd := re.search(r"[^\w/ .+,=@~()-]", str(path)):
         raise LocalError(f"{str(path)!r}: {odd[0]!r} cannot stand in these files; move it to a path without")
     return str(path)
@@ -116,12 +116,12 @@ def _scope(cluster: Cluster, pid: int | str) -> str:
 
 
 def can_start(cluster: Cluster) -> bool:
-    """Return whether these servers have units, or this process may add them."""
+    """Return whether systemd can start these servers: their units exist, or this process may add them."""
     return are_installed(cluster) and (os.geteuid() == 0 or not shares_machine(cluster))
 
 
 def start(cluster: Cluster, servers: Sequence[int], warn: Callable[[str], None] = log.warning) -> None:
-    """Have systemd start servers that do not run, and return when they listen.  Raises LocalError."""
+    """Start stopped servers through systemd, and wait until they listen.  Raises LocalError."""
     if not servers:
         return
     if os.geteuid() == 0:
@@ -143,14 +143,14 @@ def stop(cluster: Cluster, servers: Sequence[int]) -> dict[int, bool]:
 
 
 def retire(leaving: Cluster) -> None:
-    """Stop the set of servers that a resize leaves behind, and disable their units.  Raises LocalError."""
+    """Stop the old server set after a resize, and disable its units.  Raises LocalError."""
     processes.stop(leaving, range(leaving.n))
     if are_installed(leaving) and os.geteuid() == 0:
         _remove([_unit_of(leaving, server) for server in servers_with_keys(leaving)])
 
 
 def refresh_drop_ins(cluster: Cluster) -> None:
-    """Rewrite the drop-ins that a resize has left, since disks or servers may have changed.  Raises LocalError."""
+    """Rewrite the drop-in files from a resize, since disks or servers may have changed.  Raises LocalError."""
     for one in cluster.sets() if are_installed(cluster) else ():
         for server in servers_with_keys(one):
             if _drop_in(unit := _unit_of(one, server)).exists():
@@ -158,7 +158,7 @@ def refresh_drop_ins(cluster: Cluster) -> None:
 
 
 def _install(cluster: Cluster, servers: Sequence[int]) -> None:
-    """Configure and enable the units of servers that came with a resize, which the template may not know."""
+    """Configure and enable the units of servers added by a resize, which the unit template may not cover."""
     if shares_machine(cluster):
         old = cluster.sets()[0]
         for server in servers_with_keys(old):
@@ -167,11 +167,12 @@ def _install(cluster: Cluster, servers: Sequence[int]) -> None:
     names = before if cluster.resize is not None else [_instance(cluster, server) for server in servers]
     for name, server in zip(names, servers, strict=True):
         _configure(name, cluster, server)
-    systemctl("enable", *names)  # this also loads the drop-ins
+    systemctl("enable", *names)  # This also loads the drop-ins.
     _remove([name for name in before if name not in names])
 
 
 def _configure(unit: str, cluster: Cluster, server: int) -> None:
+    """Write the drop-in file that gives a server's unit its disks, start order and server set."""
     disks = linked_disks(cluster, server)
     folders = (cluster.data_directory(server).resolve(), cluster.blocks_directory(server).resolve())
     clients = [f"{_prefix(cluster)}-nfs.service", *(path.name for path in _TRANSIENT.glob(_scope(cluster, "*")))]
@@ -183,7 +184,7 @@ def _configure(unit: str, cluster: Cluster, server: int) -> None:
     if unit != _instance(cluster, server):
         template = _template(cluster).read_text("utf-8").replace("\\\n", " ")
         command = re.findall(r"^\s*ExecStart\s*=(.*)", template, re.MULTILINE)[-1].replace("%i", str(server))
-        # SERVE_OPTIONS may name a port for metrics, which an old server holds.
+        # Disable metrics, because SERVE_OPTIONS may name a port that an old server is using.
         lines += [f"Environment={processes.NO_METRICS}=1", "ExecStart=", f"ExecStart={command}"]
     path = _drop_in(unit)
     try:
@@ -195,7 +196,7 @@ def _configure(unit: str, cluster: Cluster, server: int) -> None:
 
 
 def _retired(cluster: Cluster) -> list[str]:
-    """Return the units that are tied to a set which the cluster no longer has."""
+    """Return the units that are tied to a server set that the cluster no longer has."""
     sets, found = {one.server_set for one in cluster.sets()}, []
     for path in FOLDER.glob(f"{_instance(cluster, '*')}.service.d/{_DROP_IN}"):
         tied = re.search(rf"{processes.SERVER_SET}=(\d+)", path.read_text("utf-8"))
@@ -210,7 +211,7 @@ def _remove(names: Sequence[str]) -> None:
     systemctl("disable", "--now", "--no-reload", *names)
     for path in map(_drop_in, names):
         path.unlink(missing_ok=True)
-        with suppress(OSError):  # the operator's own drop-ins stay
+        with suppress(OSError):  # Keep the directory if it has the operator's own drop-ins.
             path.parent.rmdir()
     systemctl("daemon-reload")
 
@@ -219,7 +220,7 @@ def _remove(names: Sequence[str]) -> None:
 
 
 def control_upkeep(cluster: Cluster, verb: str) -> bool:
-    """Apply a verb of systemctl to the cluster's upkeep unit, and return whether there is one.  Raises LocalError."""
+    """Run ``systemctl VERB`` on the cluster's upkeep unit, and return whether it exists.  Raises LocalError."""
     unit = FOLDER / f"{_prefix(cluster)}-upkeep.service"
     if exists := are_installed(cluster) and directory_in(unit) == cluster.directory.resolve():
         systemctl(verb, unit.stem)
@@ -230,7 +231,7 @@ def control_upkeep(cluster: Cluster, verb: str) -> bool:
 
 
 def is_root_in_session() -> bool:
-    """Return whether this is root in a login session, whose processes systemd ends first at shutdown."""
+    """Return whether this process runs as root in a login session, which systemd kills first at shutdown."""
     if os.geteuid() == 0 and _BOOTED.is_dir():
         with suppress(OSError):
             return bool(re.search(rb":/user\.slice/.*\.scope$", Path("/proc/self/cgroup").read_bytes(), re.MULTILINE))
@@ -248,7 +249,7 @@ def adopt_mount(cluster: Cluster, mountpoint: Path, contents: Path, pid: int) ->
             after |= {f"{_unit_of(one, server)}.service", f"{_instance(one, server)}.service"}
     shown = _run("systemctl", "show", "--property=FragmentPath,Before", "--", mount_unit(mountpoint))
     if is_local := "FragmentPath=/" in shown and "local-fs.target" in shown:
-        after.clear()  # those start after local file systems, so this would be an ordering cycle
+        after.clear()  # Those units start after local-fs.target, so ordering after them would create a cycle.
     for folder in map(processes.followed, (cluster.directory, contents)):
         after |= {mount_unit(path) for path in (folder, *folder.parents) if os.path.ismount(path)}
     pids = [pid, *processes.children_of(pid)]

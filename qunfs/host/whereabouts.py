@@ -1,6 +1,6 @@
-"""Which cluster directory a process works in, also after that has been moved or copied.
+"""Determine which cluster directory a process belongs to, even after the directory was moved or copied.
 
-A process that serves keeps ``DIR/run`` open.  The kernel's name for an open file follows a move, and never a copy.
+A serving process keeps ``DIR/run`` open.  The kernel's path for an open file follows a move, but never a copy.
 """
 
 import contextlib
@@ -17,21 +17,21 @@ _held: dict[Path, int] = {}
 
 
 def hold(run: Path) -> None:
-    """Keep a run directory open for as long as this process lives."""
-    with contextlib.suppress(OSError):  # it is known by its command line then
+    """Keep a run directory open until this process exits."""
+    with contextlib.suppress(OSError):  # On failure, the process is identified by its command line instead.
         make_folder(run)
         _held[run] = os.open(run, os.O_PATH | os.O_DIRECTORY)
 
 
 def now(run: Path) -> Path:
-    """Where a run directory is by now, as far as this process knows."""
+    """Return the current path of a run directory that may have moved, or ``run`` if this process does not hold it."""
     if run not in _held:
         return run
     return Path(os.readlink(f"/proc/self/fd/{_held[run]}").removesuffix(_DELETED))
 
 
 def holds(pid: int, run: Path) -> bool | None:
-    """Whether a process that a file in a run directory names belongs there; None if its open files do not tell."""
+    """Return whether a process's open files tie it to this run directory, or None if they are inconclusive."""
     verdict, inside = None, os.path.realpath(run.parent) + "/"
     for link, target in open_files(pid):
         with contextlib.suppress(OSError):
@@ -40,14 +40,14 @@ def holds(pid: int, run: Path) -> bool | None:
                     return True
                 verdict = False
             elif target.endswith(f"/{run.name}{_DELETED}") and not Path(target).parent.exists():
-                return True  # a move to another file system copies and removes
+                return True  # A move to another file system is a copy followed by a delete.
             elif verdict is None and target.startswith(inside):
-                verdict = True  # older releases have only their data and their log open
+                verdict = True  # Older releases keep only their data and log files open.
     return verdict
 
 
 def open_files(pid: int) -> Iterator[tuple[str, str]]:
-    """The links in /proc/PID/fd and what they say; none for a process that is gone or another user's."""
+    """Yield (link, target) for each entry of /proc/PID/fd, or nothing if the process is gone or another user's."""
     with contextlib.suppress(OSError), os.scandir(f"/proc/{pid}/fd") as links:
         for link in links:
             with contextlib.suppress(OSError):
