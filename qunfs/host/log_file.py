@@ -71,7 +71,7 @@ class _LogFile:
 
 
 @cache
-def _own() -> _LogFile | None:
+def _stderr_log() -> _LogFile | None:
     """Return the qunfs log file that standard error points to, or None if it points elsewhere."""
     found = re.fullmatch(
         r"((.*)/log/(?:server-|mount-|upkeep)[^/]*\.log)[^/]*", os.readlink("/proc/self/fd/2"), re.DOTALL
@@ -85,7 +85,7 @@ def tend(_record: object = None) -> bool:
     It always returns True, so that it can be installed as a logging filter.
     """
     with contextlib.suppress(OSError):
-        if (own := _own()) is not None:
+        if (own := _stderr_log()) is not None:
             own.tend()
     return True
 

@@ -133,7 +133,7 @@ def device_at(mountpoint: Path) -> str | None:
     wanted, device = str(canonical(mountpoint)), None
     for row in _rows(MOUNT_DEVICES):
         _, _, number, _, where, *_ = row.split(" ")
-        if _plain(where) == wanted:
+        if _unescape(where) == wanted:
             device = number
     return device
 
@@ -143,8 +143,8 @@ def source_at(mountpoint: Path) -> str | None:
     wanted, found = str(canonical(mountpoint)), None
     for row in _rows(MOUNT_TABLE):
         source, where, *_ = row.split(" ")
-        if _plain(where) == wanted:
-            found = _plain(source)
+        if _unescape(where) == wanted:
+            found = _unescape(source)
     return found
 
 
@@ -251,7 +251,7 @@ def _mount_table() -> Iterator[tuple[str, str]]:
     """Yield (mount point, file system type) for all mounts, oldest first, with octal escapes decoded."""
     for row in _rows(MOUNT_TABLE):
         _, where, kind, *_ = row.split(" ")
-        yield _plain(where), kind
+        yield _unescape(where), kind
 
 
 def _rows(table: Path) -> list[str]:
@@ -259,5 +259,5 @@ def _rows(table: Path) -> list[str]:
     return os.fsdecode(table.read_bytes()).split("\n")[:-1]
 
 
-def _plain(text: str) -> str:
+def _unescape(text: str) -> str:
     return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), text)

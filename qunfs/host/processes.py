@@ -239,14 +239,14 @@ def replica_pid(cluster: "Cluster", server: int) -> int | None:
 @contextlib.contextmanager
 def registered(cluster: "Cluster", server: int) -> Iterator[None]:
     """Record this process in a replica's pid file within the block.  Raises LocalError if the replica already runs."""
-    running = _enter(cluster, server, os.getpid())
+    running = _claim_pid_file(cluster, server, os.getpid())
     if running != os.getpid():
         raise LocalError(f"server {server} runs already as process {running}; stop it with: kill {running}")
     try:
         yield
     finally:
         with contextlib.suppress(OSError):
-            _strike(cluster, server, os.getpid())
+            _remove_pid_file(cluster, server, os.getpid())
 
 
 def start(cluster: "Cluster", server: int, arguments: Sequence[str] = (), module: str = SERVE) -> int:
@@ -260,7 +260,7 @@ def start(cluster: "Cluster", server: int, arguments: Sequence[str] = (), module
         output = open_log(log)
     with output:
         pid = detached(command, output, variables={SERVER_SET: str(cluster.server_set)})
-    _enter(cluster, server, pid)
+    _claim_pid_file(cluster, server, pid)
     return pid
 
 
@@ -288,7 +288,7 @@ def start_and_wait(
                 if on_listening is not None:
                     on_listening(server)
             elif not _runs(pid):
-                _strike(cluster, server, pid)
+                _remove_pid_file(cluster, server, pid)
                 other = replica_pid(cluster, server)
                 if other is not None and _is_started_with(other, module, arguments):
                     pids[server] = other
@@ -300,7 +300,7 @@ def start_and_wait(
         time.sleep(POLL_SECONDS)
     for server, pid in listening.items():
         if not _runs(pid):  # A replica may find its store damaged only after it has begun to listen.
-            _strike(cluster, server, pid)
+            _remove_pid_file(cluster, server, pid)
             raise _ended(cluster, server, "has stopped again", sizes[server])
 
 
@@ -332,7 +332,7 @@ def stop(cluster: "Cluster", servers: Sequence[int], seconds_max: float = STOP_S
     if wait_gone(stuck, STOP_SECONDS_MAX):
         raise LocalError(f"processes {stuck} survive SIGKILL: they wait for the disk; try again when it answers")
     for server, pid in running.items():
-        _strike(cluster, server, pid)
+        _remove_pid_file(cluster, server, pid)
     return {server: pid in stuck for server, pid in running.items()}
 
 
@@ -389,7 +389,7 @@ def _writing(cluster: "Cluster") -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _pid_files(cluster: "Cluster") -> Iterator[None]:
+def _pid_files_locked(cluster: "Cluster") -> Iterator[None]:
     """Lock the pid files within the block, so that of two processes starting a replica, one sees the other."""
     directory = os.open(cluster.run_directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -399,12 +399,12 @@ def _pid_files(cluster: "Cluster") -> Iterator[None]:
         os.close(directory)
 
 
-def _enter(cluster: "Cluster", server: int, pid: int) -> int:
+def _claim_pid_file(cluster: "Cluster", server: int, pid: int) -> int:
     """Write ``pid`` to a replica's pid file unless another process runs the replica.  Return the pid that won."""
     path = _pid_file(cluster, server)
     with _writing(cluster):
         make_folder(path.parent)
-    with _writing(cluster), _pid_files(cluster):
+    with _writing(cluster), _pid_files_locked(cluster):
         running = replica_pid(cluster, server)
         if running is not None and running != pid:
             return running
@@ -420,10 +420,10 @@ def _enter(cluster: "Cluster", server: int, pid: int) -> int:
     return pid
 
 
-def _strike(cluster: "Cluster", server: int, pid: int) -> None:
+def _remove_pid_file(cluster: "Cluster", server: int, pid: int) -> None:
     """Delete a replica's pid file if it still contains ``pid``."""
     path = _pid_file(cluster, server)
-    with contextlib.suppress(FileNotFoundError, ValueError), _pid_files(cluster):
+    with contextlib.suppress(FileNotFoundError, ValueError), _pid_files_locked(cluster):
         if int(read_small(path)) == pid:
             path.unlink()
 

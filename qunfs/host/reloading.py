@@ -35,7 +35,7 @@ class Word:
 
 def give_word(cluster: "Cluster", server: int, word: Word) -> None:
     """Write this replica's report of which cluster.toml version it uses.  Raises OSError."""
-    path = _word_file(cluster, server)
+    path = _report_file(cluster, server)
     path.parent.mkdir(parents=True, exist_ok=True)
     with replacing(path) as draft:
         write_draft(draft, json.dumps(asdict(word)))
@@ -44,7 +44,7 @@ def give_word(cluster: "Cluster", server: int, word: Word) -> None:
 def last_word(cluster: "Cluster", server: int, pid: int) -> Word | None:
     """Return the latest report of the replica process ``pid``, or None if it wrote none, as in older releases."""
     try:
-        word = Word(**json.loads(read_small(_word_file(cluster, server))))
+        word = Word(**json.loads(read_small(_report_file(cluster, server))))
     except (OSError, ValueError, TypeError, RecursionError):
         return None
     return word if word.pid == pid else None
@@ -60,12 +60,12 @@ def reload(cluster: "Cluster", server: int, seconds_max: float = RELOAD_SECONDS_
         return None
     end = time.monotonic() + seconds_max
     # Wait for a first report, since the replica may have only just started.
-    before = _await_word(cluster, server, pid, -1, 0, end)
+    before = _await_report(cluster, server, pid, -1, 0, end)
     processes.send_signal(pid, signal.SIGHUP)
-    return _await_word(cluster, server, pid, before.reads, cluster.version, end)
+    return _await_report(cluster, server, pid, before.reads, cluster.version, end)
 
 
-def _await_word(cluster: "Cluster", server: int, pid: int, reads: int, version: int, end: float) -> Word:
+def _await_report(cluster: "Cluster", server: int, pid: int, reads: int, version: int, end: float) -> Word:
     """Wait for a report with more than ``reads`` reads that shows at least ``version``, or a rejection."""
     while True:
         word = last_word(cluster, server, pid)
@@ -80,5 +80,5 @@ def _await_word(cluster: "Cluster", server: int, pid: int, reads: int, version: 
         time.sleep(processes.POLL_SECONDS)
 
 
-def _word_file(cluster: "Cluster", server: int) -> Path:
+def _report_file(cluster: "Cluster", server: int) -> Path:
     return whereabouts.now(cluster.run_directory) / f"server-{cluster.label(server)}.json"

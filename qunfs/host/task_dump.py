@@ -42,20 +42,20 @@ def _lines(interrupted: FrameType | None) -> Iterator[str]:
     for thread in threading.enumerate():
         yield f"thread {thread.name}"
         if frame := frames.get(thread.ident or 0):
-            yield from _places(reversed(list(traceback.walk_stack(frame))), "  ")
+            yield from _frame_lines(reversed(list(traceback.walk_stack(frame))), "  ")
     with contextlib.suppress(KeyError, AttributeError, RuntimeError):  # trio may not be imported or running.
         yield from _task_lines(sys.modules["trio"].lowlevel.current_root_task(), "")
 
 
 def _task_lines(task: "Task", indent: str) -> Iterator[str]:
     yield f"{indent}task {task.name}"
-    yield from _places(task.iter_await_frames(), indent + "  ")
+    yield from _frame_lines(task.iter_await_frames(), indent + "  ")
     for nursery in task.child_nurseries:
         for child in sorted(nursery.child_tasks, key=lambda one: one.name):
             yield from _task_lines(child, indent + "  ")
 
 
-def _places(frames: Iterable[tuple[FrameType, int]], indent: str) -> Iterator[str]:
+def _frame_lines(frames: Iterable[tuple[FrameType, int]], indent: str) -> Iterator[str]:
     """Yield one line per stack frame.  Variable values are omitted, because they may be keys or file contents."""
     for frame, line in frames:
         if frame is not None:  # A coroutine that has just finished has no frame.

@@ -2,8 +2,8 @@
 
 Start with `reactor`, whose ``Reactor`` is the epoll event loop that owns all connections of a process.
 
-* `handshake` sets up a connection, using `tls` for authentication and `introductions` for version negotiation.
+* `handshake` sets up a connection, using `tls` for authentication and `introductions` to agree on a protocol.
 * `connection` sends and receives `frames` on an established ``Connection``.
-* `tcp` and `local` have the socket handling for TCP and for Unix sockets.
+* `tcp` and `local` have the code that is specific to each of the two socket types.
 * `limits`, `certificates` and `stopping` have the resource limits, key generation and signal handling.
 """

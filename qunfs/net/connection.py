@@ -237,7 +237,7 @@ class Connection:
                 ciphertext = self._recv(size)
                 received += len(ciphertext)
                 if not ciphertext:
-                    self._end(self._how_it_ended())
+                    self._end(self._eof_reason())
                     break
                 plaintext = ciphertext if channel is None else channel.open_untrusted(ciphertext)
                 for payload in self._decoder.feed_untrusted(plaintext):
@@ -245,7 +245,7 @@ class Connection:
                 if channel is not None and channel.ended:
                     self._end("closed by the peer")
                     break
-                if len(ciphertext) < size or self._has_had_its_turn(received, len(batch) - before):
+                if len(ciphertext) < size or self._has_used_its_share(received, len(batch) - before):
                     break
         except BlockingIOError:
             pass
@@ -257,13 +257,13 @@ class Connection:
         if self.sharers > 1 and self._decoder.held_bytes() * self.sharers > self._owner.network.input_bytes_max:
             self._end(f"{self.sharers} connections, and on this one {self._decoder.held_bytes()} bytes of a frame")
 
-    def _how_it_ended(self) -> str:
+    def _eof_reason(self) -> str:
         """Return the close reason for an end of stream.  A clean close needs a close_notify, except locally."""
         if self._decoder.inside_frame():
             return "lost inside a frame"
         return "closed by the peer" if self._channel is None else "lost without a TLS end"
 
-    def _has_had_its_turn(self, received: int, frames: int) -> bool:
+    def _has_used_its_share(self, received: int, frames: int) -> bool:
         """Return whether this connection has used up its share of the peer's input limit for one wake-up."""
         network = self._owner.network
         return (

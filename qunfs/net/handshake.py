@@ -69,8 +69,8 @@ class Handshake:
 
     __slots__ = (
         "_addresses",
-        "_called",
         "_channel",
+        "_connecting_to",
         "_decoder",
         "_owner",
         "_peer",
@@ -97,7 +97,7 @@ class Handshake:
         self._decoder = FrameDecoder(owner.frame_bytes_max)
         self._addresses: list[Address] = []
         self._socket: socket.socket | None = None
-        self._called: Address | None = None
+        self._connecting_to: Address | None = None
         """The address to which a connect(2) is still pending."""
         self._second: socket.socket | None = None
         """A second, parallel connection attempt to that address."""
@@ -130,8 +130,8 @@ class Handshake:
 
         While connecting, start a parallel attempt.  Once connected, fail if packets are going unacknowledged.
         """
-        if self._called is not None:
-            self._call_again(self._called)
+        if self._connecting_to is not None:
+            self._connect_in_parallel(self._connecting_to)
         elif self._socket is not None and not self.local and tcp.is_cut(self._socket):
             self.fail(tcp.CUT)
 
@@ -157,34 +157,34 @@ class Handshake:
         while self._addresses:
             address = self._addresses.pop(0)
             try:
-                sock = _call(address)
+                sock = _start_connect(address)
             except OSError as error:
                 reason = error.strerror or str(error)
                 continue
             self._adopt(sock, RECEIVE_AND_SEND)
-            self._called = address
+            self._connecting_to = address
             return
         self.fail(reason)
 
-    def _call_again(self, address: Address) -> None:
+    def _connect_in_parallel(self, address: Address) -> None:
         """Start a parallel connection attempt.  The first stays open, because the route may just be slow."""
         self._drop_second()
         try:
-            self._second = _call(address)
+            self._second = _start_connect(address)
         except OSError:
             return  # The first attempt will report the error.
         self._owner.watch(self._second.fileno(), RECEIVE_AND_SEND, self._on_second)
 
     def _on_second(self, events: int) -> None:
         """Switch to the parallel connection attempt, which has finished before the first."""
-        second, called = self._second, self._called
+        second, connecting_to = self._second, self._connecting_to
         if second is None:
             return
         self._second = None
         self._owner.unwatch(second.fileno())
         self._drop_socket()
         self._adopt(second, RECEIVE_AND_SEND)
-        self._called = called
+        self._connecting_to = connecting_to
         self._on_ready(events)
 
     def _adopt(self, sock: socket.socket, events: int) -> None:
@@ -202,7 +202,7 @@ class Handshake:
             self._second = None
 
     def _drop_socket(self) -> None:
-        self._called = None
+        self._connecting_to = None
         self._drop_second()
         if self._socket is not None:
             self._owner.unwatch(self._socket.fileno())
@@ -230,7 +230,7 @@ class Handshake:
             sock.getpeername()
         except OSError:
             return  # Not connected yet: the event was for an earlier socket with this descriptor number.
-        self._called = None
+        self._connecting_to = None
         self._drop_second()
         self._owner.rewatch(sock.fileno(), RECEIVE)
         self._step = self._shake
@@ -318,7 +318,7 @@ def _nothing(_sock: socket.socket) -> None:
     """Do nothing.  Used as the step of a finished handshake."""
 
 
-def _call(address: Address) -> socket.socket:
+def _start_connect(address: Address) -> socket.socket:
     """Start a non-blocking connect, and return the socket.  Raises OSError."""
     sock = socket.socket(address[0], socket.SOCK_STREAM)
     sock.setblocking(False)

@@ -97,14 +97,14 @@ class Reactor:
         self._inbound: dict[Handshake, None] = {}
         """Pending inbound handshakes, oldest first."""
         self._new: list[Connection] = []
-        self._over: list[Callable[[], None]] = []
+        self._pending_closes: list[Callable[[], None]] = []
         """Pending handler calls for closed connections and failed connection attempts."""
         self._readers: list[Callable[[], None]] = []
         """Callbacks from ``add_reader`` that are due in this wake-up."""
         self._looked_up: SimpleQueue[tuple[Handshake, Sequence[Address], str]] = SimpleQueue()
         self._addresses: dict[Dialled, Sequence[Address]] = {}
         """The last DNS result for each target, used when a network outage delays the name server too."""
-        self._next_look = 0.0
+        self._next_stall_check = 0.0
         self._polling = False
         self._closing = self._closed = False
         self._wake_lock = threading.Lock()
@@ -171,11 +171,11 @@ class Reactor:
         if sock is None:
             self._dial_tcp(dialled)
         else:
-            self._start(self._calling(), dialled, local=True).go_on(sock)
+            self._start(self._outbound_channel(), dialled, local=True).go_on(sock)
 
     def _dial_tcp(self, dialled: Dialled) -> None:
         _, host, port = dialled
-        handshake = self._start(self._calling(), dialled)
+        handshake = self._start(self._outbound_channel(), dialled)
         try:
             addresses = _look_up(host, port, socket.AI_NUMERICHOST)
         except OSError:
@@ -193,10 +193,10 @@ class Reactor:
             call_back(self._callbacks, ready)
             if self._handshakes:
                 self._end_late_handshakes()
-            if self._clock() >= self._next_look:
-                self._look_for_cuts()
-            if self._new or self._over or self._readers:
-                self._tell()
+            if self._clock() >= self._next_stall_check:
+                self._check_for_stalls()
+            if self._new or self._pending_closes or self._readers:
+                self._notify_handler()
             elif self.batch:
                 batch, self.batch = self.batch, []
                 self._handler.on_frames(batch)
@@ -204,7 +204,7 @@ class Reactor:
                 self.flush()
         finally:
             self._polling = False
-        if self._over or self._new:
+        if self._pending_closes or self._new:
             self.wake()
 
     def renew(self, tls: TlsIdentity, peers: PeerDirectory, *, everyone: bool = False) -> None:
@@ -255,7 +255,7 @@ class Reactor:
         for listener in self._listeners:
             listener.close()
         self._listeners.clear()
-        self._over.clear()
+        self._pending_closes.clear()
         with self._wake_lock:
             if not self._closed:
                 self._closed = True
@@ -325,13 +325,13 @@ class Reactor:
         else:
             peer, host, port = handshake.dialled
             where = "its Unix socket" if handshake.local else f"{host}:{port}"
-            self._end_with(partial(self._handler.on_dial_failed, peer, f"{peer} at {where}: {reason}"))
+            self._queue_close(partial(self._handler.on_dial_failed, peer, f"{peer} at {where}: {reason}"))
 
     def ended(self, connection: Connection, reason: str) -> None:
         """Unregister a closed connection, and queue the handler's ``on_closed``."""
         self._connections.discard(connection)
         self._count(connection.peer, -1)
-        self._end_with(partial(self._handler.on_closed, connection, reason))
+        self._queue_close(partial(self._handler.on_closed, connection, reason))
 
     # Internals
 
@@ -341,7 +341,7 @@ class Reactor:
             if connection.peer == peer:
                 connection.sharers = self._connections_of[peer]
 
-    def _calling(self) -> TlsChannel:
+    def _outbound_channel(self) -> TlsChannel:
         return TlsChannel(self._dialling, accepting=False, version=self.peers.version)
 
     def _start(self, channel: TlsChannel, dialled: Dialled | None, *, local: bool = False) -> Handshake:
@@ -354,23 +354,23 @@ class Reactor:
         self._handshakes.pop(handshake, None)
         self._inbound.pop(handshake, None)
 
-    def _end_with(self, tell: Callable[[], None]) -> None:
-        self._over.append(tell)
+    def _queue_close(self, notify: Callable[[], None]) -> None:
+        self._pending_closes.append(notify)
         if not self._polling:
             self.wake()
 
-    def _tell(self) -> None:
+    def _notify_handler(self) -> None:
         """Deliver this wake-up's events to the handler.  Closes that it causes are reported in the next one."""
-        new, batch, over, readers = self._new, self.batch, self._over, self._readers
-        self._new, self.batch, self._over, self._readers = [], [], [], []
+        new, batch, closes, readers = self._new, self.batch, self._pending_closes, self._readers
+        self._new, self.batch, self._pending_closes, self._readers = [], [], [], []
         for connection in new:
             self._handler.on_connected(connection)
         for callback in readers:
             callback()
         if batch:
             self._handler.on_frames(batch)
-        for tell in over:
-            tell()
+        for notify in closes:
+            notify()
 
     def _wait_s(self, timeout_s: float) -> float:
         """Return ``timeout_s``, shortened to the earliest handshake deadline."""
@@ -384,10 +384,10 @@ class Reactor:
                 break
             handshake.fail(f"no answer within {self.network.handshake_seconds_max:g} s")
 
-    def _look_for_cuts(self) -> None:
+    def _check_for_stalls(self) -> None:
         """Close connections that a network outage has stalled, and speed up or abort stalled handshakes."""
         now = self._clock()
-        self._next_look = now + LOOK_S
+        self._next_stall_check = now + LOOK_S
         for connection in list(self._connections):
             connection.end_if_cut()
         for handshake in list(self._handshakes):
@@ -407,7 +407,7 @@ class Reactor:
                 sock, _ = listener.accept()
             except OSError as error:
                 if error.errno in (errno.EMFILE, errno.ENFILE):
-                    self._turn_away(listener)
+                    self._accept_and_close(listener)
                 return
             local = listener.family == socket.AF_UNIX
             if local and not is_trusted(sock):
@@ -422,7 +422,7 @@ class Reactor:
             self._inbound[handshake] = None
             handshake.accept(sock)
 
-    def _turn_away(self, listener: socket.socket) -> None:
+    def _accept_and_close(self, listener: socket.socket) -> None:
         """Accept and close a connection using the spare descriptor, when the process has run out of them.
 
         Otherwise epoll would report the pending connection forever.

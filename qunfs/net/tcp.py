@@ -15,7 +15,7 @@ from typing import Final
 CUT: Final = "no answer to its packets"
 """The close reason for a connection that is aborted because of an outage."""
 
-_PAUSES_MAX: Final = 3
+_RETRANSMITS_MAX: Final = 3
 """Retransmissions after which to abort.  With backoff they take seven base timeouts, or 1.5 s on a LAN."""
 _KEEP_ALIVES_MAX: Final = 5
 """Unanswered keep-alive probes after which to abort.
@@ -50,8 +50,8 @@ def is_cut(sock: socket.socket) -> bool:
     If so, also set SO_LINGER to zero, so that the kernel stops retransmitting once the socket is closed.
     """
     with contextlib.suppress(OSError):  # Any error on the socket will show up at the next read.
-        repeats, probes, doublings = _INFO.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size))
-        if max(repeats, probes) >= (_PAUSES_MAX if doublings else _KEEP_ALIVES_MAX):
+        retransmits, probes, backoff = _INFO.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size))
+        if max(retransmits, probes) >= (_RETRANSMITS_MAX if backoff else _KEEP_ALIVES_MAX):
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGERING)
             return True
     return False

@@ -20,7 +20,7 @@ _READ_BYTES: Final = 16 * 1024
 """Maximum plaintext of one TLS record (RFC 8446 section 5.1).  SSL_read never returns more at once."""
 
 
-_MEANINGS: Final = {
+_USUAL_CAUSES: Final = {
     "certificate verify failed": " (its keys are not those that cluster.toml names here)",
     "tlsv1 alert unknown ca": " (its cluster.toml does not name the keys of this machine)",
 }
@@ -227,4 +227,4 @@ class TlsChannel:
 
 def _malformed(error: ssl.SSLError) -> MalformedMessage:
     reason = (error.reason or "protocol error").lower().replace("_", " ")
-    return MalformedMessage(f"TLS: {reason}{_MEANINGS.get(reason, '')}")
+    return MalformedMessage(f"TLS: {reason}{_USUAL_CAUSES.get(reason, '')}")

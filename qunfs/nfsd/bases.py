@@ -37,12 +37,12 @@ class Bases:
 
     async def follow(self, file: OpenFile) -> None:
         """Make the latest known version the file's basis.  Drop uncommitted writes that were made to an older one."""
-        if file.dirty and _is_overtaken(file):
+        if file.dirty and _is_outdated(file):
             async with file.lock:  # The new version may be this server's own commit, whose reply is still pending.
-                if _is_overtaken(file):
+                if _is_outdated(file):
                     self.drop(file)
         state = file.replicated
-        if state is not None and state.root_ctime is not None and (state.basis is None or _is_overtaken(file)):
+        if state is not None and state.root_ctime is not None and (state.basis is None or _is_outdated(file)):
             state.basis = Basis(state.root_ctime)
 
     def drop(self, file: OpenFile) -> None:
@@ -81,7 +81,7 @@ def require_kept(basis: Basis | None, change: int) -> None:
         raise StatusError(nfsstat3.NFS3ERR_NOT_SYNC)
 
 
-def _is_overtaken(file: OpenFile) -> bool:
+def _is_outdated(file: OpenFile) -> bool:
     """Return whether the file has been changed since its base version."""
     state = file.replicated
     return state is not None and state.basis is not None and state.basis.ctime != state.root_ctime

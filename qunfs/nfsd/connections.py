@@ -35,8 +35,8 @@ _READ_BYTES: Final = 256 * 1024
 _COPIES: Final = 2
 """Copies of a running call in memory: the RPC record, and the arguments decoded from it."""
 _PROGRESS_BYTES: Final = 32 * 1024
-_ACCEPT_AGAIN_S: Final = 0.1
-_DESCRIPTORS_KEPT: Final = 2048
+_ACCEPT_RETRY_S: Final = 0.1
+_DESCRIPTORS_RESERVED: Final = 2048
 """File descriptors reserved for purposes other than client connections.
 
 These are the files of running calls and unstable writes, and sockets for replicas, refused clients, the portmapper and
@@ -70,7 +70,7 @@ class Bounds:
     def within(self, descriptors: int) -> "Bounds":
         """Return these limits, reduced to fit a process that may open ``descriptors`` file descriptors."""
         quarter = descriptors // 4
-        connections = min(self.connections, max(descriptors - _DESCRIPTORS_KEPT, quarter))
+        connections = min(self.connections, max(descriptors - _DESCRIPTORS_RESERVED, quarter))
         return replace(self, connections=connections, calls=min(self.calls, quarter))
 
 
@@ -81,17 +81,17 @@ class _Stalled(Exception):
     """A client has nearly stopped reading or sending while it holds memory that other clients wait for."""
 
 
-class _Source:
+class _AddressState:
     """State shared by the connections from one address.  It lives as long as any of them or of their calls."""
 
-    def __init__(self, size: int, around: Room) -> None:
-        self.rooms = Room(size, around), Room(size, around)
+    def __init__(self, size: int, parent: Room) -> None:
+        self.budgets = Room(size, parent), Room(size, parent)
         """Budgets for unprivileged and privileged ports, so that a user cannot stall the machine's NFS mounts."""
         self.calls = 0
 
 
 class _Connection:
-    def __init__(self, sock: socket.socket, peer: Peer, source: _Source, admitted: bool, bounds: Bounds) -> None:
+    def __init__(self, sock: socket.socket, peer: Peer, source: _AddressState, admitted: bool, bounds: Bounds) -> None:
         self.socket, self.peer, self.source, self.admitted = sock, peer, source, admitted
         self.decoder = RecordDecoder()
         self.arrivals = Arrivals(sock)
@@ -100,7 +100,7 @@ class _Connection:
 
         The queue keeps them in order: trio starts tasks in any order, but an UNLOCK must follow its LOCK.
         """
-        self.room = Room(bounds.buffered_bytes // 32, source.rooms[peer.is_privileged])
+        self.budget = Room(bounds.buffered_bytes // 32, source.budgets[peer.is_privileged])
         self.slots = trio.Semaphore(bounds.calls_of_connection)
         self.sending = trio.StrictFIFOLock()
         self.scope = trio.CancelScope()
@@ -123,7 +123,7 @@ class _Transfer:
         """
         if self.moved >= _PROGRESS_BYTES:
             self._since, self.moved = trio.current_time(), 0
-        elif trio.current_time() - self._since > self._stalled_s and self._connection.room.is_wanted_around:
+        elif trio.current_time() - self._since > self._stalled_s and self._connection.budget.is_wanted_around:
             raise _Stalled("it has all but stopped reading or sending, and others wait for its memory")
         with trio.move_on_after(self._stalled_s / 4):
             await until_ready(self._connection.socket)
@@ -146,16 +146,16 @@ class Connections:
         self._dispatcher, self._admission, self._bounds = dispatcher, Admission(admits, users), bounds
         self._clients: Crowd[Address, _Connection] = Crowd()
         self._strangers: Crowd[Address, _Connection] = Crowd()
-        self._room = Room(bounds.buffered_bytes)
-        self._sources: weakref.WeakValueDictionary[Address, _Source] = weakref.WeakValueDictionary()
-        self._outside = _Source(bounds.buffered_bytes, Room(bounds.buffered_bytes // 32))
+        self._budget = Room(bounds.buffered_bytes)
+        self._sources: weakref.WeakValueDictionary[Address, _AddressState] = weakref.WeakValueDictionary()
+        self._refused_state = _AddressState(bounds.buffered_bytes, Room(bounds.buffered_bytes // 32))
         self._running = trio.Semaphore(bounds.calls)
         self._activity = select.epoll()
 
     @property
     def buffered(self) -> int:
         """Bytes of the memory budget that admitted clients have reserved."""
-        return self._room.held
+        return self._budget.held
 
     def fileno(self) -> int:
         """Return a file descriptor that is readable while any client connection has unread data."""
@@ -171,9 +171,9 @@ class Connections:
 
     def review(self) -> None:
         """Close the connections whose admission has changed.  Their clients reconnect and are checked again."""
-        for crowd, was_admitted in ((self._clients, True), (self._strangers, False)):
-            for address in [one for one in crowd.groups if self._admission.admits(one) != was_admitted]:
-                for connection in list(crowd.groups[address]):
+        for pool, was_admitted in ((self._clients, True), (self._strangers, False)):
+            for address in [one for one in pool.groups if self._admission.admits(one) != was_admitted]:
+                for connection in list(pool.groups[address]):
                     self._drop(connection, "the exports have changed")
 
     async def serve(self, listener: socket.socket, opens_at: Callable[[Address], float] = lambda _: 0.0) -> None:
@@ -191,9 +191,9 @@ class Connections:
                     continue
                 except OSError as error:
                     log.warning("no connection can be taken: %s; raise the limit (ulimit -n)", error.strerror)
-                    if error.errno == errno.EMFILE and (crowd := self._strangers or self._clients):
-                        self._drop(crowd.idlest(), "too many connections")
-                    await trio.sleep(_ACCEPT_AGAIN_S)
+                    if error.errno == errno.EMFILE and (pool := self._strangers or self._clients):
+                        self._drop(pool.idlest(), "too many connections")
+                    await trio.sleep(_ACCEPT_RETRY_S)
 
     async def _serve_one(
         self, sock: socket.socket, sender: tuple[str, int], calls: trio.Nursery, opens_at: Callable[[Address], float]
@@ -205,7 +205,7 @@ class Connections:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, DATA_BYTES_MAX)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             (peer, refusal), local = self._admission.judge(sock, sender), address_of(sock.getsockname()[0])
-            connection = self._enter(sock, peer._replace(local=local), refusal)
+            connection = self._register(sock, peer._replace(local=local), refusal)
             try:
                 with connection.scope:
                     if (wait_s := opens_at(local) - trio.current_time()) > 0:
@@ -222,18 +222,18 @@ class Connections:
                 self._drop(connection)
                 trio.lowlevel.notify_closing(sock)
 
-    def _enter(self, sock: socket.socket, peer: Peer, refusal: str) -> _Connection:
+    def _register(self, sock: socket.socket, peer: Peer, refusal: str) -> _Connection:
         """Register a new connection, and evict an idle one if that exceeds the limit."""
         if refusal:
             log.warning("%s is refused: %s", peer.address, refusal)
-            crowd, most, source = self._strangers, self._bounds.few, self._outside
+            pool, most, source = self._strangers, self._bounds.few, self._refused_state
         else:
-            new = _Source(self._bounds.buffered_bytes // 2, self._room)
-            crowd, most, source = self._clients, self._bounds.connections, self._sources.setdefault(peer.address, new)
+            new = _AddressState(self._bounds.buffered_bytes // 2, self._budget)
+            pool, most, source = self._clients, self._bounds.connections, self._sources.setdefault(peer.address, new)
         connection = _Connection(sock, peer, source, not refusal, self._bounds)
-        crowd.add(peer.address, connection)
-        if len(crowd) > most:
-            self._drop(crowd.idlest(), "too many connections")
+        pool.add(peer.address, connection)
+        if len(pool) > most:
+            self._drop(pool.idlest(), "too many connections")
         return connection
 
     async def _begin_call(self, connection: _Connection) -> bool:
@@ -245,30 +245,30 @@ class Connections:
                 if not self._receive(connection, _HEAD_BYTES - decoder.held):
                     return False
         if record is None:
-            room = _COPIES * decoder.announced + self._dispatcher.reply_bytes_untrusted(decoder.head)
+            reserved = _COPIES * decoder.announced + self._dispatcher.reply_bytes_untrusted(decoder.head)
         else:
-            room = self._dispatcher.reply_bytes_untrusted(record)
+            reserved = self._dispatcher.reply_bytes_untrusted(record)
         # Start the stall timer before waiting, or queued stalled clients would each get a full timeout in turn.
         transfer = _Transfer(connection, self._bounds.stalled_s)
         await _acquire(connection.slots)
-        if room:
-            await connection.room.take(room)
+        if reserved:
+            await connection.budget.take(reserved)
         try:
-            if record is None and (record := await self._rest(connection, transfer)) is None:
+            if record is None and (record := await self._read_remainder(connection, transfer)) is None:
                 connection.slots.release()
                 return False
             await _acquire(self._running)
-            connection.records.append((record, room, connection.arrivals.last))
-            room = 0
+            connection.records.append((record, reserved, connection.arrivals.last))
+            reserved = 0
         finally:
-            if room:
-                connection.room.give(room)
+            if reserved:
+                connection.budget.give(reserved)
         if connection.is_open:
             connection.calls += 1
             connection.source.calls += 1
         return True
 
-    async def _rest(self, connection: _Connection, transfer: _Transfer) -> bytes | None:
+    async def _read_remainder(self, connection: _Connection, transfer: _Transfer) -> bytes | None:
         """Read the remainder of a large record and return the record, or None at the end of the stream."""
         decoder = connection.decoder
         while (record := decoder.take_untrusted()) is None:
@@ -285,12 +285,12 @@ class Connections:
     def _receive(self, connection: _Connection, most: int) -> int:
         data = connection.arrivals.receive(most)
         connection.decoder.feed(data)
-        self._use(connection)
+        self._mark_used(connection)
         return len(data)
 
     async def _answer(self, connection: _Connection) -> None:
         """Run the connection's next queued call, send the reply, and release the call's resources."""
-        record, room, arrival = connection.records.popleft()
+        record, reserved, arrival = connection.records.popleft()
         peer, admitted = connection.peer, connection.admitted
         try:
             try:
@@ -298,9 +298,9 @@ class Connections:
             finally:
                 self._running.release()
             del record
-            if room > len(reply):
-                connection.room.give(room - len(reply))
-                room = len(reply)
+            if reserved > len(reply):
+                connection.budget.give(reserved - len(reply))
+                reserved = len(reply)
             await self._send(connection, memoryview(reply))
         except (Garbage, Late, _Stalled) as error:
             self._drop(connection, str(error))
@@ -308,8 +308,8 @@ class Connections:
             self._drop(connection)
         finally:
             connection.slots.release()
-            if room:
-                connection.room.give(room)
+            if reserved:
+                connection.budget.give(reserved)
 
     async def _send(self, connection: _Connection, data: memoryview) -> None:
         await _acquire(connection.sending)
@@ -323,21 +323,21 @@ class Connections:
                     continue
                 data = data[count:]
                 transfer.moved += count
-                self._use(connection)
+                self._mark_used(connection)
         finally:
             connection.sending.release()
 
-    def _crowd_of(self, connection: _Connection) -> Crowd[Address, _Connection]:
+    def _eviction_order_of(self, connection: _Connection) -> Crowd[Address, _Connection]:
         return self._clients if connection.admitted else self._strangers
 
-    def _use(self, connection: _Connection) -> None:
+    def _mark_used(self, connection: _Connection) -> None:
         if connection.is_open:
-            self._crowd_of(connection).use(connection.peer.address, connection)
+            self._eviction_order_of(connection).use(connection.peer.address, connection)
 
     def _drop(self, connection: _Connection, why: str = "") -> None:
         if connection.is_open:
             connection.is_open = False
-            self._crowd_of(connection).remove(connection.peer.address, connection)
+            self._eviction_order_of(connection).remove(connection.peer.address, connection)
             connection.source.calls -= connection.calls
             connection.scope.cancel()
             if why:

@@ -13,7 +13,7 @@ class Crowd(Generic[G, M]):
     def __init__(self) -> None:
         self.groups: dict[G, OrderedDict[M, None]] = {}
         """Map from a group to its members, least recently used first."""
-        self._of_size: list[OrderedDict[G, None]] = []
+        self._groups_by_size: list[OrderedDict[G, None]] = []
         """Groups by size: item ``i`` has the groups with ``i + 1`` members, up to the largest size."""
         self._count = 0
 
@@ -34,19 +34,19 @@ class Crowd(Generic[G, M]):
 
     def use(self, group: G, member: M) -> None:
         self.groups[group].move_to_end(member)
-        self._of_size[len(self.groups[group]) - 1].move_to_end(group)
+        self._groups_by_size[len(self.groups[group]) - 1].move_to_end(group)
 
     def idlest(self) -> M:
         """Return the least recently used member of the largest group.  Ties go to the least recently used group."""
-        return next(iter(self.groups[next(iter(self._of_size[-1]))]))
+        return next(iter(self.groups[next(iter(self._groups_by_size[-1]))]))
 
     def _resized(self, group: G, before: int, after: int) -> None:
         self._count += after - before
         if before:
-            del self._of_size[before - 1][group]
-        if after > len(self._of_size):
-            self._of_size.append(OrderedDict())
+            del self._groups_by_size[before - 1][group]
+        if after > len(self._groups_by_size):
+            self._groups_by_size.append(OrderedDict())
         if after:
-            self._of_size[after - 1][group] = None
-        if not self._of_size[-1]:
-            self._of_size.pop()
+            self._groups_by_size[after - 1][group] = None
+        if not self._groups_by_size[-1]:
+            self._groups_by_size.pop()

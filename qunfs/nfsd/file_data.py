@@ -59,7 +59,7 @@ Check = Callable[[], None]
 """A callback that raises Late if a call may no longer start a change, for example because it is too old."""
 
 
-def _pass() -> None:
+def _never_late() -> None:
     """Do nothing.  The default Check, for calls that cannot be late."""
 
 
@@ -85,7 +85,7 @@ class FileData:
         self._written: dict[OpenFile, list[Range]] = {}
         """Map from a file to the byte ranges of its unstable writes."""
         self._bases = Bases(self._files.errors)
-        self._setting = Turns()
+        self._setattr_locks = Turns()
         """Per-object SETATTR locks.  New writes wait, or a stream of them would make its ctime guard fail forever."""
         self._failures = self._discards = 0
         self._first_verifier = secrets.randbits(8 * VERIFIER_BYTES - 1)
@@ -122,7 +122,7 @@ class FileData:
             return data, self._now(handle.file)
 
     async def write(
-        self, who: Credentials, obj: int, offset: int, data: bytes, stable: bool, require_wanted: Check = _pass
+        self, who: Credentials, obj: int, offset: int, data: bytes, stable: bool, require_wanted: Check = _never_late
     ) -> tuple[bool, wcc_data]:
         """Write data.  Return whether it is on stable storage, and the wcc data.  May also raise Late."""
         if offset + len(data) > FILE_BYTES_MAX:
@@ -133,14 +133,14 @@ class FileData:
             require_wanted()  # Check before this server takes ownership of an empty file.
 
         for _ in range(ATTEMPTS):
-            await self._setting.wait(obj)
+            await self._setattr_locks.wait(obj)
             async with self._opened(who, obj, os.O_RDWR, permit) as handle:
                 require_wanted()
                 basis = basis_of(handle.file)
                 try:
                     return await self._write(handle, basis, offset, data, stable)
                 except StatusError as error:
-                    if not _starts_over(error):
+                    if not _must_retry(error):
                         raise
         raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
 
@@ -156,8 +156,8 @@ class FileData:
                 raise StatusError(nfsstat3.NFS3ERR_NOT_SYNC)
             begin_write(file, basis)
             before = self._now(file)
-            has_room = file in self._unstable or len(self._unstable) < UNSTABLE_FILES_MAX
-            stable = stable or not has_room or self._bases.is_shared(file)
+            may_be_unstable = file in self._unstable or len(self._unstable) < UNSTABLE_FILES_MAX
+            stable = stable or not may_be_unstable or self._bases.is_shared(file)
             if data:
                 self._keep_open(file)
 
@@ -166,7 +166,7 @@ class FileData:
             await self._layer.write(handle, offset, data, begin)
         # Record the error, because the client has long since reported success to its application.
         except EXPECTED as error:
-            if not _starts_over(error):
+            if not _must_retry(error):
                 self._files.errors.add(file.object, error, [where], is_told_otherwise=True)
                 await self._layer.notes.leave(file.object, handle.credentials, error)
             raise
@@ -191,17 +191,17 @@ class FileData:
             return _wcc(before, before, self._now(handle.file))
 
     async def setattr(
-        self, who: Credentials, obj: int, new: sattr3, guard: int | None = None, require_wanted: Check = _pass
+        self, who: Credentials, obj: int, new: sattr3, guard: int | None = None, require_wanted: Check = _never_late
     ) -> wcc_data:
         """Run SETATTR on an object of any type.  May also raise Late."""
-        async with self._setting.taken(obj):
+        async with self._setattr_locks.taken(obj):
             with self._files.using(obj) as file:
                 for attempt in range(ATTEMPTS):
                     try:
                         own = await self._guard_of_directory(who, obj, attempt) if guard is None else guard
                         wcc = await self._setattr(who, file, new, own, require_wanted)
                     except StatusError as error:
-                        if not _starts_over(error) or guard is not None:
+                        if not _must_retry(error) or guard is not None:
                             raise
                         continue
                     if new.atime is not None:
@@ -319,10 +319,10 @@ class FileData:
             else:
                 self._fail()
                 self._files.errors.add(file.object, error, self._written.get(file, ()))
-                self._let_go(file)
+                self._release(file)
                 await self._layer.notes.leave(file.object, file.writer, error)
                 raise
-        self._let_go(file)
+        self._release(file)
         _require_present(file)
 
     def _keep_open(self, file: OpenFile) -> None:
@@ -330,7 +330,7 @@ class FileData:
             self._files.pin(file.object)
             self._unstable[file] = trio.current_time()
 
-    def _let_go(self, file: OpenFile) -> None:
+    def _release(self, file: OpenFile) -> None:
         self._written.pop(file, None)
         if self._unstable.pop(file, None) is not None:
             self._files.unpin(file)
@@ -348,7 +348,7 @@ def _wcc(before: fattr3, expected: fattr3, after: fattr3) -> wcc_data:
     return wcc_data(wcc_attr(before.size, before.mtime, before.ctime) if is_alone else None, after)
 
 
-def _starts_over(error: Exception) -> bool:
+def _must_retry(error: Exception) -> bool:
     return isinstance(error, StatusError) and error.status is nfsstat3.NFS3ERR_NOT_SYNC
 
 

@@ -25,22 +25,22 @@ NFS_V3: Final = 3
 
 _NO_ATTRIBUTES: Final = FALSE
 _NO_WCC: Final = FALSE + FALSE
-_AROUND_DATA_BYTES: Final = 256
+_REPLY_OVERHEAD_BYTES: Final = 256
 """Allowance for a reply's header and attributes, in addition to its data."""
 
 
-def _counted(skipped: int, arguments: Reader) -> int:
+def _reply_size(skipped: int, arguments: Reader) -> int:
     """Return the maximum reply size for a call whose count argument is ``skipped`` bytes after its file handle."""
     read_handle(arguments)
     arguments.fixed(skipped)
-    return min(arguments.uint(), DATA_BYTES_MAX) + _AROUND_DATA_BYTES
+    return min(arguments.uint(), DATA_BYTES_MAX) + _REPLY_OVERHEAD_BYTES
 
 
 _LONG_REPLIES: Final[dict[int, Callable[[Reader], int]]] = {
     5: lambda _: TEXT_BYTES_MAX,  # READLINK
-    6: partial(_counted, 8),  # READ
-    16: partial(_counted, 16),  # READDIR
-    17: partial(_counted, 20),  # READDIRPLUS
+    6: partial(_reply_size, 8),  # READ
+    16: partial(_reply_size, 16),  # READDIR
+    17: partial(_reply_size, 20),  # READDIRPLUS
 }
 
 
@@ -75,11 +75,11 @@ def nfs_program(service: MetadataService, access: Access, data: FileData, locks:
         (queries.pathconf, _NO_ATTRIBUTES),
         (updates.commit, _NO_WCC),
     ]
-    procedures = {number: partial(_guarded, *row) for number, row in enumerate(table, 1)}
+    procedures = {number: partial(_with_error_reply, *row) for number, row in enumerate(table, 1)}
     return Program(NFS_PROGRAM, NFS_V3, procedures, _LONG_REPLIES)
 
 
-async def _guarded(procedure: Procedure, failed: bytes, call: RpcCall) -> bytes:
+async def _with_error_reply(procedure: Procedure, failed: bytes, call: RpcCall) -> bytes:
     """Run a procedure, and turn an expected error into its status followed by ``failed``."""
     try:
         return await procedure(call)

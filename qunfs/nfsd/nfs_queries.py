@@ -107,7 +107,7 @@ class Queries:
         if got.status is not _OK:
             return head
         # Recompute how many entries fit, because the metadata service assumed shorter file handles.
-        room = most - len(head) - 2 * UNIT
+        bytes_left = most - len(head) - 2 * UNIT
         entries: list[bytes] = []
         for entry in got.entries:
             known = entry.name_attributes
@@ -115,13 +115,13 @@ class Queries:
                 self._hints.saw(grant.obj, entry.name, entry.fileid)
             packed = _entry(grant, entry.fileid, entry.name, entry.cookie) + self._post_op(grant, known)
             packed += FALSE if known is None else TRUE + opaque(self._access.handle(grant, entry.name_handle))
-            room -= UNIT + len(packed)
-            if room < 0:
+            bytes_left -= UNIT + len(packed)
+            if bytes_left < 0:
                 break
             entries.append(packed)
-        if room < 0 and not entries:
+        if bytes_left < 0 and not entries:
             return self._result(grant, nfsstat3.NFS3ERR_TOOSMALL, got.dir_attributes)
-        return head + linked(entries) + uint(got.eof and room >= 0)
+        return head + linked(entries) + uint(got.eof and bytes_left >= 0)
 
     async def fsstat(self, call: RpcCall) -> bytes:
         grant = await self._access.grant(call, read_handle(call.arguments))

@@ -61,7 +61,7 @@ class Updates:
 
         return check
 
-    def _once(self, call: RpcCall) -> MetadataService:
+    def _with_receipt(self, call: RpcCall) -> MetadataService:
         """Return a metadata service that records a receipt, so that a retransmission gets the same result.
 
         Call this before the call's arguments are read.
@@ -106,31 +106,39 @@ class Updates:
     # ---- creating names
 
     async def create(self, call: RpcCall) -> bytes:
-        service, (handle, name), how = self._once(call), read_place(call.arguments), call.arguments.enum(createmode3)
+        service, (handle, name), how = (
+            self._with_receipt(call),
+            read_place(call.arguments),
+            call.arguments.enum(createmode3),
+        )
         if how is createmode3.EXCLUSIVE:
             new, verifier = NO_CHANGE, call.arguments.fixed(VERIFIER_BYTES)
         else:
             new, verifier = read_sattr(call.arguments), b""
         grant, check = await self._grant(call, handle), self._check(call)
         made = await self._make(grant, name, service.create, how, new._replace(size=None), verifier)
-        if made.status is _OK and new.size is not None and (new.size or _was_there(made)):
+        if made.status is _OK and new.size is not None and (new.size or _already_existed(made)):
             resized = await self._data.setattr(grant.credentials, made.obj, sattr3(size=new.size), None, check)
             made = made._replace(obj_attributes=resized.after)
         return self._made(grant, name, made)
 
     async def mkdir(self, call: RpcCall) -> bytes:
-        service, (handle, name), new = self._once(call), read_place(call.arguments), read_sattr(call.arguments)
+        service, (handle, name), new = self._with_receipt(call), read_place(call.arguments), read_sattr(call.arguments)
         grant = await self._grant(call, handle)
         return self._made(grant, name, await self._make(grant, name, service.mkdir, new))
 
     async def symlink(self, call: RpcCall) -> bytes:
-        service, (handle, name), new = self._once(call), read_place(call.arguments), read_sattr(call.arguments)
+        service, (handle, name), new = self._with_receipt(call), read_place(call.arguments), read_sattr(call.arguments)
         target = call.arguments.opaque(TEXT_BYTES_MAX)
         grant = await self._grant(call, handle)
         return self._made(grant, name, await self._make(grant, name, service.symlink, new, target))
 
     async def mknod(self, call: RpcCall) -> bytes:
-        service, (handle, name), kind = self._once(call), read_place(call.arguments), call.arguments.enum(ftype3)
+        service, (handle, name), kind = (
+            self._with_receipt(call),
+            read_place(call.arguments),
+            call.arguments.enum(ftype3),
+        )
         if kind not in (*_DEVICES, ftype3.NF3SOCK, ftype3.NF3FIFO):
             raise StatusError(nfsstat3.NFS3ERR_BADTYPE)
         new = read_sattr(call.arguments)
@@ -153,7 +161,11 @@ class Updates:
         return result + pack_wcc(made.dir_wcc, grant.fsid)
 
     async def link(self, call: RpcCall) -> bytes:
-        service, file, (handle, name) = self._once(call), read_handle(call.arguments), read_place(call.arguments)
+        service, file, (handle, name) = (
+            self._with_receipt(call),
+            read_handle(call.arguments),
+            read_place(call.arguments),
+        )
         grant = await self._grant(call, handle)
         obj = self._access.beside(grant, file)
         got = await self._namespace.link(service, grant.credentials, obj, (grant.obj, name))
@@ -163,7 +175,7 @@ class Updates:
     # ---- removing and renaming
 
     async def remove(self, call: RpcCall, *, directory: bool = False) -> bytes:
-        service, (handle, name) = self._once(call), read_place(call.arguments)
+        service, (handle, name) = self._with_receipt(call), read_place(call.arguments)
         grant = await self._grant(call, handle)
         hint = self._hints.of(grant.obj, name)
         got = await self._namespace.remove(service, grant.credentials, (grant.obj, name), hint, directory=directory)
@@ -173,7 +185,7 @@ class Updates:
         return await self.remove(call, directory=True)
 
     async def rename(self, call: RpcCall) -> bytes:
-        service = self._once(call)
+        service = self._with_receipt(call)
         (handle, name), (to_handle, to_name) = read_place(call.arguments), read_place(call.arguments)
         grant = await self._grant(call, handle)
         to_dir = self._access.beside(grant, to_handle)
@@ -192,7 +204,7 @@ class Updates:
         return uint(status) + pack_wcc(got.fromdir_wcc, grant.fsid) + pack_wcc(got.todir_wcc, grant.fsid)
 
 
-def _was_there(made: CREATE3res) -> bool:
+def _already_existed(made: CREATE3res) -> bool:
     """Return whether CREATE may have found an existing file, because it is not known to have changed the directory."""
     before, after = made.dir_wcc
     return before is None or after is None or before.ctime == after.ctime

@@ -23,12 +23,12 @@ def surprises(exports: Sequence[Export]) -> list[str]:
     here: dict[_Key, Export] = {}
     there: dict[_Key, tuple[int, int]] = {}
     for place, export in enumerate(exports):
-        here.setdefault(next(_outwards(export.path, export.network)), export)
-        key, rank = next(_outwards(export.path, _network_there(export))), (_kind(export), place)
+        here.setdefault(next(_enclosing_keys(export.path, export.network)), export)
+        key, rank = next(_enclosing_keys(export.path, _network_there(export))), (_kind(export), place)
         there[key] = min(there.get(key, rank), rank)
     lines = {}
     for export in exports:
-        keys = list(_outwards(export.path, _network_there(export)))
+        keys = list(_enclosing_keys(export.path, _network_there(export)))
         ours = next(here[key] for key in keys if key in here)
         theirs = exports[min(there[key] for key in keys if key in there)[1]]
         if replace(ours, network=theirs.network) != theirs:
@@ -48,7 +48,7 @@ def _network_there(export: Export) -> Network:
     return _LOCALHOST if (export.client, export.network.version) == ("localhost", 4) else export.network
 
 
-def _outwards(path: bytes, network: Network) -> Iterator[_Key]:
+def _enclosing_keys(path: bytes, network: Network) -> Iterator[_Key]:
     """Yield the keys of a network and of all networks that contain it, smallest first."""
     bits = int(network.network_address)
     for length in range(network.prefixlen, -1, -1):

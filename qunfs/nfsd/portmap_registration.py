@@ -18,7 +18,7 @@ log = logging.getLogger("qunfs.nfs")
 RPCBIND_SOCKET: Final = "/run/rpcbind.sock"
 """The only socket on which rpcbind accepts registrations, because there it can identify the caller."""
 LOOK_AGAIN_S: Final = 30.0
-_PATIENCE_S: Final = 10.0
+_TIMEOUT_S: Final = 10.0
 _RIVALS: Final = {NLM_PROGRAM: "lock manager (the kernel's lockd?)", NSM_PROGRAM: "status monitor (rpc.statd?)"}
 
 
@@ -68,7 +68,7 @@ async def _register(entries: Sequence[Entry]) -> None:
 async def _rpcbind() -> AsyncIterator[tuple[RpcClient, list[Entry]]]:
     """Connect to rpcbind, and yield the RPC client and the current registrations."""
     try:
-        with trio.fail_after(_PATIENCE_S):
+        with trio.fail_after(_TIMEOUT_S):
             async with await trio.open_unix_socket(RPCBIND_SOCKET) as stream:
                 rpcbind = RpcClient(stream, PORTMAP_PROGRAM, RPCBIND_V3, RECORD_BYTES_MAX)
                 listing, present = await rpcbind.call(DUMP), []

@@ -38,12 +38,12 @@ def read_time(reader: Reader) -> int:
 
 def read_sattr(reader: Reader) -> sattr3:
     """Decode an ``sattr3``, the attributes to set."""
-    mode, uid, gid = _read_word(reader), _read_word(reader), _read_word(reader)
+    mode, uid, gid = _read_optional_uint(reader), _read_optional_uint(reader), _read_optional_uint(reader)
     size = reader.hyper() if reader.boolean() else None
     return sattr3(mode, uid, gid, size, _read_new_time(reader), _read_new_time(reader))
 
 
-def _read_word(reader: Reader) -> int | None:
+def _read_optional_uint(reader: Reader) -> int | None:
     """Decode an optional mode, uid or gid.  Treat -1 as absent, because some clients pass it on from chown(2)."""
     word = reader.uint() if reader.boolean() else None
     return None if word is None or word > ID_MAX else word

@@ -78,7 +78,7 @@ class Callbacks:
         if trio.current_time() < (self._silent_until.get(address) or -math.inf):
             return False
         try:
-            async with self._reach(link, NLM_PROGRAM, NLM_V4) as client:
+            async with self._rpc_client(link, NLM_PROGRAM, NLM_V4) as client:
                 if not waiter.is_offered:
                     return False
                 is_sent = True
@@ -94,7 +94,7 @@ class Callbacks:
     async def result(self, link: Link, procedure: int, result: bytes) -> None:
         """Send the result of an asynchronous (_MSG) call as a _RES call."""
         try:
-            async with self._reach(link, NLM_PROGRAM, NLM_V4) as client:
+            async with self._rpc_client(link, NLM_PROGRAM, NLM_V4) as client:
                 await client.send(procedure, result)
         except FAILURES as error:
             _warn(link.address, "the answer to a call", "lockd", error)
@@ -103,7 +103,7 @@ class Callbacks:
         """Return the state number of a client's rpc.statd, 0 if it replies without one, or None if it is silent."""
         state = None
         with contextlib.suppress(*FAILURES):
-            async with self._reach(link, NSM_PROGRAM, NSM_V1) as client:
+            async with self._rpc_client(link, NSM_PROGRAM, NSM_V1) as client:
                 await client.call(_NULL)
                 state = 0
                 # rpc.statd resolves this name, so use one that needs no DNS.
@@ -123,7 +123,7 @@ class Callbacks:
                 registered = await self._port(link, NLM_PROGRAM, NLM_V4)
             if port := registered or last_port:
                 with contextlib.suppress(NotRun, ConnectionRefusedError):
-                    async with self._reach(link, NLM_PROGRAM, NLM_V4, port) as client:
+                    async with self._rpc_client(link, NLM_PROGRAM, NLM_V4, port) as client:
                         await client.call(_NULL)
                         return port
             return None if registered else NO_LOCKD
@@ -131,7 +131,7 @@ class Callbacks:
 
     async def runs_portmapper(self, link: Link) -> bool:
         with contextlib.suppress(*FAILURES):
-            async with self._reach(link, PORTMAP_PROGRAM, PORTMAP_V2, self._portmap_port) as client:
+            async with self._rpc_client(link, PORTMAP_PROGRAM, PORTMAP_V2, self._portmap_port) as client:
                 await client.call(_NULL)
                 return True
         return False
@@ -139,7 +139,7 @@ class Callbacks:
     async def restarted(self, link: Link, state: int) -> bool:
         """Send SM_NOTIFY so that a client reclaims its locks, and return whether it acknowledged the call."""
         try:
-            async with self._reach(link, NSM_PROGRAM, NSM_V1) as client:
+            async with self._rpc_client(link, NSM_PROGRAM, NSM_V1) as client:
                 await client.call(SM_NOTIFY, opaque(client.stream.socket.getsockname()[0].encode()) + uint(state))
         except FAILURES as error:
             _warn(link.address, "to reclaim its locks", "rpc.statd", error)
@@ -147,7 +147,7 @@ class Callbacks:
         return True
 
     @contextlib.asynccontextmanager
-    async def _reach(self, link: Link, program: int, version: int, port: int = 0) -> AsyncIterator[RpcClient]:
+    async def _rpc_client(self, link: Link, program: int, version: int, port: int = 0) -> AsyncIterator[RpcClient]:
         with trio.fail_after(PATIENCE_S):
             async with await self._connect(link, port or await self._port(link, program, version)) as stream:
                 yield RpcClient(stream, program, version)
