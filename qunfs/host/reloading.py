@@ -75,7 +75,7 @@ def _await_report(cluster: "Cluster", server: int, pid: int, reads: int, version
             raise LocalError(f"server {server} has ended: {processes.tail_of(processes.server_log(cluster, server))}")
         if time.monotonic() > end:
             raise LocalError(
-                f"server {server} (process {pid}) does not say which file it uses: look into its log, then restart it"
+                f"server {server} (process {pid}) does not report its cluster.toml version: see its log and restart it"
             )
         time.sleep(processes.POLL_SECONDS)
 

@@ -83,7 +83,7 @@ def mount_unit(mountpoint: Path) -> str:
 def plain(path: Path) -> str:
     """Return a path as a string, or raise LocalError if it would need escaping in systemd, YAML or logrotate files."""
     if odd := re.search(r"[^\w/ .+,=@~()-]", str(path)):
-        raise LocalError(f"{str(path)!r}: {odd[0]!r} cannot stand in these files; move it to a path without")
+        raise LocalError(f"{str(path)!r}: {odd[0]!r} is not allowed in deployment files; use a path without it")
     return str(path)
 
 

@@ -255,7 +255,7 @@ class Connection:
             self._end(str(malformed))
         self.bytes_in += received
         if self.sharers > 1 and self._decoder.held_bytes() * self.sharers > self._owner.network.input_bytes_max:
-            self._end(f"{self.sharers} connections, and on this one {self._decoder.held_bytes()} bytes of a frame")
+            self._end(f"{self._decoder.held_bytes()} bytes of a frame: too many for one of {self.sharers} connections")
 
     def _eof_reason(self) -> str:
         """Return the close reason for an end of stream.  A clean close needs a close_notify, except locally."""

@@ -263,7 +263,7 @@ class Handshake:
         if not plaintext and not self._channel.ended:
             return
         if self._decoder.feed_untrusted(plaintext) != [_PLAIN] or self._decoder.inside_frame() or self._peer is None:
-            raise MalformedMessage("does not speak as local peers do")
+            raise MalformedMessage("did not confirm the switch to plaintext on the Unix socket")
         # Check again: the peer may have completed other connections since the greeting.
         if not self._owner.may_connect(self._peer):
             raise MalformedMessage(f"too many connections of {self._peer}")
@@ -303,7 +303,7 @@ class Handshake:
     def _establish(self, sock: socket.socket, peer: Peer, payloads: list[bytes], protocol: int = 0) -> None:
         if self._owner.peers.identify_untrusted(self._channel.peer_certificate()) != peer:
             # The cluster's keys were reloaded after the peer was identified.
-            raise MalformedMessage(f"{peer} has other keys by now")
+            raise MalformedMessage(f"{peer} got new keys during the handshake")
         self._end()
         self._socket = None
         self._owner.unwatch(sock.fileno())
@@ -332,7 +332,7 @@ def _start_connect(address: Address) -> socket.socket:
 def _receive_untrusted(sock: socket.socket) -> bytes:
     data = sock.recv(_RECEIVE_BYTES)
     if not data:
-        raise MalformedMessage("hung up during the handshake")
+        raise MalformedMessage("closed the connection during the handshake")
     return data
 
 

@@ -62,7 +62,7 @@ def greeted_untrusted(payload: bytes, protocol: int, local: bool) -> int:
     elif theirs < OLDEST:
         remedy = "bring it the newest cluster.toml, and run qunfs reload there"
     elif bool(found[3]) != local:
-        raise MalformedMessage("greets as on another transport: something has been put between")
+        raise MalformedMessage("its greeting is for another transport: a proxy may be in between")
     else:
         return theirs
     ours = greeting(protocol, False).decode()

@@ -223,7 +223,7 @@ class Reactor:
             elif is_raised and not connection.protocol:
                 connection.close("the cluster has another protocol now")
         for handshake in list(self._handshakes if everyone else self._inbound if is_raised else ()):
-            handshake.fail("this side has other keys or another protocol by now")
+            handshake.fail("our keys or protocol changed during the handshake")
 
     def flush(self) -> None:
         """Flush the queued output of all connections without blocking."""

@@ -124,7 +124,7 @@ class _Transfer:
         if self.moved >= _PROGRESS_BYTES:
             self._since, self.moved = trio.current_time(), 0
         elif trio.current_time() - self._since > self._stalled_s and self._connection.budget.is_wanted_around:
-            raise _Stalled("it has all but stopped reading or sending, and others wait for its memory")
+            raise _Stalled("it has nearly stopped reading or sending while other clients wait for its memory")
         with trio.move_on_after(self._stalled_s / 4):
             await until_ready(self._connection.socket)
 
@@ -190,7 +190,7 @@ class Connections:
                 except (BlockingIOError, ConnectionError):
                     continue
                 except OSError as error:
-                    log.warning("no connection can be taken: %s; raise the limit (ulimit -n)", error.strerror)
+                    log.warning("cannot accept a connection: %s; raise the limit (ulimit -n)", error.strerror)
                     if error.errno == errno.EMFILE and (pool := self._strangers or self._clients):
                         self._drop(pool.idlest(), "too many connections")
                     await trio.sleep(_ACCEPT_RETRY_S)

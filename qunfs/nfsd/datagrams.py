@@ -62,7 +62,7 @@ async def serve_datagrams(
             message, ancillary, _, sender = sock.recvmsg(_DATAGRAM_BYTES_MAX, _ANCILLARY_BYTES)
             (peer, refusal), (local, source) = admission.judge(sock, sender), _destination(sock, ancillary)
             if refusal:
-                log.warning("calls over UDP are refused, because of their sender: %s", refusal)
+                log.warning("calls over UDP are refused from a sender: %s", refusal)
             reply = await dispatcher.answer_untrusted(message, peer._replace(local=local), not refusal)
             sock.sendmsg([reply], source, 0, sender)
         slots.release()

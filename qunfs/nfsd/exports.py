@@ -174,7 +174,7 @@ def _without_comment(line: str) -> str:
 def _words(line: str, where: str) -> list[tuple[str, str]]:
     """Split a line into words.  Each keeps its location, because an entry can span lines."""
     if line.count('"') % 2:
-        raise LocalError(f'{where}: a quotation does not end: add a "')
+        raise LocalError(f'{where}: a quotation does not end: add a closing "')
     return [(word.replace('"', ""), where) for word in _WORD.findall(line)]
 
 

@@ -68,13 +68,13 @@ def load_key(directory: Path) -> bytes:
         key = bytes.fromhex(read_small(path).decode("utf-8-sig"))
     except OSError as error:
         if error.errno != errno.EINVAL:
-            remedy = f"run the server as the owner of {directory}" if error.errno == errno.EACCES else "mend that first"
+            remedy = f"run the server as the owner of {directory}" if error.errno == errno.EACCES else "fix that first"
             raise LocalError(f"{path}: {error.strerror}; {remedy}") from error
         key = b""  # The file is too large, or is not a regular file.
     except ValueError:
         key = b""
     if len(key) != _KEY_BYTES:
-        raise LocalError(f"{path}: not a key; copy it from another NFS server, or remove it and mount all clients anew")
+        raise LocalError(f"{path}: not a key; copy it from another NFS server, or remove it and remount all clients")
     return key
 
 

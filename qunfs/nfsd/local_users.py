@@ -45,7 +45,7 @@ def user_at(peer: Peer, here: Peer) -> int | None:
         if error.errno in _SHORTAGES:
             raise
         log.warning(
-            "the kernel does not say who calls from a port above 1023 (%s): allow this process AF_NETLINK, "
+            "cannot identify the user who calls from a port above 1023 (%s): allow this process AF_NETLINK, "
             "or give --export",
             error.strerror,
         )

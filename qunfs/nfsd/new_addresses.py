@@ -40,8 +40,8 @@ class NewAddresses:
             self._kernel = kernel = _subscribe()
         except OSError as error:
             log.warning(
-                "the kernel does not tell of new addresses (%s): allow this process AF_NETLINK, or wait %g s "
-                "before you give it another server's",
+                "cannot watch for new IP addresses (%s): allow this process AF_NETLINK, or wait %g s "
+                "before you move another server's address to this machine",
                 error.strerror,
                 RECENT_S,
             )

@@ -48,7 +48,7 @@ class RpcClient:
             decoder.feed(bytes(data))
         reply = Reader(record)
         if (reply.uint(), reply.uint()) != (xid, REPLY):
-            raise Garbage("not the reply to the call")
+            raise Garbage("the reply does not match the call")
         if reply.boolean():
             raise NotRun("the call is denied")
         skip_verifier(reply)

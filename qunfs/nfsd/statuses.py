@@ -37,7 +37,7 @@ def status_of(error: Exception) -> nfsstat3:
     """
     if isinstance(error, StatusError):
         return error.status
-    log.warning("a call fails: %s", error)
+    log.warning("an NFS call fails: %s", error)
     if isinstance(error, OSError):
         return _OF_ERRNO.get(error.errno or errno.EIO, nfsstat3.NFS3ERR_IO)
     if isinstance(error, WrongClock | OperationGivenUp) and not isinstance(error, OutcomeUnknown):

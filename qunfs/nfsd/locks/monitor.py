@@ -199,7 +199,7 @@ class Monitor:
             client.is_suspect |= holds
             gaps = lost if port == NO_LOCKD and not is_told else []
         if gaps:
-            log.info("%s no longer knows of some locks, as after a reboot: they have ended", client.link.address)
+            log.info("%s no longer knows of some locks, as after a reboot: they are released", client.link.address)
             client.state = State.UNKNOWN
             end(gaps)
         client.doubted, client.next_review = {}, trio.current_time() + REVIEW_S

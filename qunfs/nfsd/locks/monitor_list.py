@@ -77,7 +77,7 @@ class MonitorList:
             if not self._is_saved:
                 self._write()
         except OSError as error:
-            log.warning("%s cannot be written: %s; look after that disk", self.path, error.strerror)
+            log.warning("%s cannot be written: %s; check that disk", self.path, error.strerror)
 
     def _write(self) -> None:
         clients: dict[Link, dict[str, Any]] = {
