@@ -39,7 +39,7 @@ class Arrival(NamedTuple):
         return trio.current_time() - self.at + max(_wall_ahead_s() - self.wall_ahead_s, 0.0) <= RECENT_S
 
     def require_recent(self) -> None:
-        """Raise Late if the call arrived more than RECENT_S seconds ago."""
+        """Raise `Late` if the call arrived more than RECENT_S seconds ago."""
         if not self.is_recent:
             raise Late(f"a change has waited for over {RECENT_S:g} s; a client that still wants it sends it again")
 

@@ -56,7 +56,7 @@ In a busy directory the guard might never hold.  By then, the replicas have just
 
 Permit = Callable[[Credentials, fattr3], None]
 Check = Callable[[], None]
-"""A callback that raises Late if a call may no longer start a change, for example because it is too old."""
+"""A callback that raises `Late` if a call may no longer start a change, for example because it is too old."""
 
 
 def _never_late() -> None:
@@ -124,7 +124,7 @@ class FileData:
     async def write(
         self, who: Credentials, obj: int, offset: int, data: bytes, stable: bool, require_wanted: Check = _never_late
     ) -> tuple[bool, wcc_data]:
-        """Write data.  Return whether it is on stable storage, and the wcc data.  May also raise Late."""
+        """Write data.  Return whether it is on stable storage, and the wcc data.  May also raise `Late`."""
         if offset + len(data) > FILE_BYTES_MAX:
             raise StatusError(nfsstat3.NFS3ERR_FBIG)
 
@@ -193,7 +193,7 @@ class FileData:
     async def setattr(
         self, who: Credentials, obj: int, new: sattr3, guard: int | None = None, require_wanted: Check = _never_late
     ) -> wcc_data:
-        """Run SETATTR on an object of any type.  May also raise Late."""
+        """Run SETATTR on an object of any type.  May also raise `Late`."""
         async with self._setattr_locks.taken(obj):
             with self._files.using(obj) as file:
                 for attempt in range(ATTEMPTS):

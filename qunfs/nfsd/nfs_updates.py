@@ -45,7 +45,7 @@ class Updates:
         self._namespace = data.namespace
 
     def _check(self, call: RpcCall) -> Check:
-        """Return a function that raises Late once the call is too old, or its client has lost a lock since now.
+        """Return a function that raises `Late` if the call gets too old or its client loses a lock meanwhile.
 
         The client then retransmits the call, which is checked afresh.
         """

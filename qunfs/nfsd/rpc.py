@@ -84,7 +84,7 @@ class RpcCall(NamedTuple):
 Procedure = Callable[[RpcCall], Awaitable[bytes]]
 """An RPC handler, which returns the encoded result.
 
-It must decode all its arguments, which may raise Garbage, before it has any effect.
+It must decode all its arguments, which may raise `Garbage`, before it has any effect.
 """
 
 
@@ -127,7 +127,7 @@ class Dispatcher:
     ) -> bytes:
         """Run the call in a record and return the encoded reply.  ``arrival`` defaults to now.
 
-        Raises Late if the call must be retransmitted, and Garbage if the record is not an RPC call.
+        Raises `Late` if the call must be retransmitted, and `Garbage` if the record is not an RPC call.
         """
         reader = Reader(record)
         xid = reader.uint()

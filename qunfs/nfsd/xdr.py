@@ -19,7 +19,7 @@ class Garbage(Exception):
 
 
 class Reader:
-    """A sequential XDR decoder for untrusted bytes.  On bad input its methods raise only Garbage."""
+    """A sequential XDR decoder for untrusted bytes.  On bad input its methods raise only `Garbage`."""
 
     __slots__ = ("_at", "_data")
 

@@ -35,7 +35,7 @@ class Losses:
         self.quota.count(address_of(lock), 1)
 
     def unlock(self, gap: Lock) -> None:
-        """Forget the owner's lost locks in a range.  This may raise Full, because it can split a lock in two."""
+        """Forget the owner's lost locks in a range.  Splitting a lock in two may raise `Full`."""
         address = address_of(gap)
         if lost := self.at(address):
             left = [part for lock in lost for part in (without([lock], gap) if lock.obj == gap.obj else [lock])]

@@ -55,7 +55,7 @@ class MonitorList:
             quota.count(host.address, 1)
 
     def add(self, host: Host, boot: Boot) -> None:
-        """Add a host, and make sure that the file is up to date.  Raises Full and OSError."""
+        """Add a host, and make sure that the file is up to date.  Raises `Full` and OSError."""
         if host not in self.hosts:
             self._quota.require(host.address)
             self.update(self.hosts | {host}, self.boots | {host.link: boot}, self.lost)

@@ -21,7 +21,7 @@ class Quota:
         self._total = 0
 
     def require(self, address: Address, more: int = 1) -> None:
-        """Raise Full if ``more`` additional items would exceed either limit."""
+        """Raise `Full` if ``more`` additional items would exceed either limit."""
         if more > 0 and self._used[address] + more > self._of_address:
             raise Full(f"an address may have {self._of_address} {self._what}")
         if more > 0 and self._total + more > self._in_all:

@@ -24,7 +24,7 @@ class Shares:
         self._shares: dict[int, dict[Owner, Share]] = {}
 
     def share(self, obj: int, owner: Owner, wanted: Share) -> bool:
-        """Add or replace a reservation unless another conflicts, and return whether it was granted.  Raises Full."""
+        """Add or replace a reservation, or return False if another conflicts.  Raises `Full`."""
         shares = self._shares.get(obj, {})
         others = (share for other, share in shares.items() if other != owner)
         if any(share.access & wanted.denied or share.denied & wanted.access for share in others):
