@@ -1,4 +1,7 @@
-"""What pyproject.toml cannot say: version, compiled code, manual, completion, and the first release's package names."""
+"""Build steps that pyproject.toml cannot express.
+
+They add the version, the compiled code, the manual pages, shell completion, and the first release's package names.
+"""
 
 import os
 import runpy
@@ -19,7 +22,7 @@ FINDER = "_qunfs_old_packages"
 
 
 class Wheel(bdist_wheel):
-    """A wheel with all that is made from the sources.  An editable install does not come here."""
+    """Build a wheel with manual pages, completions and, if possible, compiled code.  Not used for editable installs."""
 
     def run(self) -> None:
         root = Path(self.bdist_dir)
@@ -35,12 +38,13 @@ class Wheel(bdist_wheel):
         super().run()
 
     def has_compiled_code(self) -> None:
+        """Mark the wheel as platform-specific."""
         self.root_is_pure = False
         self.distribution.has_ext_modules = lambda: True
 
 
 def build_hooks(folder: Path) -> bool:
-    """Whether the library that mounts need could be made.  Servers and the library for programs do without."""
+    """Compile the C library that mounts need, and return whether that worked.  Servers and the API do not need it."""
     try:
         folder.mkdir(parents=True, exist_ok=True)
         HOOKS["build"](folder)
@@ -51,7 +55,7 @@ def build_hooks(folder: Path) -> bool:
 
 
 class EditableWheel(editable_wheel):
-    """Compiles in the checkout, where whoever mounts may not be allowed to write."""
+    """An editable install that compiles the mount's C library now, since the user who mounts may lack write access."""
 
     def run(self) -> None:
         build_hooks(Path("qunfs/fuse_client/binding"))
@@ -59,7 +63,7 @@ class EditableWheel(editable_wheel):
 
 
 class OldPackages(Command):
-    """Puts the finder of the old package names where Python loads it when it starts."""
+    """Install the import hook for the old package names, with a .pth file that loads it when Python starts."""
 
     def initialize_options(self) -> None:
         self.editable_mode = False
@@ -68,7 +72,7 @@ class OldPackages(Command):
         pass
 
     def run(self) -> None:
-        if self.editable_mode:  # which throws build_lib away
+        if self.editable_mode:  # An editable install discards build_lib.
             target = Path(self.get_finalized_command("install").install_lib)
         else:
             target = Path(self.get_finalized_command("build").build_lib)
@@ -77,12 +81,13 @@ class OldPackages(Command):
 
 
 subprocess.run([sys.executable, "scripts/write-version"], check=True)
-# MANIFEST.in names the files.  setuptools-scm asks git for more, and would give up in a repository of another user.
+# MANIFEST.in lists the files. setuptools-scm also queries git, and would abort in a repository owned by another user.
 os.environ["SETUPTOOLS_SCM_IGNORE_DUBIOUS_OWNER"] = "1"
 
 build.sub_commands.append(("build_old_packages", None))
 
-with TemporaryDirectory() as scratch:  # in build/lib, files that are long gone would get into the next wheel
+# Build in a fresh directory, because stale files in build/lib would end up in the next wheel.
+with TemporaryDirectory() as scratch:
     setup(
         cmdclass={"bdist_wheel": Wheel, "editable_wheel": EditableWheel, "build_old_packages": OldPackages},
         options={"build": {"build_base": scratch}},

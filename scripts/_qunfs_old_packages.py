@@ -1,6 +1,7 @@
-"""Lets ``server``, ``bench`` and ``fuse_client`` mean qunfs's where nobody else has a module of that name.
+"""Import hook that maps ``server``, ``bench`` and ``fuse_client`` to qunfs's packages, unless other modules exist.
 
-setup.py installs this with a .pth file.  Every Python of the environment loads it, so it loads nothing, not even qunfs.
+setup.py installs it with a .pth file.  Every Python process in the environment loads it, so at startup it imports
+nothing but ``sys``, not even qunfs.
 """
 
 import sys
@@ -10,7 +11,8 @@ class _LastResort:
     def find_spec(self, name, path=None, target=None):
         if name not in ("server", "bench", "fuse_client"):
             return None
-        later = sys.meta_path[sys.meta_path.index(self) + 1 :]  # those of editable installs, for example
+        # Later finders, such as those of editable installs, take precedence.
+        later = sys.meta_path[sys.meta_path.index(self) + 1 :]
         if any(hasattr(finder, "find_spec") and finder.find_spec(name, path, target) for finder in later):
             return None
         from importlib.machinery import ModuleSpec

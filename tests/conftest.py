@@ -1,6 +1,8 @@
-"""The tests run the Python sources, which are the reference; the processes they start run what users run.
+"""Options, hooks and fixtures for the whole test suite.
 
-With QUNFS_TEST_COMPILED=1 they run the compiled code themselves, less those that must replace parts of it.
+The test process imports the Python sources, which are the reference implementation.  Its subprocesses use the compiled
+code if there is any, as users do.  With QUNFS_TEST_COMPILED=1 the test process uses the compiled code too, and tests
+marked ``pure``, which patch that code, are deselected.
 """
 
 import gc
@@ -22,7 +24,7 @@ COMPILED = bool(os.environ.get("QUNFS_TEST_COMPILED"))
 if not COMPILED:
     os.environ["QUNFS_PURE"] = "1"
 
-import qunfs.native  # noqa: E402 - it looks at the environment
+import qunfs.native  # noqa: E402 - reads QUNFS_PURE on import
 
 if not COMPILED:
     del os.environ["QUNFS_PURE"]
@@ -39,7 +41,7 @@ IN_PROCESS: Final = (
     "tests/upkeep/test_revival.py",
     "tests/vfs/",
 )
-"""The quick async tests here run code with short timeouts in their own process, so they get a ``WaitingClock``."""
+"""Test paths whose quick async tests get a ``WaitingClock``, because they run code with short timeouts in-process."""
 
 TERMINAL_VARIABLES: Final = (
     "COLUMNS",
@@ -52,10 +54,10 @@ TERMINAL_VARIABLES: Final = (
     "TTY_COMPATIBLE",
     "TTY_INTERACTIVE",
 )
-"""These change how rich and typer format their output."""
+"""Environment variables that change how rich and typer format their output."""
 
 SEPARATE: Final = ("tests/apps/test_cpython.py", "tests/cli/bench/test_bench_commands.py")
-"""Files whose tests take long and share nothing that one process would have to keep: each may run anywhere."""
+"""Files with slow tests that share no state, so xdist may give each test to a different worker."""
 
 LONGEST: Final = (
     "tests/simulation/test_simulation.py",
@@ -83,11 +85,11 @@ LONGEST: Final = (
     "tests/protocol/test_straight_paths.py",
     "tests/fuse/",
 )
-"""What takes longest, in this order; a folder stands for its files.  The rest is short and fills gaps at the end."""
+"""Prefixes of the slowest test groups, in starting order.  The other groups are short and fill gaps at the end."""
 
 
 COLLECTED: Final = pytest.StashKey[list[str]]()
-"""The node ids of all tiers."""
+"""Stash key for the node ids of all collected tests, before any are deselected by tier."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -114,26 +116,32 @@ def pytest_sessionstart() -> None:
 
 
 def ports_of(worker: int, workers: int) -> str:
-    """A range for each process, or one would take the ports of servers that another has stopped or not yet started."""
+    """Return the port range of an xdist worker.
+
+    Separate ranges keep a worker from taking the ports of servers that another has stopped or not yet started.
+    """
     shares = min(workers, 24)
     size = (32768 - 20000) // shares
     first = 20000 + worker % shares * size
-    return f"{first}-{first + size - 200}"  # block servers listen some 100 ports further up
+    return f"{first}-{first + size - 200}"  # Block servers listen about 100 ports higher.
 
 
 def group_of(nodeid: str) -> str:
-    """What runs in one process, one after the other: tests of one file may share a cluster."""
+    """Return the test's xdist group.  A group runs serially in one worker, so its tests can share a cluster."""
     file, _, test = nodeid.partition("::")
     if file in SEPARATE:
         return nodeid
-    if file.startswith("tests/posix/"):  # all that works in one place shares that
+    if file.startswith("tests/posix/"):  # All tests that run on the same file system share it.
         return next((f"posix {place}" for place in ("mount", "replicated") if f"[{place}" in test), "posix plain")
-    return "tests/upkeep/" if file.startswith("tests/upkeep/") else file  # its files share one cluster
+    return "tests/upkeep/" if file.startswith("tests/upkeep/") else file  # The upkeep test files share one cluster.
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    """Groups are told by name: marks, which xdist writes into node ids, get lost with pytest 9.2 (its issue 1386)."""
+    """Return a scheduler that groups tests by :func:`group_of`, if ``--dist=loadgroup`` is given.
+
+    Group marks are not used: xdist writes them into node ids, and they get lost with pytest 9.2 (xdist issue 1386).
+    """
     from xdist.scheduler import LoadScopeScheduling
 
     class Grouped(LoadScopeScheduling):
@@ -144,13 +152,13 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
 
 
 def _turn(item: pytest.Item) -> int:
-    """When a test's group has its turn where several processes take one after the other."""
+    """Return the sort key of a test: the position of its group in ``LONGEST``, or last if it is not listed."""
     group = group_of(item.nodeid)
     return next((turn for turn, start in enumerate(LONGEST) if group.startswith(start)), len(LONGEST))
 
 
 def chosen_tier(config: pytest.Config) -> Tier:
-    """Tests that are asked for by name run whatever their tier, unless one is given."""
+    """Return the tier to run: the one given, else all tiers if tests are selected by path, -k or -m, else quick."""
     if config.option.tier is not None:
         return Tier(config.option.tier)
     named = config.args_source == pytest.Config.ArgsSource.ARGS or config.option.keyword or config.option.markexpr
@@ -159,7 +167,10 @@ def chosen_tier(config: pytest.Config) -> Tier:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None]:
-    """Leaves out what is not to run, and puts what takes longest first, so that no process is left alone with it."""
+    """Deselect tests above the chosen tier, and ``pure`` tests when testing compiled code.
+
+    Under xdist, also put the slowest groups first, so that no worker is still running one when the others are done.
+    """
     config.stash[COLLECTED] = [item.nodeid for item in items]
     yield
     tier = chosen_tier(config)
@@ -175,7 +186,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Modules and collected tests live to the end, so the garbage collector is spared going through them."""
+    """Keep the garbage collector from scanning modules and collected tests, which live until the process ends."""
     gc.disable()
     try:
         return (yield)
@@ -186,7 +197,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.fixture(autouse=True)
 def _controlled_time(request: pytest.FixtureRequest) -> None:
-    """Keep real time and chance out of tests with a simulated clock, and out of the quick tests in ``IN_PROCESS``.
+    """Make time and task order deterministic in tests with a simulated clock and in the quick ``IN_PROCESS`` tests.
 
     By default, trio shuffles the tasks that wake together, and a file layer's caches expire by the real clock.
     """
@@ -208,7 +219,7 @@ def _controlled_time(request: pytest.FixtureRequest) -> None:
 
 @pytest.fixture
 def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make the clients in this process wait for a slow server, for tests in which no server is faulty."""
+    """Raise the timeouts of in-process clients, so they wait for a slow server.  For tests with no faulty server."""
     from qunfs.blocks import lanes
     from qunfs.driver.base import Driver
     from tests.support.programs import PATIENCE_S
@@ -231,7 +242,10 @@ def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(scope="session")
 def shared_cluster() -> Any:
-    """For whatever does not stop, damage, change or count replicas: see tests/support/clusters.py."""
+    """A running cluster for tests that do not stop, damage or reconfigure replicas, or read their counters.
+
+    See tests/support/clusters.py.
+    """
     from tests.support.clusters import sharing
 
     with sharing() as shared:

@@ -1,6 +1,6 @@
-"""Which tests run when.  Each tier includes those before it.
+"""Assignment of tests to the quick, full and long tiers.  Each tier includes the ones before it.
 
-To see what a tier spends its time on, give it ``--durations=30``.
+To see the slowest tests of a tier, run it with ``--durations=30``.
 """
 
 from enum import IntEnum
@@ -9,11 +9,11 @@ from typing import Final
 
 class Tier(IntEnum):
     QUICK = 0
-    """Five minutes on two cores: every part, a real mount among them, and no virtual machine."""
+    """Five minutes on two cores.  Covers every component, including a real mount, but starts no virtual machine."""
     FULL = 1
-    """At most forty minutes with the set-up: what CI runs."""
+    """The tier that CI runs.  At most forty minutes, including setup."""
     LONG = 2
-    """Everything."""
+    """All tests."""
 
 
 QUICK, FULL, LONG = Tier
@@ -305,11 +305,11 @@ TIERS: Final = {
     "watching/test_replicas_seen.py": LONG,
     "watching/test_work_seen.py": LONG,
 }
-"""By folder, file, test or case.  The longest entry that fits counts, and a test without one is quick."""
+"""Map from directory, file, test or parametrized case to tier.  The most specific entry wins; the default is quick."""
 
 
 def entry_of(nodeid: str) -> str | None:
-    """The entry of :data:`TIERS` that decides about a test."""
+    """Return the most specific key of :data:`TIERS` that matches a test, or None."""
     case = nodeid.removeprefix("tests/")
     test = case.partition("[")[0]
     folders = test.partition("::")[0].split("/")

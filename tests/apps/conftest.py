@@ -12,14 +12,14 @@ _numbers = count()
 
 @pytest.fixture(scope="session")
 def places(shared_cluster: SharedCluster) -> Iterator[Places]:
-    """A mount of six replicas, and a plain directory."""
+    """A mount of the shared six-replica cluster, and a plain directory to compare it with."""
     with mounted(shared_cluster) as made:
         yield made
 
 
 @pytest.fixture
 def m(places: Places) -> Path:
-    """A directory of the test's own on the mount."""
+    """A new, empty directory on the mount."""
     made = places.mount / f"{next(_numbers)}"
     made.mkdir()
     return made
@@ -27,7 +27,7 @@ def m(places: Places) -> Path:
 
 @pytest.fixture
 def p(places: Places, m: Path) -> Path:
-    """Its counterpart on a plain directory."""
+    """A new, empty directory outside the mount, with the same name as ``m``."""
     made = places.plain / m.name
     made.mkdir()
     return made

@@ -33,13 +33,16 @@ FAKE_REPLICA = """
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
-    """A cluster of six that nobody changes.  It goes with its file: while it is down, its ports look free."""
+    """A six-server cluster that is not started and that tests must not change.
+
+    Each test module gets its own, because the ports of a stopped cluster look free and other clusters may take them.
+    """
     return cluster.create(tmp_path_factory.mktemp("cluster") / "c", clients=2)
 
 
 @pytest.fixture
 def fake_replica(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
-    """The name of a module that stands where a replica stands, without being one."""
+    """The name of a module that registers and listens like a replica process, but serves no requests."""
     (tmp_path / "fake_replica.py").write_text(textwrap.dedent(FAKE_REPLICA))
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     return "fake_replica"
@@ -47,7 +50,7 @@ def fake_replica(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
 
 @pytest.fixture
 def running(made: Cluster, fake_replica: str) -> Iterator[Callable[..., None]]:
-    """Start fake replicas; none outlives the test."""
+    """A function that starts fake replicas.  They are stopped when the test ends."""
 
     def start(*servers: int, kind: str = "works") -> None:
         processes.start_and_wait(made, servers, [kind], module=fake_replica)

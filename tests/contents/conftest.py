@@ -1,4 +1,4 @@
-"""Mounts without a kernel, on a namespace and blocks in memory."""
+"""Simulated mounts: file layers on an in-memory namespace and block store, without FUSE."""
 
 import contextlib
 import errno
@@ -30,6 +30,8 @@ SUPERUSER, ALICE, BOB = Credentials(0, 0), Credentials(1000, 1000), Credentials(
 
 
 class Blocks:
+    """An in-memory replacement for the block servers, with request counters and an optional capacity."""
+
     def __init__(self):
         self.kept, self.sent, self.gets, self.fetched, self.is_full = {}, 0, 0, 0, False
         self.capacity, self.asked = math.inf, 0
@@ -67,6 +69,8 @@ class Blocks:
 
 
 class Mount:
+    """One client's file layer, with helpers to create, read and write files."""
+
     def __init__(self, core, store, replication, has_kernel=True):
         self.core, self.store = core, store
         self.service = MetadataService(core, 6, random.Random(core.client).getrandbits)
@@ -105,6 +109,7 @@ def blocks():
 
 @pytest.fixture
 async def mount(tmp_path, nursery, blocks):
+    """A function that creates a :class:`Mount`.  All mounts of a test share the namespace and the blocks."""
     core, numbers = new_core(), iter(range(2, 100))
     with contextlib.ExitStack() as stack:
 

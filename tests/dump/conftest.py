@@ -1,4 +1,4 @@
-"""A tree with everything in it that a namespace can have, and dumps and loads of it without replication."""
+"""Helpers that build a tree with every namespace feature, and dump and load it without replication."""
 
 import io
 import random
@@ -35,12 +35,12 @@ HOSTILE_NAMES = [
     b"...",
     b"-rf",
     b"n" * 255,
-    b"\xed\xa0\x80",  # a surrogate as some encode it
+    b"\xed\xa0\x80",  # A lone surrogate, which is not valid UTF-8.
 ]
 
 
 def quiet(_text: str) -> None:
-    """Nobody wants to know how far it is."""
+    """Discard a progress message."""
 
 
 def new_core() -> LocalQu:
@@ -48,7 +48,7 @@ def new_core() -> LocalQu:
 
 
 async def grow(bench: Bench, names: int = 300) -> dict[str, int]:
-    """A hostile tree; some ids by what they are."""
+    """Build a tree full of edge cases.  Return the ids of the objects labelled "deep", "many" and "linked"."""
     service, chance = bench.service, random.Random(3)
     ids = {"deep": ROOT, "many": await bench.make_dir(ROOT, b"many names", cred=ALICE, mode=0o2775)}
     for depth in range(12):
@@ -64,7 +64,7 @@ async def grow(bench: Bench, names: int = 300) -> dict[str, int]:
                 assert (await service.symlink(ROOT_USER, where, name, sattr3(), b"to " + name)).status is OK
     for number in range(names):
         await bench.make(ids["many"], b"%03d " % number + b"x" * chance.randrange(150, 250), cred=ALICE)
-    for name in [b"%03d " % number for number in range(0, names, 15)]:  # gaps in the listing
+    for name in [b"%03d " % number for number in range(0, names, 15)]:  # Leave gaps in the directory listing.
         for entry in [entry for entry in await bench.names(ids["many"]) if entry.startswith(name)]:
             assert (await service.remove(ROOT_USER, ids["many"], entry)).status is OK
     file = ids["linked"] = await bench.make(ROOT, b"linked", mode=0o6755, atime=-1, mtime=-(10**18) + 5)
@@ -87,7 +87,7 @@ async def grow(bench: Bench, names: int = 300) -> dict[str, int]:
 
 
 async def dump(bench: Bench, still_s: float = 30.0) -> tuple[bytes, Written]:
-    """The bytes of a dump, and what it counts."""
+    """Dump the namespace, and return the dump's bytes and its totals."""
     file = io.BytesIO()
     written = await Dump(bench.checker(), bench.replicas, threshold(1), quiet, still_s).write(file)
     return file.getvalue(), written
@@ -100,7 +100,7 @@ async def load(core: QueryUpdate, data: bytes, n: int = N) -> Load:
 
 
 def tree_of(core: LocalQu) -> Rows:
-    """All that is in the namespace, row by row; without the verifiers of exclusive creations, which nobody sees."""
+    """Return the rows of all namespace objects, except the exclusive-create verifiers, which users cannot see."""
     return {
         obj: {key: value for key, value in rows.items() if key != b"v"}
         for obj, rows in core.state.dump().items()

@@ -1,4 +1,4 @@
-"""A namespace on rows in memory that a test may spoil, and replicas that all hold just that."""
+"""An in-memory namespace that tests can corrupt, and fake replicas that all hold it."""
 
 import random
 from collections.abc import Callable
@@ -37,7 +37,10 @@ VERSION = LogicalTimestamp(1, 0, 1, bytes(32))
 
 
 class AllAlike:
-    """Replicas that hold what the state says, all of them; ``told`` is changed by tests."""
+    """Fake replicas that all report the same objects, those in ``state``.
+
+    To alter a server's replies to ``Roll`` (object listing) requests, put a function into ``told``.
+    """
 
     def __init__(self, state: State) -> None:
         self.state = state
@@ -45,7 +48,7 @@ class AllAlike:
         self.learning: set[int] = set()
         self.reborn: set[int] = set()
         self.heads: dict[int, LogicalTimestamp] = {}
-        """The newest version that a replica shows of any object, where it is not that of all others."""
+        """Map from server to the latest version that it reports for any object.  The default is ``VERSION``."""
         self.rolls = 0
 
     async def ask(self, server, question, timeout_s):
@@ -69,7 +72,7 @@ class AllAlike:
 
 
 class Spoiler:
-    """Direct changes of rows, as no method makes them."""
+    """Corrupts the namespace by editing rows directly, in ways that no object method would."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -98,7 +101,7 @@ class Spoiler:
         self._state.put(obj, b"d", header.pack())
 
     def enter(self, where: int, name: bytes, obj: int, kind: int, cookie: int | None = None) -> None:
-        """A name that nobody has counted, in its place in the listing if a cookie is given."""
+        """Add a directory entry without updating its target's link count.  ``cookie`` sets its place in the listing."""
         header = unpack_header(self._state.get(where, b"d"))
         at = header.next_cookie if cookie is None else cookie
         self._state.put(where, b"e" + name, pack_entry(obj, kind, at))
@@ -108,7 +111,7 @@ class Spoiler:
             self._count(where, 1)
 
     def drop(self, where: int, name: bytes) -> None:
-        """A name goes, and all that counts it in the directory; the object does not hear of it."""
+        """Remove a directory entry and update the directory's counts, but leave the entry's target unchanged."""
         row = self._state.get(where, b"e" + name)
         self._state.put(where, b"e" + name, None)
         self._state.put(where, b"k" + row[9:], None)
@@ -121,7 +124,7 @@ class Spoiler:
 
 
 class AsReplicas(LocalQu):
-    """Answers as replicas do where a method cannot make sense of what it finds."""
+    """A ``LocalQu`` that raises ``OperationRefused`` on BAD_ARGUMENT, as real replicas make a client do."""
 
     def _demand_sound(self, method, operation, execution) -> None:
         if execution.code is Code.BAD_ARGUMENT:
@@ -130,19 +133,19 @@ class AsReplicas(LocalQu):
 
 
 class Bench(House):
-    """A house with what a check needs."""
+    """A :class:`House` (one client's metadata service) with fake replicas and helpers to run fsck."""
 
     spoil: Spoiler
     replicas: AllAlike
     meanwhile: list
-    """What others do before the queries of a check, one each."""
+    """Hooks that simulate concurrent clients.  One runs before each query of a check."""
 
     @property
     def state(self) -> State:
         return self.core.state
 
     def checker(self) -> AsReplicas:
-        """The client that checks."""
+        """Return a new client for fsck to use."""
         core = AsReplicas(REGISTRY, state=self.state)
         core.client, core.session = 9, bytes(15) + b"\x09"
         core.sequence = self.state.logical_time
@@ -155,11 +158,11 @@ class Bench(House):
         return await Check(checker, self.replicas, threshold(1), service, contents, repair).run()
 
     async def found(self) -> list[tuple[str, str]]:
-        """What is wrong: kinds and paths."""
+        """Run fsck, and return the sorted (kind, path) of each fault."""
         return sorted((fault.kind.value, fault.path) for fault in (await self.check()).faults)
 
     async def mended(self) -> None:
-        """Repair everything; nothing is wrong then, as another check says."""
+        """Run fsck with repair.  Assert that it finds and repairs faults, and that a second run finds none."""
         report = await self.check(repair=True)
         assert report.faults
         assert [fault for fault in report.faults if fault.fate.value == "left"] == []
@@ -182,7 +185,7 @@ def bench() -> Bench:
 
 @pytest.fixture
 async def tree(bench: Bench) -> dict[str, int]:
-    """A small tree, by name: /a /a/b /a/b/c directories, /f /a/g files, /a/h a second name of /f."""
+    """A small tree, as a map from name to id: directories /a/b/c, files /f and /a/g, and /a/h as a hard link to /f."""
     ids = {"a": await bench.make_dir(1, b"a")}
     ids["b"] = await bench.make_dir(ids["a"], b"b")
     ids["c"] = await bench.make_dir(ids["b"], b"c")

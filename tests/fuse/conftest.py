@@ -17,7 +17,7 @@ from tests.support.programs import skip_without_fuse
 REPOSITORY = Path(__file__).parents[2]
 
 FROZEN = ("attr_timeout=1000", "entry_timeout=1000", "frozen=1")
-"""Options for tests that count requests: nothing expires in the kernel or in the mount."""
+"""Mount options for tests that count requests: no cache entry expires, in the kernel or in the mount."""
 
 
 def _shows_parent(name: str) -> bool:
@@ -32,7 +32,7 @@ needs_stacks = pytest.mark.skipif(not _shows_parent("stack"), reason="/proc does
 
 @dataclass
 class Mount:
-    """A mount served by a process of its own."""
+    """A FUSE mount and the process that serves it."""
 
     path: Path
     contents: Path
@@ -42,7 +42,7 @@ class Mount:
     ended: int | None = None
 
     def unmount(self) -> int:
-        """Unmount from outside; the exit status of the process."""
+        """Unmount with ``fusermount3 -u``, and return the exit status of the mount process."""
         subprocess.run(["fusermount3", "-u", self.path], check=True)
         return self.wait()
 
@@ -59,11 +59,14 @@ class Mount:
 
 
 def is_mounted(path: Path) -> bool:
-    table = Path("/proc/self/mounts").read_bytes()  # what others have mounted may be called anything
+    # Read bytes, because the names of unrelated mounts may not be valid UTF-8.
+    table = Path("/proc/self/mounts").read_bytes()
     return any(line.split(b" ")[1] == os.fsencode(path) for line in table.split(b"\n")[:-1])
 
 
 class Mounter:
+    """A callable that starts mounts under ``base``.  ``close`` stops and unmounts any that remain."""
+
     def __init__(self, base: Path) -> None:
         self.base = base
         self.mounts: list[Mount] = []
@@ -107,7 +110,7 @@ def _open_directory() -> Iterator[Path]:
 
 @pytest.fixture
 def tmp_path() -> Iterator[Path]:
-    """A directory that other users get to: whenever it is started anew, pytest shuts its own to them."""
+    """A temporary directory that other users can enter.  Each pytest run makes pytest's own one private again."""
     with _open_directory() as made:
         yield made
 
@@ -127,6 +130,7 @@ def namespace(tmp_path: Path) -> Iterator[Namespace]:
 
 
 def _checked(made: Mount) -> Iterator[Mount]:
+    """Yield a mount, then unmount it and assert that it exited cleanly and logged no traceback."""
     assert made.ready, made.text()
     yield made
     if made.ended is None:
@@ -137,19 +141,19 @@ def _checked(made: Mount) -> Iterator[Mount]:
 
 @pytest.fixture
 def mount(mounter: Mounter, namespace: Namespace) -> Iterator[Mount]:
-    """A mount, and the proof that it logged nothing bad and ended well."""
+    """A mount that must exit cleanly and log no traceback."""
     yield from _checked(mounter(namespace))
 
 
 @pytest.fixture
 def frozen(mounter: Mounter, namespace: Namespace) -> Iterator[Mount]:
-    """A checked mount whose caches never expire."""
+    """Like ``mount``, but with caches that never expire."""
     yield from _checked(mounter(namespace, "m", *FROZEN))
 
 
 @pytest.fixture(scope="module")
 def shared_mount() -> Iterator[tuple[Mount, Namespace]]:
-    """A checked mount for all tests of a file, with its namespace."""
+    """Like ``mount``, but shared by all tests of a module, and paired with its namespace."""
     with _open_directory() as base, closing(Namespace(base / "namespace")) as served, closing(Mounter(base)) as start:
         for made in _checked(start(served)):
             yield made, served
@@ -157,7 +161,7 @@ def shared_mount() -> Iterator[tuple[Mount, Namespace]]:
 
 @pytest.fixture
 def m(request: pytest.FixtureRequest) -> Iterator[Path]:
-    """An empty directory on the shared mount; if the test also asks for a mount or a namespace, the root of that."""
+    """An empty directory on the shared mount, or the root of ``mount`` if the test uses ``mount`` or ``namespace``."""
     if {"mount", "namespace"} & set(request.fixturenames):
         yield request.getfixturevalue("mount").path
         return
@@ -169,16 +173,16 @@ def m(request: pytest.FixtureRequest) -> Iterator[Path]:
 
 @pytest.fixture
 def mappable(mounter: Mounter) -> Iterator[Path]:
-    """The root of a mount for tests with mappings, which has its namespace in its own process.
+    """The root of a mount for mmap tests.  Its namespace runs in the mount process.
 
-    A page fault holds the GIL.  If it needs attributes, a namespace in a thread of the test could never reply.
+    A page fault holds the GIL.  If the fault needs attributes, a namespace in a thread of the test could never reply.
     """
     for made in _checked(mounter(None)):
         yield made.path
 
 
 def in_child(body: Callable[[], None]) -> None:
-    """Run a function in a process of its own."""
+    """Run a function in a forked child process, and assert that it does not raise."""
     child = os.fork()
     if child == 0:
         status = 1
@@ -209,7 +213,7 @@ def as_user(uid: int, body: Callable[[], None], groups: tuple[int, ...] = ()) ->
 
 @contextmanager
 def refused(code: int) -> Iterator[None]:
-    """The block must fail with this errno."""
-    with pytest.raises(OSError) as caught:  # noqa: PT011 - the number says which
+    """Assert that the block raises ``OSError`` with this errno."""
+    with pytest.raises(OSError) as caught:  # noqa: PT011 - the errno is checked below
         yield
     assert caught.value.errno == code, f"expected {errno.errorcode[code]}, got {caught.value}"

@@ -1,4 +1,4 @@
-"""Lockers with file layers in this process, on a namespace in memory and by trio's clock."""
+"""In-process lock clients with file layers, on an in-memory namespace and trio's clock."""
 
 import errno
 import itertools
@@ -27,7 +27,7 @@ TRIP_S = 0.001
 
 
 class Link:
-    """A core that takes time, and can be cut off."""
+    """A simulated network link to the replicas, which adds latency and can be taken down."""
 
     def __init__(self, core):
         self.core, self.is_up, self.refusal = core, True, None
@@ -66,7 +66,7 @@ class NoPages:
 
 
 class Site:
-    """A front end without a kernel."""
+    """One client with a locker and a file layer, like a mount without FUSE."""
 
     def __init__(self, core, store, blocks, nursery, place):
         self.core, self.link = core, Link(core)
@@ -85,7 +85,7 @@ class Site:
         return await self.layer.open(obj, os.O_RDWR, who)
 
     async def take(self, lock, who=ALICE, **how):
-        """Whether it is granted."""
+        """Request a lock, and return whether it is granted."""
         return await self.locker.request(lock, who, **how).outcome() is None
 
     async def contents(self, obj):
@@ -108,7 +108,7 @@ async def fails(awaitable, number=errno.EIO):
 
 @pytest.fixture
 def clock(autojump_clock):
-    """It counts only among the arguments of the test itself."""
+    """A short name for ``autojump_clock``. pytest-trio only sees a clock among the test's own arguments."""
     return autojump_clock
 
 

@@ -1,4 +1,4 @@
-"""All mutants, by the room of the code that they break; the modules register theirs when they are imported."""
+"""The catalogue of all mutants.  Imports the modules in each subdirectory (one per code area), which register them."""
 
 from importlib import import_module
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What a mutant is; :mod:`tests.mutants.patching` has the ways to make one."""
+"""The ``Mutant`` type and its registry.  :mod:`tests.mutants.patching` has the helpers that patch the code."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -7,30 +7,30 @@ from typing import Final
 
 @dataclass(frozen=True)
 class Mutant:
-    """One broken rule."""
+    """A deliberate bug that breaks one rule, used to check that the tests detect (kill) it."""
 
     name: str
     rule: str
     where: str
-    """Where the rule is stated: ``docs/PAGE.md, HEADING``, or ``paper`` and a place in it."""
+    """Source of the rule: ``docs/PAGE.md, HEADING``, or ``paper`` and a place in the paper."""
     apply: Callable[[], None]
-    """The patch point; what it breaks is its docstring."""
+    """Function that patches the bug in.  Its docstring describes the bug."""
     killers: tuple[str, ...]
-    """The deterministic tests that are meant to kill it, as arguments of pytest."""
+    """The deterministic tests that are expected to kill the mutant, as pytest arguments."""
     superfluous: str = ""
-    """Why nothing can kill it: another rule implies this one."""
+    """If not empty, the reason why no test can kill the mutant: another rule implies the broken one."""
     quick: bool = True
-    """Whether its killers take so little time that the test suite runs them too."""
+    """Whether the killers are fast enough for the regular test suite to try this mutant too."""
 
 
 MUTANTS: Final[dict[str, Mutant]] = {}
-"""All of them by name, in the order of the rules."""
+"""Map from name to mutant, in order of registration."""
 
 
 def mutant(
     rule: str, where: str, *killers: str, superfluous: str = "", quick: bool = True
 ) -> Callable[[Callable[[], None]], Callable[[], None]]:
-    """Decorator: the function breaks this rule."""
+    """Return a decorator that registers a patch function as a mutant that breaks ``rule``."""
 
     def decorate(patch: Callable[[], None]) -> Callable[[], None]:
         name = patch.__name__

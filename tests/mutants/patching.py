@@ -1,7 +1,7 @@
-"""The ways to replace a named production function in the running process.
+"""Helpers that replace a production function in the running process.
 
-The *code* of the function is exchanged and not its name: whoever has imported it, or holds a bound method of it, runs
-the replacement.  No source text is read, so a mutant lasts as long as the function keeps its name and its parameters.
+They swap the function's code object instead of rebinding its name, so existing imports and bound methods run the
+replacement too.  No source text is read, so a mutant works as long as the function keeps its name and parameters.
 """
 
 import inspect
@@ -15,21 +15,24 @@ from typing import Any
 
 
 class PatchPointMoved(BaseException):
-    """A replacement no longer fits the production code.  Nothing may catch that, or take it for a dead mutant."""
+    """A replacement no longer matches the production code.
+
+    It is a ``BaseException`` so that the code under test does not catch it.  It must not be counted as a kill.
+    """
 
 
 def replace(function: Any, other: Callable[..., Any], inside: Any = None) -> None:
-    """Have ``other`` run in place of a function; with ``inside``, only where that function calls it directly."""
+    """Make ``other`` run instead of ``function``.  If ``inside`` is given, only for direct calls from that function."""
     wrap(function, lambda _real, *args, **kwargs: other(*args, **kwargs), inside)
 
 
 def returns(function: Any, value: object, inside: Any = None) -> None:
-    """Have a function do nothing but return a value."""
+    """Make ``function`` do nothing but return ``value``."""
     replace(function, lambda *args, **kwargs: value, inside)
 
 
 def wrap(function: Any, around: Callable[..., Any], inside: Any = None) -> None:
-    """Like :func:`replace`; ``around`` gets the real function before the arguments."""
+    """Replace ``function`` as :func:`replace` does, but pass the original to ``around`` as its first argument."""
     target = _plain(function)
     real = FunctionType(target.__code__, target.__globals__, None, target.__defaults__, target.__closure__)
     real.__kwdefaults__ = target.__kwdefaults__
@@ -54,7 +57,7 @@ def _call(real: FunctionType, around: Callable[..., Any], inside: FunctionType |
 
 
 def _is_called_by(function: FunctionType) -> bool:
-    """Comprehensions and lambdas count as the function that they stand in."""
+    """Return whether ``function``, or a comprehension, lambda or function nested in it, called the patched function."""
     frame = sys._getframe()
     while frame.f_code.co_filename == __file__:
         frame = frame.f_back

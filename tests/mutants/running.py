@@ -1,6 +1,6 @@
-"""Trying a mutant: its killers first, then seeds of the simulator, each in a process of its own.
+"""Test a mutant: run the tests that should kill it, then simulator seeds, each stage in a child process.
 
-The processes are forked from one that has imported everything, which saves most of the time of a short test.
+The children are forked from a process that has already imported everything, which saves most of a short test's time.
 """
 
 import contextlib
@@ -28,28 +28,28 @@ from tests.simulation.world import Plan
 
 ROOT: Final = Path(__file__).parents[2]
 TESTS_WAIT_S: Final = 60.0
-"""A mutant whose killers hang so long is as dead as one that fails them."""
+"""Timeout for a mutant's tests.  A mutant that makes them hang counts as killed."""
 SEEDS_S: Final = 45.0
-"""No further seed is begun after so long."""
+"""Time after which no further simulator run is started."""
 SEEDS_WAIT_S: Final = 120.0
-"""A run takes half a second: one that does not end is a finding."""
+"""Timeout for all simulator runs of a mutant.  One run takes half a second, so a hang counts as a kill."""
 MODES: Final = ("safety", "liveness")
 IMPORTED_ONCE: Final = (hypothesis, pytest_trio.plugin, qunfs.server.service, tests.protocol.scripted)
-"""What the forked processes would otherwise import, each for itself."""
+"""Modules imported before forking, so that each child does not have to import them."""
 NEEDLESS: Final = ("cacheprovider", "unraisableexception", "threadexception", "terminalreporter", "junitxml", "doctest")
-"""Plugins of pytest that take time and change nothing."""
+"""Pytest plugins that are disabled because they cost time and do not affect the result."""
 _FORK: Final = multiprocessing.get_context("fork")
 
 
 @dataclass(frozen=True)
 class Verdict:
-    """What became of a mutant."""
+    """The result of testing a mutant."""
 
     mutant: Mutant
     killer: str | None
-    """The test or seed that noticed; None when it survived."""
+    """The test or seed that detected the mutant, or None if it survived."""
     how: str
-    """What the killer said, in a line."""
+    """The killer's failure message in one line, or the reason why the mutant could not be tested."""
     seconds: float
 
     tried: bool = True
@@ -57,12 +57,12 @@ class Verdict:
 
     @property
     def sound(self) -> bool:
-        """Whether it went as it should: killed, unless nothing can kill it."""
+        """Whether the result is as expected: the mutant was killed, or it is marked superfluous and survived."""
         return self.tried and (self.killer is None) == bool(self.mutant.superfluous)
 
     @property
     def word(self) -> str:
-        """The verdict in a word."""
+        """A short label for the verdict, in capitals if it is unexpected."""
         if not self.tried:
             return "NOT TRIED"
         if self.killer is not None:
@@ -71,18 +71,18 @@ class Verdict:
 
 
 class MutantFailed(Exception):
-    """A mutant could not be tried."""
+    """A mutant could not be applied, or its tests could not be run."""
 
 
 Found = tuple[str, str]
-"""A killer and what it said."""
+"""The test or seed that killed a mutant, and its failure message."""
 
 
 def try_mutant(mutant: Mutant, seeds: int) -> Verdict:
-    """Run its killers, and so many seeds of each mode of the simulator if they all pass."""
+    """Run the mutant's killer tests.  If they all pass, run up to ``seeds`` seeds in each simulator mode."""
     began = time.monotonic()
     found = None
-    gc.freeze()  # or every child would go through all that is imported, more than once
+    gc.freeze()  # Otherwise each child's garbage collector would repeatedly scan all imported objects.
     try:
         if mutant.killers:
             found = _in_child(_run_tests, (mutant,), TESTS_WAIT_S, "its tests")
@@ -95,7 +95,7 @@ def try_mutant(mutant: Mutant, seeds: int) -> Verdict:
 
 
 def misfit(mutant: Mutant) -> str:
-    """Why it cannot be applied to the code as that is now; empty if it can."""
+    """Return why the mutant cannot be applied to the current code, or "" if it can."""
     gc.freeze()
     try:
         found = _in_child(mutant.apply, (), TESTS_WAIT_S, "applying it")
@@ -129,14 +129,14 @@ def _report(pipe: Connection, work: Callable[..., Found | None], arguments: tupl
     try:
         with contextlib.redirect_stdout(said), contextlib.redirect_stderr(said):
             pipe.send(work(*arguments))
-    except (Exception, PatchPointMoved) as error:  # must not pass for a mutant that is dead
+    except (Exception, PatchPointMoved) as error:  # Such an error must not be counted as a kill.
         pipe.send(MutantFailed(f"{type(error).__name__}: {error}\n{said.getvalue()[-2_000:]}"))
 
 
 class _FirstFailure:
-    """A pytest plugin that keeps which test failed first and why.
+    """A pytest plugin that records which test failed first and why.
 
-    An error while a test is set up has noticed nothing, unless an assertion has failed there.
+    An error during a test's setup does not count as a kill, unless it is a failed assertion.
     """
 
     def __init__(self) -> None:
@@ -158,7 +158,8 @@ class _FirstFailure:
 
 
 def _run_tests(mutant: Mutant) -> Found | None:
-    os.environ.pop("PYTEST_ADDOPTS", None)  # meant for the run around this one, and maybe for plugins that are off here
+    # These options are meant for the outer pytest run, and may need plugins that are disabled here.
+    os.environ.pop("PYTEST_ADDOPTS", None)
     seen = _FirstFailure()
     arguments = ["-x", "-q", "--assert=plain", "--tb=line", "-p", "tests.mutants.plugin", "--mutant", mutant.name]
     for plugin in NEEDLESS:

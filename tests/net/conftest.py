@@ -1,4 +1,4 @@
-"""Reactors that talk to each other within one process and one thread, and a peer that breaks the rules."""
+"""Reactors that connect to each other within one thread, and a raw peer that can violate the protocol."""
 
 import contextlib
 import socket
@@ -16,11 +16,11 @@ from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel, TlsIdentity, make_contexts
 
 HANG_SECONDS = 120.0
-"""Only to turn a hang into a failure."""
+"""Timeout whose only purpose is to turn a hang into a test failure."""
 
 
 class Node:
-    """A reactor with a handler that writes everything down."""
+    """A reactor with a handler that records every callback."""
 
     def __init__(
         self, tls: TlsIdentity, peers: PeerDirectory, network: NetworkLimits, clock: Callable[[], float]
@@ -64,7 +64,7 @@ class Node:
 
 
 def shake_hands(accepted: socket.socket, channel: TlsChannel, dialler: Any) -> None:
-    """Accept a connection by hand, up to the greeting."""
+    """Do the server side of the TLS handshake on an accepted socket, without sending the greeting."""
     accepted.setblocking(False)
     through = False
     while not through:
@@ -75,7 +75,7 @@ def shake_hands(accepted: socket.socket, channel: TlsChannel, dialler: Any) -> N
 
 
 def received_now(peer: socket.socket) -> bytes | None:
-    """What a socket has, b"" when the other side is gone, None when there is nothing yet."""
+    """Read from a non-blocking socket.  Return b"" if the connection is closed, and None if there is no data yet."""
     try:
         return peer.recv(65536)
     except BlockingIOError:
@@ -85,7 +85,7 @@ def received_now(peer: socket.socket) -> bytes | None:
 
 
 class RawPeer:
-    """A socket under the test's control, with TLS when it is given an identity."""
+    """A client socket that the test drives directly.  It uses TLS if it is given an identity."""
 
     def __init__(self, port: int, tls: TlsIdentity | None = None, peers: PeerDirectory | None = None) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port))
@@ -131,12 +131,12 @@ def poll_until(condition: Callable[[], object], *parties: Node | RawPeer) -> Non
 
 
 class Bench:
-    """Makes the parties of a test and cleans up after them."""
+    """A factory for the servers, clients and raw peers of a test.  Its ``stack`` closes them afterwards."""
 
     def __init__(self, cluster: Cluster, local: Path | None = None) -> None:
         self.cluster = cluster
         self.local = local
-        """Below here servers listen locally as well, and are called there."""
+        """Parent directory of the servers' local sockets, which clients then use instead of TCP.  None for TCP only."""
         self.now = 0.0
         self.ports: dict[Peer, int] = {}
         self.stack = contextlib.ExitStack()
@@ -150,13 +150,13 @@ class Bench:
         return node
 
     def server(self, index: int = 0, network: NetworkLimits = DEFAULT_NETWORK_LIMITS, port: int = 0) -> Node:
-        """A server that listens; several may share an index and go by their ports."""
+        """Return a new listening server.  Several may have the same index, and differ only in their ports."""
         node = self.node(self.cluster.server_tls(index), network)
         self.ports[node.peer] = node.reactor.listen("127.0.0.1", port, self.directory(node.peer, make=True))
         return node
 
     def directory(self, peer: Peer, *, make: bool = False) -> Path | None:
-        """Where a server listens locally, None when it does not."""
+        """Return the directory of a server's local socket, or None if only TCP is used."""
         if self.local is None:
             return None
         directory = self.local / f"{peer.kind}-{peer.index}"
@@ -176,7 +176,7 @@ class Bench:
         return raw
 
     def connect(self, client: Node, server: Node) -> tuple[Connection, Connection]:
-        """Both ends of a new connection: the client's, the server's."""
+        """Connect a client to a server, and return the client's and the server's end of the connection."""
         had = len(client.connected), len(server.connected)
         client.reactor.dial(server.peer, "127.0.0.1", self.ports[server.peer], self.directory(server.peer))
         self.until(lambda: (len(client.connected), len(server.connected)) == (had[0] + 1, had[1] + 1), client, server)

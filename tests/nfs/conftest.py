@@ -20,7 +20,7 @@ CAROL = Credentials(3000, 3000)
 
 @dataclass
 class House:
-    """One client's service with what tests need around it."""
+    """One client's metadata service on an in-memory namespace, with helpers for common operations."""
 
     core: LocalQu
     service: MetadataService
@@ -44,7 +44,7 @@ class House:
         return got.obj_attributes
 
     async def find(self, directory, name) -> int:
-        """The id that a name is bound to; 0 when it is not."""
+        """Look up a name, and return its object id, or 0 if it does not exist."""
         got = await self.service.lookup(ROOT_USER, directory, name)
         assert got.status in (nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_NOENT)
         return got.object

@@ -1,8 +1,9 @@
-"""Every test here runs with the same assertions in a plain directory, on a mount, and with replicated contents.
+"""Fixtures that run every POSIX test in a plain directory, on a mount, and on a mount with replicated contents.
 
-The mount is what users have: six replicas as processes, a client of theirs, the default options.
-With QUNFS_POSIX_NFS=DIRECTORY they run once instead, there, and expect what NFS does.
-With QUNFS_HIDE_CALLERS=1 the mounts see no caller in /proc.
+The assertions are the same in all three.  The mounts are real: six replica processes, one client, default options.
+
+With QUNFS_POSIX_NFS=DIRECTORY the tests run only in that directory, and expect NFS behaviour.  With
+QUNFS_HIDE_CALLERS=1 the mounts cannot see the calling processes in /proc.
 """
 
 import os
@@ -30,7 +31,7 @@ _numbers: Final = count()
 
 @pytest.fixture(scope="session")
 def base() -> Iterator[Path]:
-    """A directory that everybody may enter."""
+    """A temporary directory that all users may enter."""
     if os.geteuid() != 0:
         pytest.skip("acts as several users, which only root may")
     made = Path(tempfile.mkdtemp(prefix="qunfs-posix-"))
@@ -43,7 +44,7 @@ def base() -> Iterator[Path]:
 
 @pytest.fixture(scope="session", params=[NFS] if NFS_DIRECTORY else [PLAIN, MOUNT, REPLICATED])
 def place(request: pytest.FixtureRequest, base: Path) -> Iterator[Path]:
-    """Where the tests work; the mount has to end well and to have logged nothing bad."""
+    """The root of the file system under test.  A mount must unmount successfully and log no traceback."""
     if request.param == NFS:
         yield Path(NFS_DIRECTORY)
         return
@@ -74,7 +75,7 @@ def place(request: pytest.FixtureRequest, base: Path) -> Iterator[Path]:
 
 @pytest.fixture(autouse=True)
 def here(place: Path) -> Iterator[Path]:
-    """The test's own directory, in which everybody may write; it is the working directory, and the umask is 022."""
+    """A new world-writable directory for the test.  It is made the working directory, and the umask is set to 022."""
     made = place / f"test{next(_numbers)}"
     made.mkdir()
     made.chmod(0o777)
@@ -88,7 +89,7 @@ def here(place: Path) -> Iterator[Path]:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """What is listed as different must be different."""
+    """Mark the tests listed as known differences from POSIX as xfail, strictly unless they are in ``NFS_UNCERTAIN``."""
     on_mounts = [each for each in DIFFERENCES if os.environ.get("QUNFS_HIDE_CALLERS") or not each.only_hidden]
     listed = {
         (where, *test): difference
@@ -113,13 +114,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture
 def program() -> Callable[[str], AbstractContextManager[None]]:
-    """Makes a path a program that runs for the length of a block."""
+    """A context manager that keeps the executable at a path running.  If the path is missing, it copies sleep there."""
 
     @contextmanager
     def running(path: str) -> Iterator[None]:
         if not os.path.exists(path):
             shutil.copy("/bin/sleep", path)
-            os.chmod(path, 0o755)  # noqa: S103 - a program
+            os.chmod(path, 0o755)  # noqa: S103 - it must be executable
         process = os.posix_spawn(path, [path, "100"], os.environ)
         try:
             yield

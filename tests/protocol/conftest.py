@@ -1,4 +1,4 @@
-"""Transcripts that a flag rewrites, so that a change of behaviour is reviewed as a difference of text."""
+"""Golden transcripts, so that a change of behaviour can be reviewed as a text diff."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -10,7 +10,7 @@ GOLDEN = Path(__file__).parent / "golden"
 
 @pytest.fixture
 def golden(request: pytest.FixtureRequest) -> Callable[[str, str], None]:
-    """Compare a text with the file of this name; with ``--rewrite-golden`` write it there."""
+    """A function that compares a text with a named golden file.  With ``--rewrite-golden`` it writes the file first."""
 
     def check(name: str, text: str) -> None:
         path = GOLDEN / name

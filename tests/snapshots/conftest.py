@@ -25,20 +25,20 @@ def one() -> Iterator[Site]:
 
 @pytest.fixture
 def stores(tmp_path) -> Iterator[Servers]:
-    """Provide six block servers in this process, without replicas."""
+    """Six in-process block servers, without replicas."""
     with closing(Servers(cluster.create(tmp_path / "c", b=1, contents="replicated"), tmp_path / "stores")) as made:
         yield made
 
 
 @pytest.fixture
 def site(six: Site) -> Site:
-    """This has six servers, and no files, blocks or snapshots."""
+    """A running six-server cluster with no files, blocks or snapshots."""
     six.clear()
     return six
 
 
 @pytest.fixture
 def small(one: Site) -> Site:
-    """This is the same with one server."""
+    """A running one-server cluster with no files, blocks or snapshots."""
     one.clear()
     return one

@@ -11,7 +11,7 @@ AnyRows = MemoryRows | DiskRows
 
 
 class Medium:
-    """Somewhere rows live, and die without warning."""
+    """A row store, in memory or on disk, that a test can crash and reopen."""
 
     def __init__(self, kind: str, directory: Path) -> None:
         self.kind = kind
@@ -21,12 +21,12 @@ class Medium:
     def _open(self) -> AnyRows:
         if self.kind == "memory":
             return MemoryRows()
-        if self.kind == "small":  # a checkpoint every few rows, and batches that the log has no room for
+        if self.kind == "small":  # Force a checkpoint every few rows, and batches that do not fit into the journal.
             return DiskRows(self.directory, "async", rows_max=5, journal_bytes=6_000)
         return DiskRows(self.directory, "sync" if self.kind == "sync" else "async")
 
     def crash(self) -> AnyRows:
-        """The rows as a new process finds them."""
+        """Simulate a restart, and return the rows that a new process would find."""
         if isinstance(self.rows, DiskRows):
             self.rows.close()
             self.rows = self._open()

@@ -1,4 +1,4 @@
-"""Clusters of real processes: one that tests share, and a test's own."""
+"""Test clusters of real processes, either shared between tests or private to one."""
 
 import json
 import tempfile
@@ -20,7 +20,10 @@ SHARED_CLIENTS = 12
 
 @contextmanager
 def running(directory: Path, read_only: str = "", **options: Any) -> Iterator[Cluster]:
-    """A new cluster whose replicas run, for tests that stop, damage, change or count.  ``options``: cluster.create."""
+    """Create and start a private cluster, for tests that stop, damage or reconfigure replicas, or read their counters.
+
+    ``read_only`` names an extra client with read-only rights.  ``options`` are passed to ``cluster.create``.
+    """
     made = cluster.create(directory, **options)
     if read_only:
         made = add_client(directory, read_only, rights="ro")
@@ -37,7 +40,7 @@ def status(made: Cluster) -> dict[str, object]:
 
 
 class SharedCluster:
-    """Six replicas that nobody stops or changes.  Each test works in a new directory, and leaves the rest alone."""
+    """Six running replicas that tests must not stop or reconfigure.  Each test works only in a new directory."""
 
     def __init__(self, made: Cluster) -> None:
         self.cluster = made
@@ -46,7 +49,7 @@ class SharedCluster:
 
     @contextmanager
     def client(self) -> Iterator[str]:
-        """The name of a client that nobody else uses within the block."""
+        """Reserve a client for the duration of the block, and yield its name."""
         name = self._free.pop(0)
         try:
             yield name
@@ -55,7 +58,10 @@ class SharedCluster:
 
     @contextmanager
     def mounted(self, options: str = "", lazily: bool = False) -> Iterator[Path]:
-        """A mount that every user gets to.  It must log no traceback and, unless ``lazily``, be idle at the end."""
+        """Mount the cluster where all users can reach it, and yield the mount point.
+
+        The mount must log no traceback.  Unless ``lazily`` is true, it must not be busy when the block ends.
+        """
         mountpoint = self.cluster.directory.with_name(f"m{next(self._numbers)}")
         mountpoint.mkdir()
         with self.client() as name:
@@ -71,15 +77,15 @@ class SharedCluster:
         assert "Traceback" not in log.read_text(), log.read_text()
 
     def log_of(self, mountpoint: Path) -> Path:
-        """While it is mounted."""
+        """Return the log file of a mount.  This works only while it is mounted."""
         (record,) = [one for one in mounts.records(self.cluster) if one.mountpoint == str(mountpoint)]
         return Path(record.log)
 
 
 @contextmanager
 def sharing() -> Iterator[SharedCluster]:
-    """Tests ask for the fixture ``shared_cluster``, which is one of these for each process."""
+    """Run a :class:`SharedCluster`.  Tests use the ``shared_cluster`` fixture, which starts one per process."""
     with tempfile.TemporaryDirectory(prefix="qunfs-") as base:
-        Path(base).chmod(0o755)  # other users must get there
+        Path(base).chmod(0o755)  # Tests also access the mounts as other users.
         with running(Path(base).resolve() / "c", b=1, clients=SHARED_CLIENTS) as made:
             yield SharedCluster(made)

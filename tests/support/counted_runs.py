@@ -1,4 +1,4 @@
-"""``qunfs bench`` with runs that last for a number of operations, however slow the machine is.
+"""A variant of ``qunfs bench`` whose runs last a fixed number of operations, however slow the machine is.
 
 The clients' clock advances by a millisecond for each operation.  The benchmark and its clients both run this module.
 """

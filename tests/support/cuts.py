@@ -1,4 +1,4 @@
-"""Packets that vanish on their way to one socket.  It takes no privilege, and touches no other socket."""
+"""Simulate a network partition by dropping one socket's incoming packets with a BPF filter.  Needs no privileges."""
 
 import ctypes
 import socket
@@ -10,7 +10,10 @@ _DROP, _KEEP = (_RETURN, 0, 0, 0), (_RETURN, 0, 0, 1 << 20)
 
 
 def deafen(sock: socket.socket, *, but_port: int | None = None, only_port: int | None = None) -> None:
-    """Drop what comes to a TCP socket, without a word to the sender; ports are those of the sender."""
+    """Silently drop a TCP socket's incoming packets.
+
+    Drop all of them, or all except those from source port ``but_port``, or only those from ``only_port``.
+    """
     steps = [_DROP]
     if only_port is not None:
         steps = [(_LOAD_16_BITS, 0, 0, 0), (_JUMP_IF_EQUAL, 0, 1, only_port), _DROP, _KEEP]
@@ -21,4 +24,5 @@ def deafen(sock: socket.socket, *, but_port: int | None = None, only_port: int |
 
 
 def hear(sock: socket.socket) -> None:
+    """Remove the filter that :func:`deafen` attached."""
     sock.setsockopt(socket.SOL_SOCKET, _SO_DETACH_FILTER, 0)

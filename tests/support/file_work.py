@@ -1,6 +1,7 @@
-"""Metadata procedures drawn at random, with what they are in the reference file system (tests.simulation.reference).
+"""Random metadata operations, each with its equivalent in the reference model (tests.simulation.reference).
 
-A tree is a directory with two others in it, one of which somebody may remove.  Its few names are fought over.
+They work in a tree of one directory with two subdirectories, one of which may be removed.  Only a few names are used,
+so that clients conflict.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -17,15 +18,18 @@ from tests.simulation.reference import States
 
 HOW = ("replace", "noreplace", "exchange")
 READING = frozenset({"lookup", "readdir", "getattr", "readlink"})
-"""Procedures without effect."""
+"""The procedures that only read."""
 
 Procedure = Callable[[MetadataService], Awaitable[tuple[Any, Any]]]
-"""Runs and says the argument and the answer as the model has them."""
+"""A function that runs an operation, and returns its argument and its result in the model's form."""
 
 
 @dataclass(frozen=True, slots=True)
 class Drawn:
-    """A procedure to run: what the model calls it, and its argument; that of "create" lacks the new file's number."""
+    """A randomly chosen operation, with its method name and argument in the model.
+
+    The argument of "create" lacks the id of the new file, which is known only after the run.
+    """
 
     method: str
     argument: Any
@@ -45,25 +49,25 @@ class Tree:
         return self.top, self.stays, self.goes
 
     def initial(self) -> State:
-        """Its state in the model before anybody works in it."""
+        """Return the model's state for the newly created tree."""
         names = frozenset({(self.top, "stays", self.stays), (self.top, "goes", self.goes)})
         tree: States = (frozenset(self.directories), names, frozenset())
         return tree
 
 
 async def make_tree(service: MetadataService, cred: Credentials, top: int) -> Tree:
-    """The two directories of a tree."""
+    """Create the subdirectories "stays" and "goes" in ``top``, and return the tree."""
     stays, goes = [await service.mkdir(cred, top, name) for name in (b"stays", b"goes")]
     return Tree(top, stays.obj, goes.obj)
 
 
 def status_of(status: nfsstat3) -> str:
-    """A status as the model has it."""
+    """Convert an NFS status to the model's name for it, such as "OK" or "NOENT"."""
     return "OK" if status is nfsstat3.NFS3_OK else status.name.removeprefix("NFS3ERR_")
 
 
 class FileWork:
-    """Procedures in one tree; the numbers of the files that clients know gather in ``files``."""
+    """A generator of random file operations in one tree.  ``files`` collects the ids of the files seen so far."""
 
     def __init__(self, chance: Random, cred: Credentials, tree: Tree) -> None:
         self.chance, self.cred, self.tree = chance, cred, tree
@@ -99,7 +103,7 @@ class FileWork:
         return self._simple("rmdir", (top, "goes"), lambda s: s.rmdir(cred, top, b"goes"))
 
     def heard_of(self, objects: Iterable[int]) -> None:
-        """These exist, or did."""
+        """Record objects that exist or have existed, so that later operations can use them."""
         self.files |= {obj for obj in objects if is_file(obj)}
 
     def getattr(self, file: int) -> Drawn:
@@ -141,8 +145,9 @@ class FileWork:
 
 
 class TreeWork(FileWork):
-    """Procedures of all kinds in a tree whose directories come, go and move; files, symlinks and directories fight over
-    the same names.
+    """A generator of all kinds of operations, including ones that create, remove and rename directories.
+
+    Files, symlinks and directories compete for the same names.
     """
 
     KINDS = (
@@ -159,12 +164,12 @@ class TreeWork(FileWork):
     def __init__(self, chance: Random, cred: Credentials, tree: Tree) -> None:
         super().__init__(chance, cred, tree)
         self.directories = list(tree.directories)
-        """All that clients know of, the latest last; some are gone."""
+        """Ids of all directories seen so far, the newest last.  Some may have been removed."""
         self.entries = [(tree.top, "stays"), (tree.top, "goes")]
-        """Names that were there at some time, the latest last."""
+        """The (directory, name) pairs that may have existed at some time, the newest last."""
 
     def share(self, other: "TreeWork") -> None:
-        """Know what another knows, from now on."""
+        """Share another generator's known files, directories and entries from now on."""
         self.files, self.directories, self.entries = other.files, other.directories, other.entries
 
     def heard_of(self, objects: Iterable[int]) -> None:
@@ -176,18 +181,18 @@ class TreeWork(FileWork):
         return self._drawn(self.chance.choice(self.KINDS if self.chance.random() < 0.75 else self.READS))
 
     def draw_reading(self) -> Drawn:
-        """A procedure without effect."""
+        """Return a random read-only operation."""
         return self._drawn(self.chance.choice(self.READS))
 
     def _somewhere(self) -> int:
         return self.chance.choice(self.directories[:3] + self.directories[-2:])
 
     def _some_name(self) -> str:
-        """Those that the first directories have are among them."""
+        """Return a random name, which may be that of one of the initial subdirectories."""
         return self.chance.choice(("a", "a", "b", "b", "goes", "stays"))
 
     def _entry(self, kind: str) -> tuple[int, str]:
-        """A directory and a name; for what needs one that is there, most likely one that was."""
+        """Return a (directory, name) pair.  For operations that need an existing entry, it is usually a recent one."""
         if kind in ("rename", "remove", "rmdir", "lookup") and self.chance.random() < 0.75:
             return self.chance.choice(self.entries[-4:])
         return self._somewhere(), self._some_name()

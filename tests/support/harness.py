@@ -1,7 +1,8 @@
-"""Real replicas and clients in one thread: their keys, their clock, and how their messages travel.
+"""A harness that runs real replicas and clients in one thread, with their keys, a simulated clock and a fake network.
 
-A message travels in one of three ways: at once and depth first (``carry``), at once and breadth first (``deliver``),
-or on the clock (``carry_in``).  Subclasses choose among these and add the words of their scenarios.
+A message is delivered in one of three ways: immediately and depth first (``carry``), immediately and breadth first
+(``deliver``), or after a simulated delay (``carry_in``).  Subclasses choose among these and add helpers for their
+scenarios.
 """
 
 from collections import deque
@@ -31,29 +32,33 @@ CREDENTIALS: Final = Credentials(0, 0)
 RIGHTS: Final = Rights(True, Squash.NONE, (0, 1 << 31), (0, 1 << 31))
 
 Ask = Callable[[int, bytes], Iterable[bytes] | None]
-"""Takes a client's payload to a server; the replies, unless they come through a listener."""
+"""A function that sends a client's payload to a server.  It returns the replies, or None if a listener gets them."""
 
 
 def appending(objects: Sequence[int], name: bytes, fresh: Iterable[int] = (), time: int = 0) -> Call:
-    """An update of some ledgers, at home in the first."""
+    """Return a call that appends ``name`` to the given ledger objects.  The first one is the session object."""
     typed = tuple((obj, LEDGER) for obj in objects)
     return Call("ledger.append", typed, pack((name, None)), CREDENTIALS, objects[0], frozenset(fresh), time=time)
 
 
 def fetching(objects: Sequence[int]) -> Call:
-    """A query of some ledgers."""
+    """Return a call that reads the given ledger objects."""
     return Call("ledger.fetch", tuple((obj, LEDGER) for obj in objects), pack(None), CREDENTIALS)
 
 
 def peer_of(send: Send) -> int | None:
-    """The server that something is sent to; None when it is for a client."""
+    """Return the server that a message is addressed to, or None if it is for a client."""
     if send.origin is None:
         return send.server
     return send.origin.principal if send.origin.is_server else None
 
 
 class Harness:
-    """``clients`` have ``rights``.  The keys are the first draws of ``chance``.  ``absent`` servers only have keys."""
+    """A group of replicas with in-memory stores, and the network between them and their clients.
+
+    Every client in ``clients`` gets ``rights``.  The servers' keys are the first values drawn from ``chance``.  Servers
+    in ``absent`` have keys but are not started.
+    """
 
     def __init__(
         self,
@@ -70,11 +75,11 @@ class Harness:
         self.rights = dict.fromkeys(clients, rights)
         self.clock = Clock()
         self.skews: dict[int, float] = {}
-        """By how many seconds the wall clocks of some servers are ahead."""
+        """Map from server to the number of seconds that its wall clock is ahead."""
         self.down: Collection[int] = set(absent)
-        """These servers get nothing."""
+        """Servers that receive no messages."""
         self.listeners: dict[Origin, Callable[[int, bytes], None]] = {}
-        """Who takes what a server sends to a client's connection; without one it is lost."""
+        """Map from client connection to the callback for its incoming messages.  Without one they are dropped."""
         self.operations = 0
         n, chance = quorums.n, chance or Random(1)
         pairs = {(i, j): chance.randbytes(32) for i in range(n) for j in range(i, n)}
@@ -104,7 +109,7 @@ class Harness:
         return self.wall_ns + int(self.skews.get(server, 0.0) * 1e9)
 
     def until(self, is_so: Callable[[], object], seconds: float = 30.0) -> None:
-        """Let happen what is on the clock."""
+        """Run scheduled events until ``is_so()``.  Fail if events run out or ``seconds`` of simulated time pass."""
         end = self.now + seconds
         while not is_so():
             assert self.clock.step(), "nothing happens any more"
@@ -113,24 +118,24 @@ class Harness:
     # ---- servers
 
     def start(self, server: int) -> Replica:
-        """A server starts with an empty disk."""
+        """Start a server with an empty store."""
         return self.start_on(server, VersionStore(MemoryRows(), self.genesis))
 
     def start_on(self, server: int, store: VersionStore) -> Replica:
-        """A server starts with this store, in the place of the one that ran."""
+        """Start a server on the given store, replacing its previous replica."""
         signer = self.authenticators[server] = Authenticator(server, self.keys[server])
         self.stores[server] = store
         self.replicas[server] = Replica(server, self.quorums, signer, self.registry, store, self.rights)
         return self.replicas[server]
 
     def step(self, server: int, origin: Origin, payload: bytes) -> list[Send]:
-        """What a correct server does about a message."""
+        """Have a replica handle a message and commit, and return the messages that it sends."""
         sends = self.replicas[server].step(origin, payload, self.now, self.wall_ns_of(server))
         self.commit(server)
         return sends
 
     def tick(self, server: int) -> list[Send]:
-        """What it does because time has passed."""
+        """Have a replica run its timers and commit, and return the messages that it sends."""
         sends = self.replicas[server].tick(self.now, self.wall_ns_of(server))
         self.commit(server)
         return sends
@@ -141,7 +146,7 @@ class Harness:
     # ---- messages
 
     def carry(self, server: int, origin: Origin, payload: bytes) -> None:
-        """A message sets out for a server; it is there at once, unless a subclass has it take time."""
+        """Send a message to a server.  It arrives immediately, unless a subclass adds a delay."""
         if server not in self.down:
             self.arrive(server, origin, payload)
 
@@ -153,7 +158,7 @@ class Harness:
         self.dispatch(server, self.step(server, origin, payload))
 
     def dispatch(self, server: int, sends: Iterable[Send]) -> None:
-        """What a server sends sets out."""
+        """Route a server's outgoing messages to clients and other servers."""
         for send in sends:
             if (peer := peer_of(send)) is None:
                 self.tell(server, send)
@@ -165,11 +170,11 @@ class Harness:
             self.listeners[send.origin](server, send.payload)
 
     def deliver(self, server: int, origin: Origin, payload: bytes) -> list[bytes]:
-        """Step a server and everybody it asks, until all is quiet; its replies to the origin."""
+        """Deliver a message and all messages that result from it, and return the server's replies to ``origin``."""
         return [] if server in self.down else self.spread(server, self.step(server, origin, payload), origin)
 
     def spread(self, server: int, first: Iterable[Send], origin: Origin | None = None) -> list[bytes]:
-        """Deliver what a server sends and all that follows, breadth first; but return its replies to ``origin``."""
+        """Deliver a server's messages and all resulting ones, breadth first, but return its replies to ``origin``."""
         replies, waiting = [], deque([(server, first)])
         while waiting:
             sender, sends = waiting.popleft()
@@ -183,13 +188,13 @@ class Harness:
         return replies
 
     def passes(self, sender: int, receiver: int, payload: bytes) -> bool:
-        """Whether ``spread`` delivers a message."""
+        """Return whether ``spread`` should deliver a message between two servers."""
         return receiver not in self.down
 
     # ---- correct clients
 
     def new_client(self, identity: Identity, chance: Random, kind: type[Client] = Client, **options: Any) -> Client:
-        """One that is not connected yet."""
+        """Return a new client that is not connected yet."""
         client = kind(identity, self.quorums, self.registry, chance.random, **options)
         client.wall_ns = self.wall_ns
         return client
@@ -199,13 +204,13 @@ class Harness:
             client.connected(server, self.now)
 
     def attach(self, client: Client, origin: Origin) -> Ask:
-        """Connect a client to all servers, which it hears at once; how it asks them."""
+        """Connect a client to all servers, and return its send function.  Replies reach the client immediately."""
         self.connect(client)
         self.listeners[origin] = lambda server, payload: client.receive(server, payload, self.now)
         return lambda server, payload: self.carry(server, origin, payload)
 
     def exchange(self, client: Client, ask: Ask) -> bool:
-        """Let through what a client has sent, and the replies; whether there was anything."""
+        """Deliver a client's queued requests and their replies.  Return whether there were any requests."""
         outgoing, client.rpc.outgoing = client.rpc.outgoing, []
         for server, payload in outgoing:
             for reply in ask(server, payload) or ():
@@ -213,14 +218,14 @@ class Harness:
         return bool(outgoing)
 
     def pass_time(self, client: Client) -> None:
-        """Until a client has something to do."""
+        """Advance the clock to the client's next timer, and run that timer."""
         due = client.next_tick()
         assert due is not None, "the client waits for nothing"
         self.now = max(self.now, due)
         client.tick(self.now)
 
     def drive(self, client: Client, ask: Ask, ticket: int | None = None) -> Completion:
-        """Go on until an operation is complete, any one if there is no ticket."""
+        """Run a client until the operation with ``ticket`` completes, or any operation if ``ticket`` is None."""
         for _ in range(4000):
             for done in reversed(client.completions):
                 if ticket in (None, done.ticket):
@@ -231,36 +236,36 @@ class Harness:
         raise AssertionError(f"not done after {client.rpc.counters['round_trips']} round trips: {client.counters}")
 
     def result(self, client: Client, ask: Ask, ticket: int | None = None) -> Any:
-        """Drive a client; raises the error of its operation."""
+        """Run a client like :meth:`drive`, and return the operation's result or raise its error."""
         done = self.drive(client, ask, ticket)
         if done.error is not None:
             raise done.error
         return done.result
 
-    # ---- requests made by hand
+    # ---- hand-built requests
 
     def history(self, server: int, obj: int) -> ReplicaHistory:
         return self.stores[server].history(obj)
 
     def view(self, obj: int, servers: Iterable[int]) -> ObjectHistorySet:
-        """The histories of some servers as they are now."""
+        """Return an object's history set, built from the current histories of the given servers."""
         return view_of(obj, {server: self.history(server, obj) for server in servers})
 
     def operation_of(self, call: Call, time: int) -> Operation:
-        """The first operation of a new session."""
+        """Return ``call`` as the first operation of a new session."""
         self.operations += 1
         ids, types = zip(*call.objects, strict=True)
         session = self.operations.to_bytes(16, "big")
         return Operation(ids, types, call.method, 1, call.argument, call.credentials, time, ids[0], session, 1)
 
     def operation(self, objects: Sequence[int]) -> Operation:
-        """A new append to some ledgers."""
+        """Return a new operation that appends to the given ledger objects."""
         return self.operation_of(appending(objects, b"m%d" % (self.operations + 1)), self.wall_ns)
 
     def showing(
         self, kind: Kind, views: Sequence[ObjectHistorySet], client: int = 1, evidence: Sequence[ObjectHistorySet] = ()
     ) -> Request:
-        """A request that shows just that."""
+        """Return a request with exactly these history sets and evidence.  A METHOD request gets a new append."""
         operation = self.operation([view.obj for view in views]) if kind is Kind.METHOD else None
         session = bytes(16) if operation is None else operation.session
         return Request(kind, client, session, operation, tuple(views), tuple(evidence))
@@ -268,7 +273,7 @@ class Harness:
     def signed(
         self, request: Request, server: int, number: int = 7, spoiled: Mapping[int, bytes] | None = None
     ) -> bytes:
-        """The payload of a request for a server; ``spoiled`` replaces the MACs of some servers' histories."""
+        """Encode a request for a server.  ``spoiled`` maps servers to replacements for their histories' MACs."""
         macs = [
             (spoiled or {}).get(issuer, column(self.authenticators[issuer].tags(view.obj, history).vector, server))
             for view in (*request.views, *request.evidence)
@@ -279,11 +284,11 @@ class Harness:
 
 
 class Process:
-    """A correct client that runs by itself, on the clock of a harness."""
+    """A correct client that is driven by events on the harness's simulated clock."""
 
     request_s = reply_s = 0.0005
     slept_s = skew_s = 0.0
-    """What its monotonic clock has missed, and how far its wall clock is ahead."""
+    """Seconds that the client's monotonic clock is behind (as after a suspend), and that its wall clock is ahead."""
     is_stopped = False
 
     def __init__(self, harness: Harness, client: Client, origin: Origin) -> None:
@@ -293,7 +298,7 @@ class Process:
         harness.connect(client)
 
     def now(self) -> float:
-        """Its monotonic clock; the client is told the wall clock."""
+        """Update the client's wall clock, and return its monotonic time."""
         self.client.wall_ns = self.harness.clock.wall_ns(self.skew_s)
         return self.harness.now - self.slept_s
 
@@ -309,7 +314,7 @@ class Process:
             self.go_on()
 
     def go_on(self) -> None:
-        """After each call of the client: send, take what is complete, and set the timer."""
+        """Send the client's output, handle completions and set its timer.  Needed after each call into the client."""
         outgoing, completions = self.client.take_output()
         for server, payload in outgoing:
             self.send(server, payload)

@@ -1,7 +1,7 @@
-"""The update core without replication: the real methods and the real duplicate cache, on rows in memory.
+"""An unreplicated ``QueryUpdate`` that runs the real object methods and duplicate-request cache on in-memory rows.
 
-Every method is run twice on the same state and must do the same, and every update is issued again and must have no
-further effect: what replicas rely on is checked wherever a test uses this.
+It also checks two properties that replicas rely on, in every test that uses it.  Each update method is run twice on the
+same state and must give the same result.  Each update that takes effect is then retried and must change nothing more.
 """
 
 from collections import Counter
@@ -28,13 +28,13 @@ from qunfs.protocol.replica.execution import Execution, run_query, run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay
 
 START_NS = 1_700_000_000_000_000_000
-_PREFIX = b"."  # overlays need one
+_PREFIX = b"."  # ``Overlay`` requires a key prefix.
 
 Hook = Callable[[], Awaitable[object]]
 
 
 class CountingRows(MemoryRows):
-    """Rows that count what is done to them, and the bytes."""
+    """In-memory rows that count operations and the bytes read and written."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -91,7 +91,7 @@ class State:
         return {obj: Overlay(self.rows_of(obj), _PREFIX, {}) for obj in objects}
 
     def dump(self) -> dict[int, dict[bytes, bytes]]:
-        """Every object that is there, without what the protocol keeps."""
+        """Return the rows of every existing object, without the protocol's own bookkeeping rows."""
         dumped = {o: {k[1:]: v for k, v in rows.scan(_PREFIX + b"\x01")} for o, rows in self.rows.items()}
         return {obj: rows for obj, rows in dumped.items() if rows}
 
@@ -100,10 +100,10 @@ class State:
 
 
 class LocalQu:
-    """QueryUpdate of one client; ``other_client`` gives one more on the same state.
+    """One client's ``QueryUpdate``.  ``other_client`` returns another client on the same state.
 
-    A hook in ``before_update`` or ``before_query`` runs once, before the next such call takes effect: what another
-    client does at just that moment.  ``trips`` counts calls, ``methods`` what ran.
+    A hook in ``before_update`` or ``before_query`` runs once, just before the next update or query, to simulate a
+    concurrent client.  ``trips`` counts round trips, and ``methods`` counts the methods that ran, by name.
     """
 
     def __init__(
@@ -146,7 +146,7 @@ class LocalQu:
         return self.issue(operation)
 
     def issue(self, operation: Operation) -> bytes:
-        """Run an update, and again as a lost reply would have it."""
+        """Run an update.  If it takes effect, retry it as after a lost reply, and assert that nothing changes."""
         answer = self._issue_once(operation)
         before = self.state.dump()
         if not answer.effective:
@@ -193,7 +193,7 @@ class LocalQu:
         return execution
 
     def _demand_sound(self, method: Method, operation: Operation, execution: Execution) -> None:
-        """Fail with the method's own exception where replicas would answer BAD_ARGUMENT."""
+        """Assert that the method ran properly.  On BAD_ARGUMENT, rerun it to raise its own exception."""
         if execution.code is Code.BAD_ARGUMENT:
             argument = msgpack.unpackb(operation.argument, use_list=False)
             caller = operation.credentials, operation.client_time, operation.lease

@@ -1,4 +1,4 @@
-"""``python long_line.py MS``: two tun devices, near and far, that give each other their packets half of MS late."""
+"""``python long_line.py MS``: simulate a link with a round-trip time of MS between two tun devices, near and far."""
 
 import fcntl
 import os
@@ -29,7 +29,7 @@ def main(milliseconds):
         while under_way and under_way[0][0] <= time.monotonic():
             try:
                 os.write(*under_way.popleft()[1:])
-            except OSError:  # that end is not up yet
+            except OSError:  # The receiving device is not up yet.
                 continue
 
 

@@ -1,4 +1,4 @@
-"""Mount namespaces that do not disturb the tests that run beside them, and in which any user can run this checkout."""
+"""Mount namespaces that do not disturb concurrent tests, and in which any user can run this checkout."""
 
 import shlex
 import stat
@@ -8,7 +8,7 @@ from pathlib import Path
 INSTALLATION = (Path(__file__).resolve().parents[2], Path(sys.prefix).resolve(), Path(sys.base_prefix).resolve())
 
 _DROP_FUSE_MOUNTS = "umount --all --types fuse,fuse.qunfs --lazy --internal-only --no-canonicalize --no-mtab"
-"""A copy of another test's mount would keep its process alive after that test has unmounted it."""
+"""Command that drops inherited FUSE mounts.  A copy would keep another test's mount process alive after its unmount."""
 
 _OPEN_UP = """
 open_up() (
@@ -23,18 +23,18 @@ open_up() (
     done
 )
 """
-"""Covers a folder with one that everybody may enter and that has the same entries.  The real one keeps its mode."""
+"""Shell function that mounts a world-readable directory with the same entries over $1.  The real one keeps its mode."""
 
 
 def _closed_folders() -> list[Path]:
-    """Those that keep other users from the installation, outermost first."""
+    """Return the directories whose modes keep other users out of the checkout or of Python, outermost first."""
     on_the_way = {folder for end in INSTALLATION for folder in (end, *end.parents)}
     needed = {folder: stat.S_IXOTH | (stat.S_IROTH if folder in INSTALLATION else 0) for folder in on_the_way}
     return sorted(folder for folder, bits in needed.items() if folder.stat().st_mode & bits != bits)
 
 
 def with_own_mounts(script: str, *unshare_options: str) -> list[str]:
-    """The command that runs a shell script in a new mount namespace.  Further words become $0, $1 and so on."""
+    """Return a command that runs a shell script in a new mount namespace.  Appended arguments become $0, $1, etc."""
     opening = [f"open_up {shlex.quote(str(folder))}" for folder in _closed_folders()]
     lines = [f"{_DROP_FUSE_MOUNTS} 2>/dev/null || true", _OPEN_UP, *opening, script]
     return ["unshare", "--mount", "--propagation=private", *unshare_options, "sh", "-ec", "\n".join(lines)]

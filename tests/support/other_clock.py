@@ -1,4 +1,4 @@
-"""``qunfs`` on a machine whose clock is off by as many seconds as the environment says."""
+"""Run ``qunfs`` with a wall clock that is ahead by $TEST_CLOCK_AHEAD_S seconds."""
 
 import os
 import time
@@ -7,7 +7,7 @@ AHEAD_S = "TEST_CLOCK_AHEAD_S"
 
 
 def shift() -> None:
-    """Set the wall clock of this process."""
+    """Patch the ``time`` module so that this process sees the shifted wall clock."""
     ahead_ns = int(os.environ[AHEAD_S]) * 1_000_000_000
     time_ns, clock_gettime_ns = time.time_ns, time.clock_gettime_ns
     time.time_ns = lambda: time_ns() + ahead_ns

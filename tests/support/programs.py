@@ -1,4 +1,4 @@
-"""Running qunfs as real processes: starting them, holding them still, and waiting for what they do."""
+"""Helpers to run qunfs commands as real processes, pause processes, and wait for conditions."""
 
 import contextlib
 import os
@@ -19,7 +19,10 @@ PATIENCE_S = 240.0
 
 
 def _why_no_fuse() -> str:
-    """Try a mount without the code under test: a container may show the device and forbid its use."""
+    """Return why FUSE cannot be used, or "" if it can.
+
+    This tries a real mount without qunfs, because a container may have /dev/fuse and still forbid its use.
+    """
     try:
         os.close(os.open("/dev/fuse", os.O_RDWR))
     except OSError as error:
@@ -44,7 +47,7 @@ needs_fuse = pytest.mark.skipif(bool(_NO_FUSE), reason=_NO_FUSE)
 
 
 def skip_without_fuse() -> None:
-    """What ``needs_fuse`` is to tests, for fixtures and helpers."""
+    """Skip the current test if FUSE is unavailable.  For fixtures and helpers, which cannot use ``needs_fuse``."""
     if _NO_FUSE:
         pytest.skip(_NO_FUSE)
 
@@ -55,7 +58,10 @@ def needs(*programs: str) -> pytest.MarkDecorator:
 
 
 def qunfs(*words: object, **options: Any) -> subprocess.CompletedProcess[str]:
-    """Run a command, however it ends; a mount only where there is FUSE.  ``options`` are those of subprocess.run."""
+    """Run a qunfs command without checking its exit code.  ``options`` are passed to ``subprocess.run``.
+
+    If the command is ``mount`` and FUSE is unavailable, skip the test.
+    """
     if words[:1] == ("mount",):
         skip_without_fuse()
     usual = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True, "timeout": PATIENCE_S}
@@ -63,33 +69,34 @@ def qunfs(*words: object, **options: Any) -> subprocess.CompletedProcess[str]:
 
 
 def done(*words: object) -> str:
-    """The standard output of a command that must succeed."""
+    """Run a qunfs command, assert that it succeeds, and return its standard output."""
     ended = qunfs(*words)
     assert ended.returncode == 0, f"{words}: {ended.stdout}{ended.stderr}"
     return ended.stdout
 
 
 def said(*words: object, code: int = 0) -> str:
-    """Both outputs of a command that must end with this exit code."""
+    """Run a qunfs command, assert that it exits with ``code``, and return its stdout followed by its stderr."""
     ended = qunfs(*words)
     assert ended.returncode == code, f"{words}: {ended.stdout}{ended.stderr}"
     return ended.stdout + ended.stderr
 
 
 def eventually(look: Callable[[], Any], is_right: Callable[[Any], object] = bool) -> Any:
-    """What ``look`` returns, as soon as that is right."""
+    """Poll ``look`` until ``is_right`` accepts its result, and return that result.  Fail after ``PATIENCE_S``."""
     end = time.monotonic() + PATIENCE_S
     while True:
         began = time.monotonic()
         if is_right(seen := look()):
             return seen
         assert began < end, f"gave up waiting; last seen: {seen}"
-        time.sleep(min(0.2, 0.02 + 4 * (time.monotonic() - began)))  # a costly look leaves the processor to others
+        # Sleep longer after an expensive poll, to leave CPU time for other processes.
+        time.sleep(min(0.2, 0.02 + 4 * (time.monotonic() - began)))
 
 
 @contextlib.contextmanager
 def stopped(*pids: int) -> Iterator[None]:
-    """These processes stand still within the block."""
+    """Pause the processes with SIGSTOP for the duration of the block."""
     with contextlib.ExitStack() as stack:
         for pid in pids:
             os.kill(pid, signal.SIGSTOP)

@@ -1,6 +1,7 @@
-"""The update core with all of the protocol and nothing else: real clients, replicas and stores in one thread.
+"""A ``QueryUpdate`` that runs the full protocol, with real clients, replicas and stores in one thread.
 
-Messages arrive at once and in order, nothing fails, rows lie in memory.  Round trips can be counted, and calls.
+Messages arrive immediately and in order, nothing fails, and rows are kept in memory.  Tests can count round trips and
+inspect the calls.
 """
 
 from collections.abc import Mapping
@@ -29,14 +30,14 @@ class Replicas(Harness):
 
 
 class ReplicatedQu:
-    """QueryUpdate of one client of theirs."""
+    """One client's ``QueryUpdate`` on a group of :class:`Replicas`."""
 
     def __init__(self, replicas: Replicas, number: int = 1) -> None:
         self.replicas, self.number, self.index = replicas, number, number
         self.client = replicas.new_client(Identity(number, bytes((number,)) * 16), Random(number))
         self.ask = replicas.attach(self.client, Origin(False, number, 1))
         self.calls: list[tuple[str, tuple[Call, ...]]] = []
-        """What was asked for since somebody emptied this."""
+        """Log of the queries and updates made so far.  Tests may clear it."""
 
     @property
     def round_trips(self) -> int:

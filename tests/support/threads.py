@@ -1,4 +1,4 @@
-"""System calls that race."""
+"""A helper to make system calls race in threads."""
 
 import errno
 import threading
@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 
 def at_once(bodies: list[Callable[[], object]]) -> list[object]:
-    """Start all at the same moment; what each gives, or the errno that it fails with."""
+    """Run the functions in threads that start together.  Return each result, or the errno name of an ``OSError``."""
     start = threading.Barrier(len(bodies))
 
     def run(body: Callable[[], object]) -> object:

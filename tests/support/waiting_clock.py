@@ -6,16 +6,16 @@ from typing import Final
 import trio
 
 _WAIT_MAX_S: Final = 0.05
-"""Waits are cut into slices of this length, so that a pause of the process costs one slice at most.
+"""Longest single wait.  Longer waits are split, so a pause of the process advances the clock by at most this much.
 
 The cushion of ``wait_all_tasks_blocked`` must be shorter.
 """
 _READING_S: Final = 1e-6
-"""Each reading is this much later than the last, because caches order events by their times."""
+"""Time added on each read of the clock.  Readings must differ, because caches order events by time."""
 
 
 class WaitingClock(trio.abc.Clock):
-    """A clock that runs only while all tasks wait.  Slow code and a paused process use up no timeout."""
+    """A clock that advances only while all tasks wait, so slow code or a paused process cannot cause a timeout."""
 
     def __init__(self) -> None:
         self._now = 100_000.0

@@ -9,7 +9,7 @@ from tests.upkeep.house import House, User
 
 @pytest.fixture(autouse=True)
 def patient_status(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a busy machine, status would give up on the registers and show nothing of them."""
+    """Raise the timeout of ``qunfs status``, which on a busy machine would otherwise omit the registers."""
     monkeypatch.setattr(dial, "TIMEOUT_S", 60.0)
 
 
@@ -21,6 +21,6 @@ def shared() -> Iterator[House]:
 
 @pytest.fixture
 def house(shared: House) -> House:
-    """Without files and blocks."""
+    """The shared cluster, emptied of files and blocks."""
     shared.do(User.clear)
     return shared

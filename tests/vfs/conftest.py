@@ -1,4 +1,4 @@
-"""File layers in this process, as the NFS server has them: without a kernel."""
+"""In-process file layers without a kernel cache, as the NFS server uses them."""
 
 from functools import partial
 
@@ -11,5 +11,8 @@ __all__ = ["blocks", "mount"]
 
 @pytest.fixture(params=["local", "replicated"])
 def start(request, mount):
-    """Makes a file layer with either kind of contents; with the ``store`` of another, that one's successor."""
+    """A function that creates a file layer, with local or replicated contents.
+
+    Pass the ``store`` of an earlier layer to simulate its restart.
+    """
     return partial(mount, replicated=request.param == "replicated", has_kernel=False)

@@ -1,4 +1,4 @@
-"""A server in this process, and two client machines that it can call back."""
+"""An in-process NFS server with a lock manager, and two fake client machines that receive its callbacks."""
 
 import contextlib
 import math
@@ -43,14 +43,14 @@ async def until(condition) -> None:
 
 
 async def regains(manager, client, *span) -> bool:
-    """Reclaim a lock, and return whether it is held again.  The answer does not tell."""
+    """Reclaim a lock, and return whether it is held again.  The reply is GRANTED either way."""
     before = manager.table.held()
     assert await client.lock(*span, reclaim=True) == GRANTED
     return manager.table.held() != before
 
 
 class Daemons:
-    """A client machine's portmapper, lockd and statd, on one port."""
+    """Fakes of a client machine's portmapper, lockd and statd, all on one port."""
 
     def __init__(self, port: int) -> None:
         self.told_port, self.state, self.callers = port, 3, set()
@@ -92,7 +92,7 @@ class Site:
 
     @contextlib.asynccontextmanager
     async def serving(self, grace_s: float = math.inf, host: str = "127.0.0.1", **bounds: tuple[int, int]):
-        """One life of the server; gives the clients ann and bob."""
+        """Run the server for the duration of the block, and yield two clients, ann and bob."""
         with contextlib.closing(ContentStore(self.folder)) as store, listen(host, 0) as listener:
             callbacks = Callbacks(host, self._portmap_port)
             async with server_locks(self.house.service, self.house.core.client, store, FileData) as locks:
@@ -114,7 +114,11 @@ async def _running(*tasks):
 
 
 def _listeners_on_one_port():
-    """A port that is free at ann's address may linger at bob's, from a call in an earlier test."""
+    """Return listeners on the same port at ann's and bob's addresses.
+
+    This retries, because a port that is free at ann's address may still be held at bob's by an earlier test's
+    connection.
+    """
     for _ in range(100):
         hers = listen("127.0.21.2", 0)
         with contextlib.suppress(LocalError):
