@@ -1,1 +1,12 @@
-"""Snapshots are dumps in encrypted blocks, which the block servers keep until a date (docs/internals/snapshots.md)."""
+"""Take, list, read, scrub and restore snapshots (docs/internals/snapshots.md).
+
+A snapshot is a read-only copy of the namespace, stored in encrypted blocks.  The block servers *pin* those blocks,
+which means that they keep them until an expiry date.  Replicas store no part of a snapshot.
+
+* :mod:`qunfs.snapshots.taking` creates a snapshot.  Read it first.
+* :mod:`qunfs.snapshots.table` stores the metadata rows as a hash tree, the *table*, and runs queries on it.
+* :mod:`qunfs.snapshots.catalog` lists snapshots.  A ``Snapshot`` combines the servers' ``Listing`` with the ``Head``,
+  the block that points to the table.
+* :mod:`qunfs.snapshots.restoring` and :mod:`qunfs.snapshots.exact` restore files from a snapshot.
+* :mod:`qunfs.snapshots.scrubbing` and :mod:`qunfs.snapshots.retention` repair, prolong and drop snapshots.
+"""

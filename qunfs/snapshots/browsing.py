@@ -1,4 +1,4 @@
-"""Show all snapshots as one read-only tree, with a directory for each."""
+"""Present all snapshots as one read-only tree, with a top-level directory for each snapshot."""
 
 import errno
 import logging
@@ -27,19 +27,20 @@ _OPEN_S: Final = 10.0
 
 
 class _Shown(NamedTuple):
-    """A snapshot's entry in the top directory."""
+    """A snapshot's entry in the top-level directory."""
 
     snapshot: Snapshot
     name: bytes
     cookie: int
     attributes: bytes
-    """The attributes of its root, kept in memory so that one damaged snapshot cannot fail the listing of all."""
+    """Packed attributes of the snapshot's root, cached so that one damaged snapshot cannot fail the whole listing."""
 
 
 class _Inodes:
-    """Map ids, which repeat from snapshot to snapshot, to inode numbers and back.
+    """A two-way map between inode numbers and (snapshot, object id) pairs, stored in a temporary file.
 
-    The numbers are hashes, so an NFS handle never means another file after a restart.  The map is in a temporary file.
+    Object ids repeat from snapshot to snapshot, so they cannot serve as inode numbers.  The numbers are hashes, so an
+    NFS handle never refers to a different file after a restart.
     """
 
     def __init__(self) -> None:
@@ -55,6 +56,7 @@ class _Inodes:
         return number
 
     def find(self, number: int) -> tuple[int, ...]:
+        """Return the snapshot's directory cookie and the object id for an inode number, or (0, 0) if it is unknown."""
         return self.execute("SELECT cookie, obj FROM inode WHERE number = ?", number).fetchone() or (0, 0)
 
     def execute(self, statement: str, *values: int) -> sqlite3.Cursor:
@@ -65,7 +67,7 @@ class _Inodes:
 
 
 class _Renumbered(TableView):
-    """An object of one snapshot, with inode numbers in place of the ids in its rows."""
+    """A view of one snapshot object whose directory rows hold inode numbers instead of object ids."""
 
     def __init__(self, inodes: _Inodes, shown: _Shown, obj: int, node: NodeSource) -> None:
         super().__init__(obj, shown.snapshot.top, node)
@@ -90,7 +92,10 @@ class _Renumbered(TableView):
 
 
 class AllSnapshots(Frozen):
-    """Answer queries on many snapshots, which share one cache.  Objects of those no longer shown are stale."""
+    """A read-only file system with one directory per snapshot.  All snapshots share one node cache.
+
+    Objects of a snapshot that is no longer shown become stale.
+    """
 
     def __init__(self, servers: Servers, seal: Seal) -> None:
         super().__init__(servers, seal, 0, b"")
@@ -101,7 +106,7 @@ class AllSnapshots(Frozen):
         self._inodes.db.close()
 
     async def show(self, snapshots: Sequence[Snapshot]) -> None:
-        """Show exactly these snapshots, except for any whose root cannot be read now."""
+        """Replace the set of visible snapshots, skipping any new one whose root directory cannot be read."""
         new = {one.listing.name: one for one in snapshots}
         shown = {cookie: one for cookie, one in self._shown.items() if new.pop(one.snapshot.listing.name, None)}
         for snapshot in new.values():
@@ -128,7 +133,8 @@ class AllSnapshots(Frozen):
         return row
 
     def _build_root(self, shown: dict[int, _Shown]) -> None:
-        now = self._changed_ns = max(time.time_ns(), self._changed_ns + 1)  # Caches notice a change by a later ctime.
+        """Rebuild the top-level directory with an entry for each of the given snapshots."""
+        now = self._changed_ns = max(time.time_ns(), self._changed_ns + 1)  # Caches detect changes by a newer ctime.
         links, size = state.DIRECTORY_LINKS + len(shown), state.DIRECTORY_BYTES
         attributes = state.Attributes(ftype3.NF3DIR, 0o555, links, 0, 0, size, (0, 0), now, now, now, b"", 0)
         rows = {state.ATTRIBUTES_ROW: attributes.pack(), state.DIRECTORY_ROW: state.DirectoryHeader(ROOT).pack()}
@@ -142,4 +148,5 @@ class AllSnapshots(Frozen):
         cookie, inner = self._inodes.find(obj)
         if cookie in self._shown:
             return _Renumbered(self._inodes, self._shown[cookie], inner, node)
-        return TableView(obj, self._top, lambda *_: self._root)  # Any object but the root has no rows there.
+        # This node holds only the root's rows, so any other object appears stale.
+        return TableView(obj, self._top, lambda *_: self._root)

@@ -1,4 +1,8 @@
-"""This module decides which snapshots exist and how old they are, from the catalogs of block servers that may lie."""
+"""Determine which snapshots exist and when they were taken, from the catalogs of block servers that may lie.
+
+Each block server keeps a catalog with rows of snapshot head, client, time and expiry date.  The client that took a
+snapshot is called its *taker*.
+"""
 
 import json
 import re
@@ -24,11 +28,14 @@ _PREFIX_MIN: Final = 4
 _LABEL_MAX: Final = 100
 _NAMED_MAX: Final = 5
 SKEW_NS: Final = 600 * 10**9
-"""A snapshot counts as dated in the future if its time is further ahead than this."""
+"""Allowed clock skew.  A snapshot whose time is further ahead than this counts as dated in the future."""
 
 
 class Head(NamedTuple):
-    """The head is a block that names the top of the table.  All that it says is its taker's word."""
+    """A snapshot's header block, which points to the root of its table.
+
+    The client that took the snapshot wrote these fields, and no server has verified them.
+    """
 
     format: str
     label: str
@@ -36,22 +43,22 @@ class Head(NamedTuple):
     keep_s: int
     until_ns: int
     moment: bool
-    """This says whether all of it was so at one moment."""
+    """True if the snapshot is crash-consistent, that is, it shows the whole tree at a single point in time."""
     depth: int
     top: str
     directories: int
     files: int
     size: int
-    """The files have so many bytes together."""
+    """Total size of the files in bytes."""
     left_out: int
     set_aside: int
     local_files: int
     unprotected_files: int
-    """So many files lack a block that t+1 servers have pinned."""
+    """Number of files with a block that fewer than t+1 servers have pinned."""
     lost_blocks: int
-    """These files lack so many blocks together."""
+    """Total number of such unprotected blocks."""
     after_ns: int = 0
-    """The time of the newest snapshot that was dated in the future when this one was taken.  Stored only if set."""
+    """Time of the newest future-dated snapshot that existed when this one was taken.  Stored only if nonzero."""
 
     def pack(self) -> bytes:
         return json.dumps({key: value for key, value in self._asdict().items() if value or key != "after_ns"}).encode()
@@ -62,7 +69,7 @@ class Head(NamedTuple):
         return not self.files and self.directories <= 1
 
     def flaws(self) -> Iterator[str]:
-        """Yield what the snapshot lacks."""
+        """Yield a warning for each way in which the snapshot is incomplete."""
         if self.left_out:
             yield f"{counted(self.left_out, 'name')} left out: replaced all the time, or damaged (see: qunfs fsck)"
         if self.set_aside:
@@ -74,13 +81,16 @@ class Head(NamedTuple):
 
 
 class Listing(NamedTuple):
-    """More servers list this head than can lie.  A correct one had it at ``at_ns``, so all below it was fixed then."""
+    """A snapshot that more than b block servers list, so at least one correct server does.
+
+    A correct server had the head block by ``at_ns``, so the snapshot's contents were fixed by then.
+    """
 
     at_ns: int
     name: bytes
     until_ns: int
     takers: tuple[int, ...]
-    """Each of these clients has entered it as its own.  None is known once most servers are replaced."""
+    """Clients that have registered the snapshot as their own.  Empty once most servers have been replaced."""
 
     @property
     def id(self) -> str:
@@ -91,7 +101,7 @@ class Listing(NamedTuple):
 
 
 class Snapshot(NamedTuple):
-    """A snapshot is a listing whose head can be read."""
+    """A listed snapshot together with its parsed head block."""
 
     listing: Listing
     head: Head
@@ -102,17 +112,17 @@ class Snapshot(NamedTuple):
 
     @property
     def until_ns(self) -> int:
-        """Return its date.  Only the head's date is the taker's word, since any admin client can prolong it."""
+        """Expiry time according to the servers.  Any admin client can extend it beyond the taker's date in the head."""
         return self.listing.until_ns
 
     @property
     def claimed_ns(self) -> int:
-        """Return when its taker says that the tree was read."""
+        """Time at which the tree was read, according to the client that took the snapshot."""
         return max(0, self.head.until_ns - self.head.keep_s * 10**9)
 
     @property
     def top(self) -> tuple[int, bytes]:
-        """The depth and the name of the top of its table."""
+        """Depth and block name of the root node of the snapshot's table."""
         return self.head.depth, bytes.fromhex(self.head.top)
 
     def __str__(self) -> str:
@@ -120,7 +130,7 @@ class Snapshot(NamedTuple):
 
 
 def believed(b: int, catalogs: Mapping[int, Sequence[Entered]]) -> list[Listing]:
-    """Return what more than b servers list, oldest first."""
+    """Return the snapshots that more than b servers list, oldest first."""
     told: defaultdict[bytes, defaultdict[int, list[Entered]]] = defaultdict(lambda: defaultdict(list))
     for server, rows in catalogs.items():
         for row in rows:
@@ -137,7 +147,7 @@ def believed(b: int, catalogs: Mapping[int, Sequence[Entered]]) -> list[Listing]
 
 
 def parse_head_untrusted(plain: bytes) -> Head | None:
-    """Return None for a block that is no head."""
+    """Parse a decrypted head block, or return None if it is not a valid one."""
     try:
         fields = notices.shaped(Head._field_defaults | json.loads(plain), Head.__annotations__)
     except (ValueError, TypeError, RecursionError):
@@ -147,7 +157,7 @@ def parse_head_untrusted(plain: bytes) -> Head | None:
 
 
 def check_label(label: str) -> None:
-    """Raises LocalError for a label by which a snapshot could not be named."""
+    """Raise LocalError if a label is malformed, or could be mistaken for an id, a path or ``latest``."""
     if label.lower() == LATEST or _ID.fullmatch(label):
         raise LocalError(f"{label!r} would be taken for another snapshot's name; choose another label")
     if len(label) > _LABEL_MAX or not label.isprintable() or label != label.strip() or label.startswith("/"):
@@ -155,19 +165,22 @@ def check_label(label: str) -> None:
 
 
 class Catalog:
-    """This reads the snapshots of a cluster, without any replica.  Methods raise LocalError if too few answer."""
+    """A reader of a cluster's snapshot list.  It needs only the block servers, not the replicas.
+
+    Methods raise LocalError if too few block servers reply.
+    """
 
     def __init__(self, holders: Holders, seal: Seal) -> None:
         self._holders, self._seal = holders, seal
         self.rows: dict[int, list[Entered]] = {}
-        """This is what each server listed when it was last asked."""
+        """Map from server to the catalog rows in its most recent reply."""
         self.headless: list[Listing] = []
-        """The last call of :meth:`snapshots` has found these listed, and their heads lost."""
+        """Snapshots that the last call of :meth:`snapshots` found listed, but whose head blocks are lost."""
         self.now_ns = 0
-        """The servers' time when they were last asked.  This machine's clock may be wrong."""
+        """Median of the servers' clocks at the last request.  It is used because this machine's clock may be wrong."""
 
     async def listings(self) -> list[Listing]:
-        """Return what is listed, oldest first."""
+        """Fetch the servers' catalogs, and return the snapshots that more than b of them list, oldest first."""
         rows: dict[int, list[Entered]] = {}
         clocks: list[int] = []
 
@@ -190,9 +203,9 @@ class Catalog:
         return max((one.at_ns for one in await self.listings() if self._is_future(one)), default=0)
 
     async def snapshots(self, taker: int | None = None, known: Sequence[Snapshot] = ()) -> list[Snapshot]:
-        """Return the snapshots of all clients or of one, oldest first.
+        """Return the unexpired snapshots, oldest first, optionally only those taken by the client ``taker``.
 
-        A listed block that is no head is skipped.  The heads of ``known`` snapshots are not read again.
+        A listed block that is not a valid head is skipped.  The heads of ``known`` snapshots are not read again.
         """
         listings = [one for one in await self.listings() if taker is None or taker in one.takers]
         heads = {one.listing.name: one.head for one in known}
@@ -210,9 +223,10 @@ class Catalog:
     def select(
         self, found: Sequence[Snapshot], name: str, before_s: float | None, warn: Callable[[str], None]
     ) -> Snapshot:
-        """Return the snapshot that a user means, given the result of :meth:`snapshots`, and warn of its faults.
+        """Resolve a user's snapshot name among ``found``, the result of :meth:`snapshots`.
 
-        Raises LocalError if there is none, or if ``latest`` is in doubt.
+        Call ``warn`` if the snapshot is suspect, inconsistent or unexpectedly empty.  Raise LocalError if the name does
+        not match exactly one snapshot, or if ``latest`` would resolve to a suspect one.
         """
         if name.lower() == LATEST:
             found = self._check_latest(found, before_s, warn)
@@ -228,7 +242,10 @@ class Catalog:
     def _check_latest(
         self, found: Sequence[Snapshot], before_s: float | None, warn: Callable[[str], None]
     ) -> list[Snapshot]:
-        """Return the snapshots without those whose future date is known to be false.  Refuse a doubtful newest one."""
+        """Return the candidates for ``latest``, excluding snapshots whose future date is known to be wrong.
+
+        Raise LocalError if the newest candidate is suspect.
+        """
         listed = sorted([*(one.listing for one in found), *self.headless])
         listed = [one for one in listed if before_s is None or one.at_ns < before_s * 1e9]
         after_ns = max((one.head.after_ns for one in found if not self._doubt(one.listing)), default=0)
@@ -236,7 +253,8 @@ class Catalog:
         if misdated:
             warn(f"warning: {counted(len(misdated), 'older snapshot')} dated in the future left out of {LATEST!r}")
         listed = [one for one in listed if one not in misdated]
-        # After a break-in the good snapshots are often by a removed client too, so a time in the past overrides that.
+        # After a break-in, the good snapshots often come from a removed client too.  So a user who gives a time in the
+        # past may select such a snapshot.
         has_time = before_s is not None and before_s * 1e9 <= self.now_ns
         if listed and (doubt := self._doubt(listed[-1])) and (listed[-1] in self.headless or not has_time):
             readable = [one for one in reversed(listed) if one not in self.headless]
@@ -250,23 +268,24 @@ class Catalog:
         return listing.at_ns > self.now_ns + SKEW_NS
 
     def _doubt(self, listing: Listing) -> str:
-        """Return why a snapshot must not be taken for the latest, or an empty string."""
+        """Return why a snapshot is too suspect to count as ``latest``, or an empty string."""
         if listing in self.headless:
             return "has lost its head"
         if self._is_future(listing):
             return "is dated in the future"
         cluster = self._holders.blocks.cluster
         clients = {client.index for client in cluster.clients}
-        # An intruder can enter a snapshot as a scrub's copy, which leaves it without a taker.
+        # An intruder can register a snapshot as if a scrub had copied it, so that no taker is recorded.
         entrants = (row.client for rows in self.rows.values() for row in rows if row.head == listing.name)
         if clients.isdisjoint(listing.takers) and not clients.issuperset(listing.takers or entrants):
             return "comes from a removed client"
-        if not listing.takers and cluster.highest_index > len(clients):  # Its taker's rows have expired or are lost.
+        # The taker's catalog rows have expired or are lost.
+        if not listing.takers and cluster.highest_index > len(clients):
             return "may come from a removed client"
         return ""
 
     def open(self, snapshot: Snapshot) -> Frozen:
-        """Return what answers queries as the replicas did then."""
+        """Return a read-only client that answers queries from the snapshot, as the replicas did when it was taken."""
         return Frozen(self._holders.blocks, self._seal, *snapshot.top)
 
     def _head_in(self, sealed: bytes | memoryview | None) -> Head | None:
@@ -277,9 +296,10 @@ class Catalog:
 
 
 def choose(snapshots: Sequence[Snapshot], name: str, before_s: float | None = None) -> Snapshot:
-    """Return the snapshot with an id, a label or the name ``latest``, among those before a time.  Raises LocalError.
+    """Return the snapshot that matches an id prefix, a label or ``latest``, among those before ``before_s``.
 
-    A name that fits several is refused, since an intruder can give a false snapshot the label of a good one.
+    Raise LocalError if none or several match.  Ambiguity is an error because an intruder can give a forged snapshot the
+    label of a good one.
     """
     when = "" if before_s is None else f" from before {moment_text(int(before_s * 1e9))}"
     among = [one for one in snapshots if before_s is None or one.listing.at_ns < before_s * 1e9]

@@ -1,4 +1,4 @@
-"""An exact restore builds the old tree beside the live one, swaps the two, and keeps what it has replaced."""
+"""Exact restore: build the snapshot's tree beside the live one, swap the two, and keep the replaced tree."""
 
 import secrets
 import time
@@ -19,10 +19,10 @@ _KEPT_MODE: Final = 0o700
 
 
 class ExactRestore(Restore):
-    """A restore after which a path is as it was in the snapshot."""
+    """A restore that makes a path identical to the snapshot, instead of merging into the existing files."""
 
     mounted: Collection[int] = ()
-    """The top directories of mounts.  A mount would follow its directory, so only the entries are swapped."""
+    """Ids of mounted directories.  A mount would follow a moved directory, so only their entries are swapped."""
     _replaced: Place | None = None
     _kept_earlier: Collection[bytes] = ()
     _keeps_top = False
@@ -41,7 +41,7 @@ class ExactRestore(Restore):
             was, now = self._old.item(a), self._live.item(b)
             if was and now and (is_local(was.attributes) or (a in self._hurt and was.target != now.target)):
                 raise LocalError(f"{path_text(names)}: the snapshot lacks its contents; move it away, or use --to")
-        self._links.clear()  # They lead into the tree that will be replaced.
+        self._links.clear()  # These hard links point into the tree that will be replaced.
 
     async def _restore(self, old: int, place: Place) -> None:
         if not place.there or (not self.done.plan.names and self._live.is_complete()):
@@ -56,7 +56,7 @@ class ExactRestore(Restore):
         if place != self._replaced:
             await super()._name(old, place, flags)
             return
-        # The draft is renamed first.  Live files must never have a draft's name, or the next run would overwrite them.
+        # Rename the draft before the swap.  If live files ever had a draft's name, a rerun would overwrite them.
         draft, kept = place._replace(name=self._draft(old)), await self._name_to_keep(place.where, place.name)
         await self._move(draft, kept)
         swapped = await self._service.rename(SUPERUSER, kept.where, kept.name, place.where, place.name, RENAME_EXCHANGE)
@@ -66,7 +66,10 @@ class ExactRestore(Restore):
         self.done.replaced, self.done.kept = 1, self._text(kept)
 
     async def _swap_entries(self, old: int, top: int, place: Place) -> None:
-        """Move all live entries out before any old one moves in, so that the two times never mix."""
+        """Replace the entries of the directory ``top``, which itself must stay in place.
+
+        All live entries move out before any restored one moves in, so that old and new files never mix.
+        """
         draft = Place(top, self._draft(old))
         built = await self._draft_directory(old, draft)
         self._path.append(place.name)
@@ -75,7 +78,7 @@ class ExactRestore(Restore):
         names = await list_directory(self._service, top)
         if going := [name for name in names if name != draft.name and name not in self._kept_earlier]:
             kept, now = await self._name_to_keep(top, b""), self._live.item(top)
-            owner = self._item(old).attributes.uid  # A different one may be an intruder.
+            owner = self._item(old).attributes.uid  # A different current owner may be an intruder.
             private = sattr3(mode=_KEPT_MODE, uid=owner if now and now.attributes.uid == owner else None)
             aside = self._made(await self._service.mkdir(SUPERUSER, top, kept.name, private), kept)
             self.done.kept = self._text(kept)
@@ -87,17 +90,21 @@ class ExactRestore(Restore):
         await self._leave(old, top, place)
 
     def _may_link(self, old: int) -> bool:
-        """Share a file with the replaced tree only for the sake of its names outside that tree."""
+        """Return whether to reuse the live file, which is done only to keep hard links from outside the tree."""
         return self._old.has_other_names(old) and self._live.has_other_names(old)
 
     def _is_kept(self, old: int, name: bytes, obj: int) -> bool:
-        """Return whether an entry holds what an earlier run has replaced.  Anybody can choose such a name."""
+        """Return whether an entry is the backup directory of an earlier exact restore.
+
+        Any user can create such a name, so the owner and mode are checked too.
+        """
         if not name.startswith(KEPT) or self._old.child(old, name) or not (item := self._live.item(obj)):
             return False
         owners = (SUPERUSER.uid, self._item(old).attributes.uid)
         return is_directory(obj) and item.attributes.mode & 0o777 == _KEPT_MODE and item.attributes.uid in owners
 
     async def _name_to_keep(self, where: int, name: bytes) -> Place:
+        """Return an unused, timestamped name under which to keep the replaced files."""
         suffix = stamp = KEPT + time.strftime("%Y%m%d-%H%M%S").encode()
         while (await self._service.find(SUPERUSER, where, kept := name[: NAME_MAX - len(suffix)] + suffix)).object:
             suffix = stamp + b"-" + secrets.token_hex(2).encode()

@@ -1,4 +1,7 @@
-"""A keeper has the block servers pin blocks and list snapshots.  Taking and scrubbing both use one."""
+"""Pin blocks and add snapshots to the block servers' catalogs, for both taking and scrubbing snapshots.
+
+A *drop* is an operator's order in cluster.toml to delete snapshots before they expire.
+"""
 
 from collections.abc import Container, Sequence
 from typing import Final
@@ -12,14 +15,17 @@ from qunfs.upkeep.holders import Copies, Holders
 
 
 class Keeper:
-    """Methods leave out the servers that refuse, and raise LocalError when too few are left."""
+    """A helper that pins blocks and registers snapshots at all block servers.
+
+    Methods exclude servers that refuse, and raise LocalError when too few remain.
+    """
 
     def __init__(self, holders: Holders, retain: bool = False) -> None:
         self._holders, self._blocks, self._retain = holders, holders.blocks, retain
         self.conditions: Final[dict[int, Condition]] = {}
 
     async def begin(self) -> None:
-        """Ask how the servers are.  A server that drops snapshots after this enters none of ours."""
+        """Fetch each server's status.  A server that drops snapshots after this call will refuse :meth:`enter`."""
 
         async def ask(server: int) -> None:
             self.conditions[server] = await self._blocks.condition(server)
@@ -27,7 +33,10 @@ class Keeper:
         await self._holders.each(ask)
 
     async def begin_checked(self, keep_s: float = 0.0) -> None:
-        """Begin without the servers that have a wrong clock or a pending drop.  Refuse more than ``keep_max``."""
+        """Fetch each server's status, and exclude servers with a wrong clock or a pending drop of snapshots.
+
+        Raise LocalError if ``keep_s`` exceeds the cluster's ``keep_max``.
+        """
         if keep_s > (keep_max_s := self._blocks.cluster.times.keep_max_s):
             remedy = f"to allow more: qunfs snapshot schedule DIR --keep-max {time_text(keep_s)}"
             raise LocalError(f"block servers keep a snapshot for {time_text(keep_max_s)} at most; {remedy}")
@@ -40,7 +49,7 @@ class Keeper:
         self.leave_out_those_yet_to_drop()
 
     async def require_no_drop(self) -> None:
-        """Raises LocalError if more servers than can lie have dropped snapshots since :meth:`begin`."""
+        """Raise LocalError if more than b servers have dropped snapshots since :meth:`begin`."""
         since = Keeper(self._holders)
         await since.begin()
         dropping = [
@@ -50,14 +59,17 @@ class Keeper:
             raise LocalError("snapshots were dropped meanwhile; run this again")
 
     def leave_out_those_yet_to_drop(self) -> None:
-        """Leave out servers with an older cluster.toml.  They list what was dropped, and will end new pins too."""
+        """Exclude servers whose cluster.toml lacks the latest order to drop snapshots.
+
+        Such servers still list the dropped snapshots, and will cancel new pins too when they get the order.
+        """
         for server, condition in self.conditions.items():
             if condition.dropped < self._blocks.cluster.snapshots.drop_version:
                 self._holders.left_out[server] = f"it has yet to drop snapshots: bring it the newest {FILE_NAME}"
         self._holders.require_enough()
 
     async def pin(self, names: Sequence[bytes], until_ns: int) -> list[Copies]:
-        """Return which servers have promised to keep each of up to NAMES_MAX blocks."""
+        """Pin up to NAMES_MAX blocks until ``until_ns``, and return which servers have pinned each one."""
         found = [Copies(name) for name in names]
 
         async def ask(server: int) -> None:
@@ -70,11 +82,14 @@ class Keeper:
         return found
 
     def is_safe(self, copies: Copies) -> bool:
-        """Return whether a server that is not faulty has promised to keep a block."""
+        """Return whether more than t servers have pinned a block, so that at least one of them is not faulty."""
         return len(copies.servers) > self._holders.quorums.t
 
     async def enter(self, name: bytes, sealed: bytes, until_ns: int, at: Container[int], is_copy: bool) -> set[int]:
-        """Give a head to some servers and have them list it.  Return those that will not."""
+        """Store and pin a head block at the servers in ``at``, and add it to their catalogs.
+
+        Return the servers that refuse to list it.
+        """
         refusing = set()
 
         async def ask(server: int) -> None:

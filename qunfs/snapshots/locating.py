@@ -1,4 +1,4 @@
-"""Translate a path that a user has typed, which may lead through a mount point, into a path from the root."""
+"""Translate a path typed by a user, which may lead through a mount point, into a path from the file system's root."""
 
 import os
 import pathlib
@@ -25,10 +25,11 @@ async def locate(
     strict: bool = False,
     is_new: bool = False,
 ) -> Path:
-    """Return the path that a text means.  ``trees`` begins with the newest.
+    """Resolve a user's path, which is relative either to the file system's root or to a local mount.
 
-    Scripts rely on paths from the root, so that reading wins if a tree has it (with ``is_new``, its parent).
-    With ``strict``, a relative path that could mean something else raises LocalError.
+    ``trees`` are the namespaces in which to look for it, newest first.  Scripts rely on paths from the root, so that
+    interpretation wins if the path (with ``is_new``, its parent) exists in any tree.  With ``strict``, an ambiguous
+    relative path raises LocalError.
     """
     literal, strict = parse_path(text), strict and not text.startswith("/")
     if (mounted := _in_mount(cluster, text)) is None:
@@ -62,15 +63,18 @@ def mounted_directories(cluster: Cluster) -> Iterator[int]:
 
 
 def _may_be_in_mount() -> bool:
-    """Return whether the working directory may belong to a cluster."""
+    """Return whether the working directory may be inside a qunfs or NFS mount."""
     try:
         return mounts.mount_of(pathlib.Path.cwd())[1] in (*mounts.OURS, "nfs", "nfs4")
-    except OSError:  # It was removed, which may be the reason for the restore.
+    except OSError:  # The working directory was removed, which may be the reason for the restore.
         return True
 
 
 def _in_mount(cluster: Cluster, text: str) -> tuple[int, Path] | None:
-    """Return the top directory of the cluster's mount that a local path leads into, and the names below it."""
+    """Split a local path into the id of the mounted directory and the names below it.
+
+    Return None unless the path is inside a writable mount of this cluster.
+    """
     path = pathlib.Path("/")
     with suppress(OSError):  # The mounted directory may be the one that was removed.
         for name in pathlib.Path(text).absolute().parts[1:]:

@@ -1,7 +1,8 @@
-"""A restore makes new objects with the attributes and roots of a snapshot.  No bytes of files travel.
+"""Restore files from a snapshot by creating new objects with its attributes and root hashes.  No file data is copied.
 
-Each file and each missing directory is made under the name of a draft, and gets its own name when it is complete.  So
-whatever has a final name is whole, and a restore that was killed finds its drafts when it is run again.
+Each file and each missing directory is created under a temporary name, as a *draft*, and is renamed when it is
+complete.  So anything with a final name is complete, and an interrupted restore finds its drafts when it is rerun.
+Throughout, ``old`` refers to the snapshot and ``live`` to the current file system.
 """
 
 import stat
@@ -51,15 +52,15 @@ _OK: Final = nfsstat3.NFS3_OK
 
 @dataclass(slots=True)
 class Plan:
-    """The paths that a restore will ``restore``, ``replace``, ``remove`` or ``leave`` as they are now."""
+    """The paths that a restore will affect, by action: ``restore``, ``replace``, ``remove`` or ``leave``."""
 
     names: dict[str, list[str]] = field(default_factory=dict)
     mixes: bool = False
-    """Whether the result has names of two times."""
+    """True if the result will mix files from the snapshot with newer live files."""
     _whole: Path | None = None
 
     def add(self, action: str, change: Change) -> None:
-        """Record a change, unless it lies in a directory that was recorded as a whole."""
+        """Record a change, unless it is inside a directory that was already recorded as a whole."""
         if self._whole is None or change.path[: len(self._whole)] != self._whole:
             self.names.setdefault(action, []).append(str(change))
             self._whole = change.path if change.what in ([], ["type"]) else None
@@ -67,23 +68,23 @@ class Plan:
 
 @dataclass(slots=True)
 class Restored:
-    """This counts names by what a restore did with them."""
+    """The result of a restore: counts of the names that were created, replaced, unchanged and skipped."""
 
     made: int = 0
     replaced: int = 0
     unchanged: int = 0
     left: int = 0
     reasons: dict[str, str] = field(default_factory=dict)
-    """This says for the first paths why they were left, or that they cannot be read."""
+    """Map from path to the reason why it was skipped or is unreadable.  Limited to the first ``_LISTED_MAX`` paths."""
     unlinked: list[str] = field(default_factory=list)
-    """The restored files that are no longer hard links to their names elsewhere."""
+    """Restored files that are no longer hard-linked to their other names outside the restored tree."""
     kept: str | None = None
-    """Where an exact restore has put what it replaced."""
+    """Path to which an exact restore has moved the replaced files."""
     plan: Plan = field(default_factory=Plan)
 
 
 class Place(NamedTuple):
-    """A place is a name in a live directory, with the object that had it when it was read."""
+    """A name in a live directory.  ``there`` is the object that had this name when the directory was read, if any."""
 
     where: int
     name: bytes
@@ -91,7 +92,7 @@ class Place(NamedTuple):
 
 
 class _Level(NamedTuple):
-    """A level is a directory that is being filled.  ``obj`` is the live one, which may be a draft."""
+    """A directory being restored, as a frame of the traversal stack.  ``obj`` is the live directory or its draft."""
 
     old: int
     obj: int
@@ -100,14 +101,17 @@ class _Level(NamedTuple):
 
 
 class Pinned:
-    """This knows a recent time at which a snapshot's blocks were pinned.  Replicas take old roots only soon after."""
+    """A periodic check that a snapshot's blocks are still pinned.
+
+    Replicas accept an old root hash only with a recent time at which its blocks were known to be stored.
+    """
 
     def __init__(self, catalog: Catalog, snapshot: Snapshot, grace_s: float) -> None:
         self._catalog, self._snapshot, self._for_ns = catalog, snapshot, min(_CONFIRMED_S, grace_s / 8) * 1e9
         self._at_ns, self._lock = 0, trio.Lock()
 
     async def lately(self) -> int:
-        """Raises LocalError once the snapshot has run out or was dropped."""
+        """Return a recent time at which the snapshot was listed.  Raise LocalError if it expired or was dropped."""
         async with self._lock:
             if (now := time.time_ns()) - self._at_ns > self._for_ns:
                 listed = [listing.name for listing in await self._catalog.listings()]
@@ -118,7 +122,7 @@ class Pinned:
 
 
 class Restore:
-    """A restore that merges a snapshot into what exists.  Methods raise LocalError and OSError."""
+    """A restore that merges a snapshot into the existing files.  Methods raise LocalError and OSError."""
 
     _is_exact = False
 
@@ -136,14 +140,14 @@ class Restore:
         self._old, self._live, self._service, self._pinned = old, live, service, pinned
         self._head, self._overwrite, self._on_progress = head, overwrite or self._is_exact, on_progress
         self._survey, self._hurt = survey, set[int]()
-        """These files of the snapshot have lost blocks."""
+        """Ids of the snapshot's files that have lost blocks."""
         self._path: list[bytes] = []
-        """This is the path of the directory that is being filled."""
+        """Path of the directory currently being restored."""
         self._links: dict[int, int] = {}
-        """This has the live object for each old one with several names."""
+        """Map from each hard-linked file of the snapshot to its live counterpart."""
         self._mislinked: set[Pair] = set()
         self._foreign: int | None = None
-        """A target such as /tmp, which keeps its owner and mode."""
+        """Id of a shared target directory, such as /tmp, whose owner and mode must not change."""
         self._linking = trio.Lock()
         self._is_in_place = False
         self.done: Final = Restored()
@@ -151,7 +155,10 @@ class Restore:
     async def run(
         self, path: Path, along: list[int], to: Path | None, approve: Callable[[Plan], Awaitable[bool]] | None = None
     ) -> Restored:
-        """Restore what a path leads to in the snapshot, if the plan is approved.  ``along`` has the path's objects."""
+        """Restore ``path`` from the snapshot, in place or at ``to``, unless ``approve`` rejects the plan.
+
+        ``along`` holds the ids of the snapshot's objects along ``path``, starting with the root.
+        """
         target, self._is_in_place = path if to is None else to, to in (None, path)
         await self._old.read(along[-1])
         found = await follow(self._live.core, target)
@@ -172,6 +179,7 @@ class Restore:
         return self.done
 
     def _plan(self, found: Iterable[Change], target: Path, old: int, there: int | None) -> None:
+        """Record in ``done.plan`` what the restore will do about each change."""
         plan, top = self.done.plan, self._live.item(there)
         if top and top.attributes.is_directory and not self._is_in_place:
             is_anothers = top.attributes.uid != self._item(old).attributes.uid and any(self._live.entries(there))
@@ -188,7 +196,7 @@ class Restore:
         plan.mixes = "leave" in plan.names and (len(plan.names) > 1 or (self._overwrite and is_directory(old)))
 
     def _obstacle(self, old: int, there: Item | None) -> str | None:
-        """Return why an object cannot be restored in place of a different one, or of none."""
+        """Return why the snapshot's object ``old`` cannot be restored over ``there``, or None if it can."""
         if is_local(self._item(old).attributes):
             return "its contents were local, so the snapshot lacks them"
         if there and there.attributes.is_directory and not is_directory(old):
@@ -201,9 +209,10 @@ class Restore:
         await (self._restore_tree if is_directory(old) else self._restore_file)(old, place)
 
     async def _find_hurt_files(self, old: int, live: int | None) -> None:
-        """Ask for all blocks first, so that no file is replaced by one that cannot be read.
+        """Find the snapshot's files with lost blocks, so that no live file is replaced by an unreadable one.
 
-        A server notices rot only when it reads a block.  So the blocks that are to replace others are read.
+        A server detects corruption only when it reads a block.  So the blocks of files that will overwrite others are
+        read, whereas the rest are only checked for presence.
         """
         await self._check_blocks(self._replacing(old, live), quick=False)
         await self._check_blocks(self._old.roots(), quick=True)
@@ -220,7 +229,7 @@ class Restore:
             seen += len(names)
 
     def _replacing(self, old: int, live: int | None) -> Iterator[tuple[int, bytes]]:
-        """Yield the files that are to replace other contents, with their roots."""
+        """Yield the id and root hash of each snapshot file that will overwrite different live contents."""
         for a, b in pairs(self._old, self._live, (old, live), []) if self._overwrite else ():
             was, there = self._old.item(a), self._live.item(b)
             if a and was and there and was.attributes.store == REPLICATED and was.target not in (b"", there.target):
@@ -229,7 +238,7 @@ class Restore:
     # ---- directories
 
     async def _make_parent(self, where: int, path: Path, old: int) -> int:
-        """Make a missing directory above what is restored, without its other entries."""
+        """Recreate a missing ancestor directory of the restored path, without its other entries."""
         await self._old.reader.alone(old)
         self._path, place = list(path[:-1]), Place(where, path[-1])
         obj = await self._draft_directory(old, place)
@@ -238,7 +247,7 @@ class Restore:
         return obj
 
     async def _restore_tree(self, old: int, place: Place) -> None:
-        """Go down without recursion, since a tree can be of any depth."""
+        """Restore a directory tree.  The traversal is iterative, because a tree can be arbitrarily deep."""
         levels = [level] if (level := await self._enter(old, place)) else []
         while levels:
             level, below = levels[-1], None
@@ -256,7 +265,7 @@ class Restore:
             self._on_progress(f"{self.done.made + self.done.replaced + self.done.unchanged} names restored")
 
     async def _enter(self, old: int, place: Place) -> _Level | None:
-        """Return the directory to fill, or None if a file is in its way."""
+        """Start restoring a directory and return its stack frame, or None if a file that must stay has its name."""
         there = self._live.item(place.there)
         if there is None:
             place = place._replace(there=None)
@@ -268,6 +277,7 @@ class Restore:
         return _Level(old, obj, place, self._old.entries(old))
 
     async def _draft_directory(self, old: int, place: Place) -> int:
+        """Create a directory's draft, or reuse the one left by an interrupted restore, and return its id."""
         draft = self._draft(old)
         made = await self._service.mkdir(SUPERUSER, place.where, draft, _PRIVATE)
         if made.status is not nfsstat3.NFS3ERR_EXIST:
@@ -283,7 +293,10 @@ class Restore:
         return found.object
 
     async def _leave(self, old: int, obj: int, place: Place) -> None:
-        """Give a directory its attributes and its name.  One that was there keeps its own, unless it is overwritten."""
+        """Finish a directory by setting its attributes and its final name.
+
+        A directory that already existed keeps its attributes, unless the restore overwrites.
+        """
         self._path.pop()
         item, was = self._item(old), self._live.item(obj)
         is_new = obj != place.there
@@ -292,7 +305,7 @@ class Restore:
                 self._check((await self._service.removexattr(SUPERUSER, obj, name)).status, place)
             await self._fill(obj, item, place)
         if is_new:
-            if place.there:  # A rename puts no directory in place of a file.
+            if place.there:  # A rename cannot replace a file with a directory.
                 self._check((await self._service.remove(SUPERUSER, place.where, place.name)).status, place)
             await self._name(old, place, RENAME_NOREPLACE)
         elif not (was and differences(item, was)) or (self._overwrite and obj == self._foreign):
@@ -313,6 +326,7 @@ class Restore:
             await self._restore_name(old, item, place)
 
     async def _restore_name(self, old: int, item: Item, place: Place) -> None:
+        """Restore one name of a non-directory, unless it is unchanged or cannot be restored."""
         there, draft = self._live.item(place.there), self._draft(old)
         if self._live.child(place.where, draft):
             await self._service.remove(SUPERUSER, place.where, draft)
@@ -338,11 +352,11 @@ class Restore:
             await self._name(old, place if there else place._replace(there=None), 0 if there else RENAME_NOREPLACE)
 
     def _may_link(self, old: int) -> bool:
-        """Return whether a file that is still as it was may get its old name back."""
+        """Return whether the unchanged live file may be reused as the target of a restored hard link."""
         return (old, old) not in self._mislinked
 
     async def _link(self, old: int, item: Item, place: Place, draft: bytes) -> bool:
-        """Link the file that has another of the names by now, or that has kept one.  Return whether there is one."""
+        """Create the draft as a hard link to an already restored or surviving file.  Return False if there is none."""
         if item.attributes.nlink > 1 and old not in self._links and self._is_in_place:
             await self._live.reader.alone(old)
             if (survivor := self._live.item(old)) and not differences(item, survivor) and self._may_link(old):
@@ -361,9 +375,10 @@ class Restore:
             return await self._service.symlink(SUPERUSER, where, name, sattr3(), item.target)
         return await self._service.mknod(SUPERUSER, where, name, kind, _PRIVATE, item.attributes.rdev)
 
-    # ---- what both have in common
+    # ---- helpers for both files and directories
 
     async def _fill(self, obj: int, item: Item, place: Place) -> None:
+        """Give a live object the extended attributes, attributes and root hash of the snapshot's object."""
         was = item.attributes
         for name, value in item.xattrs:
             self._check((await self._service.setxattr(SUPERUSER, obj, name, value)).status, place)
@@ -376,10 +391,10 @@ class Restore:
         self._check(done.status, place)
 
     async def _name(self, old: int, place: Place, flags: int) -> None:
-        """Give a draft its name."""
+        """Rename a draft to its final name."""
         where, name, there = place
         status = (await self._service.rename(SUPERUSER, where, self._draft(old), where, name, flags)).status
-        if status is nfsstat3.NFS3ERR_EXIST and not is_directory(old):  # Somebody has just made it.
+        if status is nfsstat3.NFS3ERR_EXIST and not is_directory(old):  # Another process has just created this name.
             self._links.pop(old, None)
             await self._service.remove(SUPERUSER, where, self._draft(old))
             self._skip(place, DIFFERS)
@@ -389,7 +404,7 @@ class Restore:
         self.done.made += there is None
 
     def _draft(self, old: int) -> bytes:
-        """Return a name that is the same in each run, and that users cannot tell beforehand."""
+        """Return an object's temporary name, which is the same in every run but unpredictable for users."""
         return DRAFT + blake3(old.to_bytes(8), key=self._head).hexdigest(8).encode() + b"-exact" * self._is_exact
 
     def _item(self, old: int) -> Item:

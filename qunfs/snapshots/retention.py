@@ -1,4 +1,4 @@
-"""Prolong a snapshot, or prepare the block servers to drop the oldest ones (docs/internals/snapshots.md)."""
+"""Extend a snapshot's expiry date, or prepare to drop the oldest snapshots (docs/internals/snapshots.md)."""
 
 import time
 from collections.abc import Container
@@ -13,11 +13,14 @@ from qunfs.upkeep.holders import Holders
 from qunfs.upkeep.survey import Survey
 
 _PROTOCOL: Final = 14
-"""Older releases neither scrub a snapshot beyond its first date nor know RETAIN."""
+"""Minimum protocol.  Older releases do not know RETAIN, and stop scrubbing a snapshot at its original expiry date."""
 
 
 async def prolong(survey: Survey, snapshot: Snapshot, keep_s: float) -> tuple[Snapshot, bool]:
-    """Keep a snapshot for at least so long from now.  Return it, and whether it is damaged.  Raises LocalError."""
+    """Keep a snapshot for at least ``keep_s`` seconds from now.
+
+    Return the updated snapshot and whether it is damaged.  Raises LocalError.
+    """
     holders, name = survey.holders, snapshot.listing.name
     keeper, keep_max_s = await _begin(holders, keep_s), holders.blocks.cluster.times.keep_max_s
     until_ns = max(snapshot.until_ns, (now_ns := time.time_ns()) + int(keep_s * 1e9))
@@ -34,10 +37,14 @@ async def prolong(survey: Survey, snapshot: Snapshot, keep_s: float) -> tuple[Sn
 
 
 async def prepare_drop(survey: Survey, going: Container[bytes]) -> tuple[int, ...]:
-    """Retain all snapshots but those with some heads, and return the clocks for the order.  Raises LocalError."""
+    """Protect the blocks of all snapshots except those whose heads are in ``going``, by sending RETAIN.
+
+    Return the cutoff time for the drop order by each server's own clock, or 0 for an excluded server.  Raises
+    LocalError.
+    """
     holders, catalog = survey.holders, Catalog(survey.holders, survey.seal)
     keeper = await _begin(holders, retain=True)
-    await keeper.pin([HOLE], 0)  # A server must see that it was prepared, even if no snapshot stays.
+    await keeper.pin([HOLE], 0)  # Send one RETAIN even if no snapshot stays, or the servers would keep all pins.
     found = await catalog.snapshots()
     done = await pin_snapshots(survey, keeper, [one for one in found if one.listing.name not in going])
     if holders.left_out and (done.damaged_snapshots or catalog.headless):
@@ -45,7 +52,7 @@ async def prepare_drop(survey: Survey, going: Container[bytes]) -> tuple[int, ..
     known, window_ns = {one.listing.name for one in found}, holders.blocks.cluster.limits.client_time_window_ns
 
     def began_ns(server: int) -> int:
-        """Go back to any recent row that too few servers had yet, since its taker may still succeed."""
+        """Return a server's cutoff time, moved back before any recent snapshot that may still be in progress."""
         now_ns, rows = keeper.conditions[server].now_ns, catalog.rows[server]
         return min([now_ns, *(row.at_ns for row in rows if row.head not in known and row.at_ns > now_ns - window_ns)])
 

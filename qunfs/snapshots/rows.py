@@ -1,4 +1,4 @@
-"""This module turns the lines of a dump into the rows that replicas would have after loading it, and sorts them."""
+"""Convert the lines of a dump into the sorted rows that replicas would store after loading it."""
 
 import sqlite3
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ _TOGETHER: Final = 1024
 
 
 class Rows:
-    """The rows wait in a temporary database, so that memory stays bounded."""
+    """A converter from dump lines to rows.  It sorts them in a temporary database, so that memory stays bounded."""
 
     def __init__(self) -> None:
         self._db = sqlite3.connect("")
@@ -30,7 +30,7 @@ class Rows:
         self.size = self.local_files = 0
 
     def put(self, line: Line) -> None:
-        """Take the next line.  A directory comes before its names."""
+        """Add the rows for the next line.  A directory's line must precede the lines of its entries."""
         if isinstance(line, Directory):
             self._end_directory()
             self._directory, self._entries = line, 0
@@ -45,7 +45,7 @@ class Rows:
                 self.local_files += is_local(line.item.attributes)
 
     def in_order(self) -> Iterator[Row]:
-        """Yield all rows, once the last line is in."""
+        """Return an iterator over all rows in key order.  Call this after the last :meth:`put`."""
         self._end_directory()
         self._save()
         return self._db.execute("SELECT key, value FROM row ORDER BY key")

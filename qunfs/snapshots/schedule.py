@@ -1,4 +1,4 @@
-"""This module says when a snapshot is due, and when one was missed.  Periods count from midnight in UTC."""
+"""Decide when a scheduled snapshot is due, and when one was missed.  Periods are aligned to midnight UTC."""
 
 import math
 from collections.abc import Sequence
@@ -20,21 +20,21 @@ _FIRST_WITHIN_S: Final = 3600.0
 
 
 def period_s(cluster: Cluster) -> float:
-    """Return the shortest period of the schedule.  It is infinite without one."""
+    """Return the shortest interval in the snapshot schedule, or infinity if there is no schedule."""
     rules = cluster.snapshots.schedule if cluster.replicates_contents else ()
     return min((rule.every_s for rule in rules), default=math.inf)
 
 
 def period_of(cluster: Cluster, job: str) -> float:
-    """Return the period of any job of upkeep."""
+    """Return the interval in seconds between runs of an upkeep job, including the snapshot job."""
     return period_s(cluster) if job == JOB else upkeep.period_s(cluster, job)
 
 
 def due_keep_s(cluster: Cluster, own: Sequence[Snapshot], now: float) -> float:
-    """Return for how long a snapshot is to be kept that is taken now, or 0 if none is due.
+    """Return the retention time for a snapshot taken now, or 0 if none is due.
 
-    Only the taker's ``own`` snapshots count, or another client could put it off with false ones.  Their heads
-    tell the times, since a liar can set the listed time of a snapshot that few servers have entered.
+    Only this client's ``own`` snapshots count, or another client could suppress the schedule with forged ones.  Their
+    times come from their heads, because a lying server can shift the listed time of a snapshot that few servers list.
     """
 
     def is_served(every_s: float, keep_s: float) -> bool:
@@ -55,7 +55,7 @@ async def has_never_had_files(core: QueryUpdate) -> bool:
 
 
 def changed_at(cluster: Cluster) -> float:
-    """Return when cluster.toml was last written here.  The schedule has been in force at least since then."""
+    """Return the modification time of the local cluster.toml.  The schedule has applied at least since then."""
     return 0.0 if cluster.stamp is None else cluster.stamp[-1] / 1e9
 
 

@@ -1,6 +1,6 @@
-"""A whole scrub sees to the live files and the snapshots, and then tells the servers that their losses are made up.
+"""Scrub the live files and the snapshots, then notify the block servers that their lost data has been restored.
 
-A new or emptied server gets blocks, pins and rows from it.
+This is how a new or emptied block server gets its blocks, pins and catalog rows.
 """
 
 import sqlite3
@@ -27,26 +27,29 @@ from qunfs.upkeep.scrubbing import Scrub, Scrubbed
 from qunfs.upkeep.survey import Survey
 
 OWN_ROWS: Final = KEPT_MAX
-"""A scrub leaves its client room for so many rows.  Else copies of false snapshots would crowd out its schedule."""
+"""Number of catalog rows that a scrub keeps free for its client's own snapshots.
+
+Otherwise, copies of forged snapshots could use up the rows that the client needs for scheduled ones.
+"""
 _ATTEMPTS: Final = 3
 _CLOCKS_NS: Final = DEFAULT_LIMITS.client_time_window_ns
-"""A snapshot that runs out within this time may have done so at a server."""
+"""Allowed clock skew.  A snapshot that expires within this time may already have expired at some server."""
 _CROWDED: Final = "its catalog is crowded, as by false snapshots, or it has just dropped some"
 _TABLE: Final = 0x100
-"""This is added to the depth of a table's node, to tell it from the nodes of files."""
+"""Offset added to the depth of a snapshot table's node, to distinguish it from a node of a file's block tree."""
 
 Block = tuple[int, bytes]
-"""A block has a depth and a name."""
+"""A block's depth in its tree, and its name."""
 
 
 async def scrub_all(survey: Survey, *, quick: bool = False, dry_run: bool = False) -> Scrubbed:
-    """Raises LocalError when too few servers answer."""
+    """Scrub the live files and all snapshots.  Raise LocalError if too few servers reply."""
     keeper, scrub = Keeper(survey.holders), Scrub(survey, quick=quick, dry_run=dry_run)
     await keeper.begin()
     with closing(_Snapshots(survey, scrub, keeper, dry_run)) as snapshots:
         try:
             done = await scrub.run()
-        except* LocalError:  # Whatever a client has done to the live tree, the snapshots need their copies.
+        except* LocalError:  # Scrub the snapshots even if a client has wrecked the live tree.
             await snapshots.scrub(are_live_files_done=False)
             raise
         await snapshots.scrub(are_live_files_done=True)
@@ -61,7 +64,7 @@ async def scrub_all(survey: Survey, *, quick: bool = False, dry_run: bool = Fals
 
 
 async def scrub_snapshots(survey: Survey) -> Scrubbed:
-    """Scrub the snapshots alone, quickly and without any replica.  Raises LocalError when too few servers answer."""
+    """Run a quick scrub of the snapshots only, which needs no replica.  Raise LocalError if too few servers reply."""
     keeper, scrub = Keeper(survey.holders), Scrub(survey, quick=True)
     await keeper.begin()
     with closing(_Snapshots(survey, scrub, keeper, dry_run=False)) as snapshots:
@@ -70,7 +73,10 @@ async def scrub_snapshots(survey: Survey) -> Scrubbed:
 
 
 async def pin_snapshots(survey: Survey, keeper: Keeper, snapshots: Sequence[Snapshot]) -> Scrubbed:
-    """Pin all blocks of some snapshots until their dates.  Raises LocalError if one that exists stays unprotected."""
+    """Pin all blocks of the given snapshots until they expire.
+
+    Raise LocalError if a block that is not lost ends up pinned at fewer than t+1 servers.
+    """
     scrub = Scrub(survey, quick=True)
     with closing(_Snapshots(survey, scrub, keeper, dry_run=False)) as visitor:
         await visitor.visit(snapshots)
@@ -80,7 +86,7 @@ async def pin_snapshots(survey: Survey, keeper: Keeper, snapshots: Sequence[Snap
 
 
 class _Snapshots:
-    """This visits each block of all snapshots once."""
+    """A traversal that checks, replicates and pins the blocks of snapshots, visiting shared blocks only once."""
 
     def __init__(self, survey: Survey, scrub: Scrub, keeper: Keeper, dry_run: bool) -> None:
         self._survey, self._holders, self._scrub, self._keeper = survey, survey.holders, scrub, keeper
@@ -90,14 +96,14 @@ class _Snapshots:
         self._db.execute("PRAGMA journal_mode = OFF")
         self._db.execute("CREATE TABLE block (depth, name, UNIQUE (name, depth))")
         self._visited = 0
-        """The blocks up to this row have been visited."""
+        """Row id of the last visited block in the ``block`` table, which serves as the work queue."""
         self.unprotected = 0
 
     def close(self) -> None:
         self._db.close()
 
     async def scrub(self, are_live_files_done: bool) -> None:
-        """Visit all snapshots, and enter them where they are missing."""
+        """Scrub all snapshots, and add them to the catalogs of servers that do not list them."""
         self._are_live_files_done = are_live_files_done
         self._keeper.leave_out_those_yet_to_drop()
         snapshots = await self._catalog.snapshots()
@@ -107,9 +113,10 @@ class _Snapshots:
             await self._enter(snapshots)
 
     async def visit(self, snapshots: Sequence[Snapshot]) -> None:
-        """Visit the snapshots with the latest dates first, so that a shared block gets the pin that lasts longest.
+        """Scrub the given snapshots, latest expiry first, so that a shared block gets the longest pin.
 
-        Those that lacked blocks from the start have a pass of their own, or they would excuse the others' losses.
+        Snapshots that lacked blocks from the start are scrubbed in a separate pass.  Otherwise their known losses could
+        hide damage to other snapshots that share those blocks.
         """
         snapshots, done = sorted(snapshots, key=lambda one: one.until_ns, reverse=True), self._scrub.done
         for were_whole in (True, False):
@@ -124,7 +131,10 @@ class _Snapshots:
                 self._survey.progress("snapshots", done.snapshots, len(snapshots))
 
     async def _visit(self, snapshot: Snapshot) -> tuple[int, bool]:
-        """Return how many blocks are of no use that no earlier visit has met, and whether the table's are not such."""
+        """Scrub the blocks of a snapshot that have not been visited yet.
+
+        Return how many of them are lost or unreadable, and whether all table nodes among them are intact.
+        """
         self._add([(0, snapshot.listing.name), (_TABLE + snapshot.head.depth, bytes.fromhex(snapshot.head.top))])
         query = "SELECT rowid, depth, name FROM block WHERE rowid > ? ORDER BY rowid LIMIT ?"
         useless: Counter[int] = Counter()
@@ -140,13 +150,13 @@ class _Snapshots:
         return useless.total(), max(useless, default=0) < _TABLE
 
     async def _keep(self, names: list[bytes], until_ns: int) -> set[bytes]:
-        """Give blocks their copies and pins, and return those that are lost."""
+        """Replicate and pin the named blocks, and return the lost ones.  A dry run only checks them."""
         is_live, done = self._survey.inventory.is_named, self._scrub.done
         unchecked = {name for name in names if not (self._are_live_files_done and is_live(name))}
         if self._dry_run:
             return await self._scrub.check(list(unchecked))
         lost: set[bytes] = set()
-        for _ in range(_ATTEMPTS):  # Only a pin counts: any admin client can delete another copy at once.
+        for _ in range(_ATTEMPTS):  # Only pinned copies count, since any admin client can delete the others.
             short = {copies.name for copies in await self._short_of_pins(names, until_ns)}
             lost |= await self._scrub.check(list(short | unchecked))
             names, unchecked = list((short | unchecked) - lost), set()
@@ -161,7 +171,7 @@ class _Snapshots:
         return [copies for copies in await self._keeper.pin(names, until_ns) if len(copies.servers) < wanted]
 
     async def _open(self, nodes: Sequence[Block]) -> list[int]:
-        """Add what some nodes name, and return the depths of those that cannot be read."""
+        """Queue the children of the given tree nodes, and return the depths of the nodes that cannot be read."""
         unsound = []
         for (depth, _), copies in zip(nodes, await self._holders.read([name for _, name in nodes]), strict=True):
             try:
@@ -174,13 +184,14 @@ class _Snapshots:
         self._db.executemany("INSERT OR IGNORE INTO block VALUES (?, ?)", [one for one in blocks if one[1] != HOLE])
 
     async def _enter(self, snapshots: Sequence[Snapshot]) -> None:
-        """Enter the snapshots where they are missing: this client's own first, and then the oldest."""
+        """Add the snapshots to the catalogs that lack them: this client's own first, then the oldest."""
         client = self._survey.core.index
-        listed = {listing.name for listing in await self._catalog.listings()}  # The visits may have taken hours.
+        listed = {listing.name for listing in await self._catalog.listings()}  # The scrub may have taken hours.
         own = {server: sum(row.client == client for row in rows) for server, rows in self._catalog.rows.items()}
         others = {server: len(rows) - own[server] for server, rows in self._catalog.rows.items()}
         dates: dict[tuple[int, bytes], int] = {}
-        for server, rows in self._catalog.rows.items():  # Another client's row may end too early.
+        # Use the latest expiry, since another client's row may end earlier.
+        for server, rows in self._catalog.rows.items():
             dates |= {(server, row.head): row.until_ns for row in sorted(rows, key=lambda row: row.until_ns)}
         for snapshot in sorted(snapshots, key=lambda one: client not in one.listing.takers):
             if snapshot.listing.name not in listed:
@@ -195,12 +206,12 @@ class _Snapshots:
                 self._scrub.done.servers[server].trouble = f"it does not list snapshot {snapshot.id}: {_CROWDED}"
 
     def _date_of(self, snapshot: Snapshot) -> int:
-        """Return as much of a snapshot's time as servers grant, since ``keep_max`` may have been lowered."""
+        """Return a snapshot's expiry time, capped by ``keep_max``, which may have been lowered since it was taken."""
         return min(snapshot.until_ns, time.time_ns() + int(self._holders.blocks.cluster.times.keep_max_s * 1e9))
 
 
 def _named_by(plain: bytes, depth: int) -> list[Block]:
-    """Raises OSError for a block that is no such node."""
+    """Return the blocks that a table node or file tree node points to.  Raise OSError if the node is malformed."""
     if depth < _TABLE:
         return tree.named_by(plain, depth)
     keys, values, _ = parse_node_untrusted(plain, depth - _TABLE)

@@ -1,7 +1,8 @@
-"""A snapshot's table has the rows of all objects, sorted by id and key, in a tree of blocks.
+"""Build and query a snapshot's table: the rows of all objects, sorted by id and key, in a hash tree of blocks.
 
-A node ends where the hash of a key says so.  So two snapshots share all nodes but those around a change.  A node above
-the leaves has the first key and the name of each node below it.  Whoever made a table may have been malevolent.
+The hashes of the keys determine the node boundaries, so two snapshots share all nodes except those around a change.  An
+inner node holds the first key and the block name of each child.  A table is untrusted input, since a malevolent client
+may have written it.
 """
 
 import errno
@@ -31,33 +32,33 @@ Row = tuple[bytes, bytes]
 
 ID_BYTES: Final = 8
 DEPTH_MAX: Final = 48
-"""Each level has at most half the nodes of the one below."""
+"""Maximum depth of a table.  It suffices because each level has at most half as many nodes as the one below."""
 _CUT_BITS: Final = 6
-"""One key in 64 ends a node."""
+"""Number of hash bits that select a node boundary.  On average, one key in 64 ends a node."""
 _ROWS_MIN: Final = 16
-"""But none of the first rows does, or users could choose names that make nodes tiny."""
+"""Minimum number of rows before a key's hash can end a node, so that users cannot pick names that make nodes tiny."""
 _NODE_BYTES: Final = 128 << 10
-"""A node ends with the row that makes it longer than this.  With the longest row it still fits into a block."""
+"""Size above which a node is ended.  Even with the longest possible last row, the node still fits into a block."""
 _AHEAD: Final = 32
 _ROW_BYTES: Final = 96
-"""Python needs about so much for a row besides its bytes."""
+"""Approximate memory overhead of a parsed row in Python."""
 _CACHE_BYTES: Final = 64 << 20
 _QUERY_BYTES_MAX: Final = 512 << 20
-"""No message of queries needs so much of a table that a correct client has made."""
+"""Maximum size of the nodes fetched for one batch of queries.  No table from a correct client needs this much."""
 _END: Final = b"\xff" * (ID_BYTES + 1)
 _NO_ENTRY: Final = pack_entry(0, 0, 0)
 _READ_ONLY: Final = pack((int(nfsstat3.NFS3ERR_ROFS), None, ()))
 
 
 class Forged(OSError):
-    """A snapshot has something that no correct client writes."""
+    """The error for a snapshot that contains data that no correct client would write."""
 
     def __init__(self) -> None:
         super().__init__(errno.EIO, "this snapshot makes no sense, so no correct client took it: use an older one")
 
 
 class Node(NamedTuple):
-    """A node's keys ascend."""
+    """A parsed table node, with keys in ascending order.  ``size`` estimates its memory use."""
 
     keys: list[bytes]
     values: list[bytes]
@@ -65,7 +66,7 @@ class Node(NamedTuple):
 
 
 def parse_node_untrusted(plain: bytes, depth: int) -> Node:
-    """Raises Forged."""
+    """Parse a decrypted table node.  Raise Forged if it is malformed."""
     try:
         rows = [(key, value) for key, value in msgpack.unpackb(plain)]
     except (ValueError, TypeError):
@@ -79,21 +80,22 @@ def parse_node_untrusted(plain: bytes, depth: int) -> Node:
 
 
 class Builder:
-    """A builder makes a table of rows that come in order.  It holds one unfinished node of each level."""
+    """A builder of a snapshot table from sorted rows.  It holds one unfinished node per level."""
 
     def __init__(self, store: Callable[[bytes], bytes]) -> None:
-        """``store`` gets each node and returns its name."""
+        """Initialize the builder.  ``store`` is called with each finished node and returns its block name."""
         self._store = store
         self._open: list[list[Row]] = []
         self._sizes: list[int] = []
         self.leaves: list[Row] = []
-        """The first key and the name of each finished leaf below the top."""
+        """First key and block name of each finished leaf, unless that leaf is the root node."""
 
     def is_between_leaves(self) -> bool:
         """Return whether the next row begins a leaf.  An existing leaf may then be added at depth 1."""
         return not (self._open and self._open[0])
 
     def add(self, key: bytes, value: bytes, depth: int = 0) -> None:
+        """Append a row, or at ``depth`` 1 the first key and block name of a finished leaf."""
         if depth == 1:
             self.leaves.append((key, value))
         while depth >= len(self._open):
@@ -106,7 +108,7 @@ class Builder:
             self._close(depth)
 
     def finish(self) -> tuple[int, bytes]:
-        """Return the depth and the name of the top."""
+        """Store the unfinished nodes, and return the depth and block name of the root node."""
         depth = 0
         while depth < len(self._open) - 1:
             self._close(depth)
@@ -123,11 +125,14 @@ NodeSource = Callable[[int, bytes], Node]
 
 
 class _NotFetched(Exception):
-    """A method cannot wait.  So the node that it needs is fetched, and it runs again."""
+    """Raised when a query method needs a table node that is not in memory.
+
+    Methods are synchronous, so the caller fetches the node and runs the method again.
+    """
 
 
 class TableView:
-    """This implements ObjectView on the nodes that are at hand."""
+    """An ObjectView of one object in a snapshot table.  It uses only nodes that have already been fetched."""
 
     def __init__(self, obj: int, top: tuple[int, bytes], node: NodeSource) -> None:
         self._id, self._top, self._node = obj.to_bytes(ID_BYTES), top, node
@@ -136,7 +141,8 @@ class TableView:
         try:
             return next((value for _, value in self.scan(key, key + b"\0")), None)
         except _NotFetched:
-            if key.startswith(ENTRY_ROWS):  # A listing goes on with a stand-in, to find all that it lacks in one run.
+            # Return a dummy entry, so that one run of a listing finds all missing nodes.
+            if key.startswith(ENTRY_ROWS):
                 return _NO_ENTRY
             raise
 
@@ -151,7 +157,10 @@ class TableView:
         self.put(key, b"")
 
     def _below(self, depth: int, name: bytes, bounds: Row, start: bytes, stop: bytes) -> Iterator[Row]:
-        """Yield rows.  A node must lie between its neighbours, so none is met twice and no table is endless."""
+        """Yield the rows from ``start`` to ``stop`` in a subtree.
+
+        Raise Forged if a node's keys are outside ``bounds``.  So no node is visited twice, and every scan terminates.
+        """
         keys, values, _ = self._node(depth, name)
         if keys[0] < bounds[0] or keys[-1] >= bounds[1]:
             raise Forged
@@ -161,7 +170,7 @@ class TableView:
                 end = keys[at + 1] if at + 1 < len(keys) else bounds[1]
                 try:
                     yield from self._below(depth - 1, values[at], (keys[at], end), start, stop)
-                except _NotFetched:  # The next nodes of a long scan are fetched along with it.
+                except _NotFetched:  # Prefetch the next nodes of a long scan along with the missing one.
                     for name_after in values[at + 1 : min(at + _AHEAD, bisect_left(keys, stop))]:
                         with suppress(_NotFetched):
                             self._node(depth - 1, name_after)
@@ -171,7 +180,10 @@ class TableView:
 
 
 class Frozen:
-    """This implements QueryUpdate on a table, with the replicas' own query methods.  Queries raise OSError."""
+    """A read-only QueryUpdate client that runs the replicas' query methods on a snapshot table.
+
+    Queries raise OSError if the table cannot be read.
+    """
 
     def __init__(self, servers: Servers, seal: Seal, depth: int, top: bytes) -> None:
         self._servers, self._seal, self._top = servers, seal, (depth, top)
@@ -183,7 +195,7 @@ class Frozen:
         answers: dict[int, bytes] = {}
         fetched_bytes = 0
         lacking: list[tuple[int, bytes]] = []
-        held: dict[tuple[int, bytes], Node] = {}  # The cache may forget a node before the last run.
+        held: dict[tuple[int, bytes], Node] = {}  # Keep nodes here, as the cache may evict them before the last run.
 
         def node(depth: int, name: bytes) -> Node:
             if (found := held.get((depth, name)) or self._cache.get((depth, name))) is None:
@@ -229,7 +241,7 @@ class Frozen:
             answer = method.body({obj: self._view(obj, node) for obj in objects}, context)
         except OSError:
             raise
-        except Exception as error:  # A node is lacking, or the rows are such as no method has written.
+        except Exception as error:  # Either a node has not been fetched yet, or the rows are malformed.
             raise Forged from error
         return answer.answer if isinstance(answer, MethodFailed) else answer
 
@@ -238,6 +250,7 @@ class Frozen:
         return {key: parse_node_untrusted(self._seal.open(b), key[0]) for key, b in zip(wanted, blocks, strict=True)}
 
     def _keep(self, key: tuple[int, bytes], node: Node) -> None:
+        """Add a node to the LRU cache, evicting the oldest nodes if the cache is full."""
         if self._cache.pop(key, None) is None:
             self._cached_bytes += node.size
         self._cache[key] = node

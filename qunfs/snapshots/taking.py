@@ -1,7 +1,8 @@
-"""Take a snapshot: update the mirror, store its table, pin all blocks, and only then have the head listed.
+"""Take a snapshot: update the mirror, store its table, pin all blocks, and only then add the head to the catalogs.
 
-So a listed snapshot is pinned, wherever its taker was killed.  An unchanged leaf of the table is neither built nor
-pinned again if it belongs to an earlier snapshot of this mirror that outlasts the new one.
+This order ensures that a listed snapshot is fully pinned, even if the process is killed at any point.  An unchanged
+leaf of the table is neither rebuilt nor pinned again if it belongs to an earlier snapshot of this mirror that expires
+no sooner than the new one.
 """
 
 import sqlite3
@@ -46,39 +47,39 @@ _UNSTORED_BYTES_MAX: Final = 4 << 20
 _SIZE_MAX: Final = (1 << 63) - 1
 _SHOWN_MAX: Final = 20
 _RESTS: Final = 1.0
-"""A walk pauses for as long as it works."""
+"""Ratio of pause time to working time while walking the tree."""
 _MOMENT_S: Final = 60.0
-"""How long to try for one moment.  An exhausted budget for holds recovers within this time."""
+"""Timeout for getting a point-in-time view.  The replicas' budget for delaying updates recovers within this time."""
 
 
 class _Leaf(NamedTuple):
-    """A leaf of a table.  The snapshot ``head`` keeps it and its files' blocks pinned until ``until_ns``."""
+    """A leaf of an earlier table.  The snapshot ``head`` pins the leaf and its files' blocks until ``until_ns``."""
 
     name: bytes
     head: bytes
     until_ns: int
     drops: bytes
-    """A digest of the block servers' last drops at that time."""
+    """Digest of each block server's latest snapshot drop at the time when the leaf was pinned."""
 
     def is_pinned(self, until_ns: int, drops: bytes, listed: set[bytes]) -> bool:
-        """Return whether a snapshot with this date can rely on those pins."""
+        """Return whether a new snapshot that expires at ``until_ns`` can rely on this leaf's existing pins."""
         return self.until_ns >= until_ns and self.drops == drops and self.head in listed
 
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """This says what came of taking a snapshot."""
+    """The result of taking a snapshot."""
 
     snapshot: Snapshot
     new_bytes: int
-    """One copy of the table's new nodes has so many bytes."""
+    """Size of the table's newly stored nodes, counting one copy of each."""
     unprotected: list[str]
-    """These are paths of some files that lack pinned blocks."""
+    """Paths of up to ``_SHOWN_MAX`` files with blocks that could not be pinned at enough servers."""
     left_out: dict[int, str]
 
 
 def why_inconsistent(cluster: Cluster) -> str:
-    """Return the warning for a new snapshot that is not of one moment."""
+    """Return the warning for a new snapshot that is not crash-consistent."""
     if cluster.protocol < MIRRORS:
         remedy = "finish the upgrade (qunfs upgrade DIR --finish), or stop all writers and use --still"
     else:
@@ -87,7 +88,7 @@ def why_inconsistent(cluster: Cluster) -> str:
 
 
 class Taker:
-    """This takes one snapshot."""
+    """A single-use object that takes one snapshot."""
 
     def __init__(self, survey: Survey) -> None:
         self._survey, self._holders = survey, survey.holders
@@ -98,9 +99,9 @@ class Taker:
         self._taken: Taken | None = None
 
     async def take(self, keep_s: float, label: str = "", still_s: float | None = None) -> Taken:
-        """Take the snapshot.  Raises LocalError.
+        """Take the snapshot, to be kept for ``keep_s`` seconds.  Raises LocalError.
 
-        Before protocol 14, it is of one moment only if the tree comes to rest within ``still_s`` seconds.
+        Before protocol 14, it is crash-consistent only if the tree stops changing within ``still_s`` seconds.
         """
         self._keep_s, self._label, self._began_ns = keep_s, label, time.time_ns()
         await self._begin(keep_s)
@@ -110,7 +111,7 @@ class Taker:
         try:
             with cached_mirror(cluster, self._say) as mirror:
                 return await self._from_mirror(mirror)
-        except* sqlite3.Error:  # The mirror's disk may be full.
+        except* sqlite3.Error:  # The mirror's disk may be full, so fall back to a temporary mirror.
             pass
         if self._taken is not None:
             return self._taken
@@ -118,7 +119,10 @@ class Taker:
             return await self._from_mirror(mirror)
 
     async def _begin(self, keep_s: float) -> None:
-        """Refuse before anything is pinned.  Otherwise each vain attempt would keep full disks full for longer."""
+        """Check the servers' status, and raise LocalError if their disks are full.
+
+        This precedes all pinning.  Otherwise each failed attempt would pin blocks, and keep the disks full for longer.
+        """
         cluster, usages = self._holders.blocks.cluster, list[Usage]()
 
         async def ask(server: int) -> None:
@@ -140,12 +144,13 @@ class Taker:
         core, quorums = self._survey.core, self._holders.quorums
         with Copy(quorums.n) as copy:
             reader = Reader(core, copy, quorums.n, self._say)
-            reader.pace = Pace(_RESTS if still_s is None else 0.0)  # A slow walk would seldom find a still tree.
+            # A throttled walk would rarely find the tree unchanged.
+            reader.pace = Pace(_RESTS if still_s is None else 0.0)
             settling = Settling(core, core, quorums, copy, reader, self._say)
             return await self._store_copy(copy, await settling.run(still_s), settling.set_aside)
 
     async def _store_mirror(self, mirror: Mirror) -> Taken:
-        """Store the rows of one moment as they are, and remember the leaves for the next snapshot."""
+        """Store a consistent mirror's rows unchanged, and record the table's leaves for reuse by the next snapshot."""
         builder, until_ns, conditions = Builder(self._seal), self._until_ns(), self._keeper.conditions
         drops = sha256(repr(sorted((server, one.dropped) for server, one in conditions.items())).encode()).digest()
         listed = {one.name for one in await Catalog(self._holders, self._survey.seal).listings()}
@@ -170,7 +175,7 @@ class Taker:
         return taken
 
     async def _store_copy(self, copy: Copy, moment: bool, set_aside: int) -> Taken:
-        """Store objects whose names and link counts may disagree, as a valid tree."""
+        """Store a copy of the namespace as a valid tree, correcting names and link counts that disagree."""
         with closing(Rows()) as rows:
             read = await Lines(copy, rows.put, self._say, moment).give()
             read.set_aside, builder, until_ns = set_aside, Builder(self._seal), self._until_ns()
@@ -208,13 +213,14 @@ class Taker:
         return len(self._unstored) >= NAMES_MAX // 2 or self._unstored_bytes >= _UNSTORED_BYTES_MAX
 
     def _seal(self, plain: bytes) -> bytes:
+        """Encrypt a table node, queue it for storing, and return its block name."""
         sealed = self._survey.seal.seal(plain)
         self._unstored[name := name_of(sealed)] = sealed
         self._unstored_bytes += len(sealed)
         return name
 
     async def _store_nodes(self, until_ns: int) -> None:
-        """Pin the nodes, put those that lack copies, and pin these again."""
+        """Pin the queued table nodes, upload those with too few copies, and pin the uploaded ones again."""
         found = await self._keeper.pin(list(self._unstored), until_ns)
         short = [copies for copies in found if len(copies.servers) < placing.copies(self._holders.quorums)]
         for copies in short:
@@ -228,7 +234,10 @@ class Taker:
                 raise LocalError(f"too few block servers have taken the snapshot ({reasons})")
 
     async def _pin_contents(self, until_ns: int) -> None:
-        """Pin the files' blocks.  One that is lost is only noted, or any client could stop all snapshots with it."""
+        """Pin the blocks of all files.
+
+        A lost block is only recorded.  If it were an error, any client could prevent all snapshots with one bad file.
+        """
         inventory, done = self._survey.inventory, 0
         await self._survey.read_trees()
         total = inventory.blocks()
@@ -243,6 +252,7 @@ class Taker:
             self._survey.progress("blocks pinned", done, total)
 
     async def _enter(self, head: Head) -> Snapshot:
+        """Store the head block, add it to the servers' catalogs, and return the listed snapshot."""
         head = head._replace(after_ns=await Catalog(self._holders, self._survey.seal).future_ns())
         sealed = self._survey.seal.seal(head.pack())
         name = name_of(sealed)

@@ -1,4 +1,4 @@
-"""A tree is a part of a snapshot or of the live file system, read so that it can be compared with another."""
+"""Read subtrees of a snapshot or of the live file system, and compare them."""
 
 import os
 from collections.abc import Callable, Iterator, Sequence
@@ -22,7 +22,7 @@ from qunfs.scan.namespace_database import printable
 from qunfs.scan.walk import SUPERUSER, replies
 
 Path = Sequence[bytes]
-"""A path is the names from the root on."""
+"""A path as a sequence of names, starting below the root."""
 Pair = tuple[int | None, int | None]
 
 FROM_THE_ROOT: Final = "paths begin at the root of the file system or lead through its mount, and follow no symlinks"
@@ -35,7 +35,7 @@ _ITEM: Final = "SELECT attributes, target FROM copied JOIN object USING (id) WHE
 
 
 def parse_path(text: str) -> Path:
-    """Raises LocalError."""
+    """Split a path into names.  Raise LocalError if it is empty, or contains ``..`` or an overlong name."""
     names = [name for name in os.fsencode(text).split(b"/") if name not in (b"", b".")]
     if not text or b".." in names or any(len(name) > NAME_MAX for name in names):
         raise LocalError(f'{text!r}: give a path from the root of the file system, without "..", such as /home/ann')
@@ -43,12 +43,12 @@ def parse_path(text: str) -> Path:
 
 
 def path_text(path: Path) -> str:
-    """Return a path as a terminal can show it."""
+    """Format a path for display, escaping unprintable characters."""
     return "/" + "/".join(map(printable, path))
 
 
 async def follow(core: QueryUpdate, path: Path) -> list[int]:
-    """Return the root and the objects along a path, as far as it leads.  Symbolic links are not followed."""
+    """Return the ids of the root and of each object along a path, as far as it exists.  Symlinks are not followed."""
     found = [ROOT]
     for name in path:
         if not is_directory(found[-1]):
@@ -63,7 +63,7 @@ async def follow(core: QueryUpdate, path: Path) -> list[int]:
 
 
 async def list_directory(service: MetadataService, where: int) -> dict[bytes, int]:
-    """Return the names that a directory has now, with their objects."""
+    """Read a live directory, and return a map from each name to its object id."""
     found, cookie = dict[bytes, int](), 0
     while (page := await service.readdir(SUPERUSER, where, cookie, COOKIE_VERIFIER, 1 << 16)).entries:
         found |= {entry.name: entry.fileid for entry in page.entries if entry.name not in (b".", b"..")}
@@ -74,7 +74,7 @@ async def list_directory(service: MetadataService, where: int) -> dict[bytes, in
 
 
 class Tree(Copy):
-    """A tree holds what has been read of one namespace."""
+    """A local copy of a subtree of a snapshot or of the live file system."""
 
     def __init__(self, core: QueryUpdate, n: int, on_progress: Callable[[str], None]) -> None:
         super().__init__(n)
@@ -82,30 +82,30 @@ class Tree(Copy):
         self.reader: Final = Reader(core, self, n, on_progress)
 
     async def read(self, top: int) -> None:
-        """Read an object with all that is below it."""
+        """Read an object and, if it is a directory, everything below it."""
         await self.reader.from_ids([top])
         self.plant(top)
 
     def item(self, obj: int | None) -> Item | None:
-        """Return an object that has been read, if it was there."""
+        """Return an object's metadata, or None if the object was not read or does not exist."""
         for row, target in self.rows(_ITEM, obj):
             xattrs = self.rows("SELECT name, value FROM xattr WHERE id = ? ORDER BY name", obj)
             return Item(unpack_attributes(row), target or b"", tuple(xattrs))
         return None
 
     def roots(self) -> Iterator[tuple[int, bytes]]:
-        """Yield the files that have blocks, with their roots."""
+        """Yield the id and root hash of each file that has blocks."""
         return self.each(
             "SELECT id, target FROM copied JOIN object USING (id) WHERE store = ? AND target != x''", REPLICATED
         )
 
     def child(self, where: int, name: bytes) -> int | None:
-        """Return the object that had a name in a directory."""
+        """Return the id that a name in a directory referred to when it was read, or None."""
         found = self.rows("SELECT obj FROM entry WHERE dir = ? AND name = ?", where, name)
         return found[0][0] if found else None
 
     def has_other_names(self, obj: int) -> bool:
-        """Return whether a file has hard links outside what has been read."""
+        """Return whether a file has hard links outside this subtree."""
         names = max(1, self.number("SELECT count(*) FROM entry WHERE obj = ?", obj))
         return self.number("SELECT nlink FROM object WHERE id = ?", obj) > names
 
@@ -114,7 +114,10 @@ class Tree(Copy):
         return not self.rows("SELECT 1 FROM object WHERE state != 1 LIMIT 1")
 
     def entries(self, where: int | None) -> Iterator[tuple[bytes, int]]:
-        """Yield a directory's names in order, with their objects.  A directory comes by one name, so circles end."""
+        """Yield a directory's entries as (name, id), sorted by name.
+
+        A subdirectory is yielded under only one of its names, so a traversal ends even if directories form a cycle.
+        """
         after = b""
         while page := self.rows(_ENTRIES, where, after, _PAGE):
             yield from page
@@ -122,7 +125,10 @@ class Tree(Copy):
 
 
 def differences(old: Item, new: Item) -> list[str]:
-    """Return in what two objects differ.  Contents are compared by their roots, since ransomware can keep times."""
+    """Return the aspects in which two objects differ, such as ``mode`` or ``contents``.
+
+    Contents are compared by root hash, because ransomware can preserve modification times.
+    """
     a, b = old.attributes, new.attributes
     if a.type != b.type:
         return ["type"]
@@ -137,7 +143,10 @@ def differences(old: Item, new: Item) -> list[str]:
 
 
 class Change(NamedTuple):
-    """A change is ``added``, ``removed`` or ``changed``.  The last comes with what differs."""
+    """A difference between two trees at one path.
+
+    ``kind`` is ``added``, ``removed`` or ``changed``.  For ``changed``, ``what`` lists the aspects that differ.
+    """
 
     kind: str
     path: Path
@@ -150,9 +159,9 @@ class Change(NamedTuple):
 
 
 def pairs(old: Tree, new: Tree, tops: Pair, names: list[bytes]) -> Iterator[Pair]:
-    """Yield the objects that each path leads to in two trees, in the order of the names.
+    """Walk two trees in name order, and yield the pair of object ids at each path, with None for a missing one.
 
-    ``names`` has the path of the tops at first, and then always that of the last pair.
+    ``names`` must start as the path of ``tops``.  It is updated in place to the path of the pair being yielded.
     """
 
     def below(a: int | None, b: int | None) -> Iterator[tuple[bytes, dict[int, int]]]:
@@ -175,9 +184,9 @@ def pairs(old: Tree, new: Tree, tops: Pair, names: list[bytes]) -> Iterator[Pair
 
 
 def changes(old: Tree, new: Tree, path: Path, tops: Pair, links: dict[int, int]) -> Iterator[Change]:
-    """Yield all changes at and below a path.  ``tops`` are the objects that it leads to.
+    """Yield all changes at and below ``path``.  ``tops`` holds the ids at that path in the two trees.
 
-    ``links`` is filled with the unchanged counterparts of old files, where either has several names.
+    ``links`` is filled with a map from old files to their unchanged new counterparts, where either has hard links.
     """
     origins: dict[int, int] = {}
     for a, b in pairs(old, new, tops, names := list(path)):
