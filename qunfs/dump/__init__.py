@@ -1,1 +1,11 @@
-"""A whole namespace as one file of text lines, and such a file as a whole namespace: formats.md has the format."""
+"""Dump a whole namespace to a file of JSON lines, and load such a file into a new cluster.
+
+A dump holds metadata and the root hashes of files, but no file data. docs/reference/formats.md describes the format.
+
+* :mod:`qunfs.dump.taking` has ``Dump``, which reads the namespace and writes the file.  Read it first.
+* :mod:`qunfs.dump.copy` holds the objects in a temporary database in between.
+* :mod:`qunfs.dump.reading` and :mod:`qunfs.dump.settling` fill that database by walking the tree, on clusters that are
+  too old to serve a mirror.
+* :mod:`qunfs.dump.writing` turns the database into lines, which :mod:`qunfs.dump.lines` encodes and parses.
+* :mod:`qunfs.dump.loading` has ``Load``, which recreates the objects.
+"""

@@ -1,6 +1,8 @@
-"""What is to be written, as quorums gave it: the book of a check, with all that an object has.
+"""A temporary database of the objects to be dumped, as read from quorums of replicas.
 
-It is filled in several readings, each of which replaces what has changed.
+It extends the scan database with each object's full metadata.  It is filled in several passes (*readings*), each of
+which replaces the objects that have changed.  The *census* is the list of all object ids, fetched from the replicas
+before the first pass.
 """
 
 import secrets
@@ -37,10 +39,13 @@ _STRAYS: Final = f"""
 INSERT OR IGNORE INTO tree SELECT e.obj, e.dir, e.name, ? {_NAMED} AND t.depth >= ? ORDER BY e.dir, e.name
 """
 _COOKIE_END: Final = COOKIE_MAX >> 1
-"""No directory comes that far; so there is room for others behind."""
+"""Cookies from this value on are reassigned.  No real directory gets this far, and it leaves space for new cookies."""
 
 NEW_DIRECTORIES_MAX: Final = 1024
-"""Each reading enters at most so many directories that the census lacks.  Else a user could make them for ever."""
+"""Maximum number of directories created after the census that one pass reads.
+
+Without a limit, a user could keep a dump from finishing by creating directories forever.
+"""
 ASIDE: Final = b".moved-during-snapshot"
 _DIRECTORY: Final = int(ftype3.NF3DIR)
 _TOGETHER: Final = 1024
@@ -51,48 +56,49 @@ NAMELESS: Final = f"""
 SELECT id FROM object o WHERE state = 1 AND id != {ROOT}
 AND NOT EXISTS (SELECT 1 FROM entry e CROSS JOIN tree t ON t.id = e.dir WHERE e.obj = o.id)
 """
-"""No name in the tree leads to these objects.  This holds after :meth:`Copy.plant`."""
+"""Query for the objects that no directory entry in the tree refers to.  Valid only after :meth:`Copy.plant`."""
 MISCOUNTED: Final = f"""
 SELECT o.id FROM object o LEFT JOIN entry e ON e.obj = o.id WHERE o.state = 1 AND o.id != {ROOT} GROUP BY o.id
 HAVING count(e.obj) != CASE WHEN o.directory THEN 1 ELSE o.nlink END OR max(o.directory AND o.parent != e.dir)
 """
-"""The names of these objects are not as they say."""
+"""Query for the objects whose link count or parent disagrees with the directory entries that refer to them."""
 _NAMES_OF: Final = "SELECT e.dir, e.name, e.obj FROM object o CROSS JOIN entry e ON e.obj = o.id WHERE o.state = ?"
 
 
 def _can_be(name: bytes, entry: Entry) -> bool:
-    """Whether a directory can have such an entry, whatever its cookie."""
+    """Return whether a directory entry has a valid name and id.  An oversized cookie is reset to 0."""
     try:
         sound = not is_dot(parse_name(name)) and is_valid(entry.obj) and entry.obj != ROOT
     except Refusal:
         return False
     if entry.cookie >= _COOKIE_END:
-        entry.cookie = 0  # it gets another when it is written
+        entry.cookie = 0  # A new cookie is assigned when the dump is written.
     return sound
 
 
 def _row_of(attributes: fattr3) -> bytes:
+    """Pack NFS attributes as a stored attributes row."""
     kind, mode, nlink, uid, gid, size, _, rdev, _, _, atime, mtime, ctime, store, generation = attributes
-    if attributes.loss or attributes.pause_ms:  # a dump has no place for notes
+    if attributes.loss or attributes.pause_ms:  # Loss and pause notes are not part of a dump.
         rdev = (0, 0)
     holes = attributes.holes
     return Attributes(kind, mode, nlink, uid, gid, size, rdev, atime, mtime, ctime, store, generation, holes).pack()
 
 
 class Copy(Book):
-    """Objects with all their attributes."""
+    """A scan database that also holds attributes, extended attributes, symlink targets and root hashes."""
 
     def __init__(self, n: int) -> None:
         super().__init__(n)
         self.reading = 0
         self.has_census = False
         self._entered = 0
-        """So many directories that the census lacks were entered in this reading."""
+        """Number of directories missing from the census that this pass has read."""
         for statement in _SCHEMA:
             self._db.execute(statement)
 
     def pending(self, directories: bool, most: int) -> list[tuple[int, int]]:
-        """Return objects that are to be read.  New directories beyond this reading's limit are put off."""
+        """Return the next objects to read.  New directories beyond this pass's limit are deferred to the next pass."""
         while (found := super().pending(directories, most)) and directories and self.has_census:
             new = [obj for obj, _ in found if obj != ROOT and not self.rows("SELECT 1 FROM listed WHERE id = ?", obj)]
             put_off = set(new[NEW_DIRECTORIES_MAX - self._entered :])
@@ -103,53 +109,54 @@ class Copy(Book):
         return found
 
     def has_put_off(self) -> bool:
-        """Return whether any directory waits for the next reading."""
+        """Return whether any directory has been deferred to the next pass."""
         return self._entered >= NEW_DIRECTORIES_MAX and bool(self.names_of(State.PUT_OFF))
 
     def next_reading(self) -> None:
+        """Start the next pass, and queue the deferred directories for reading."""
         self.reading, self._entered = self.reading + 1, 0
         self._db.execute("UPDATE object SET state = 0 WHERE state = ?", (State.PUT_OFF,))
 
-    # ---- what was seen
+    # ---- recording objects
 
     def settle(self, obj: int, state: State) -> None:
-        """An object that is not there, or cannot be read."""
+        """Record that an object is absent or unreadable, and discard its metadata."""
         super().settle(obj, state)
         self._note(obj, None)
         if is_directory(obj):
             self.forget_directory(obj)
 
     def take_file(self, obj: int, attributes: fattr3) -> None:
-        """A file of any type but directory."""
+        """Record the attributes of a non-directory."""
         super().take_file(obj, attributes)
         self._note(obj, _row_of(attributes))
 
     def take_attributes(self, obj: int, attributes: fattr3) -> None:
-        """Later attributes of a file.  Its link count stays, since names are compared with that."""
+        """Update a file's attributes, except for the link count, which the entries already read must match."""
         nlink = self.number("SELECT nlink FROM object WHERE id = ?", obj)
         row = _row_of(attributes._replace(nlink=nlink))
         self._db.execute("UPDATE copied SET attributes = ? WHERE id = ?", (row, obj))
 
     def take_directory(self, obj: int, attributes: Attributes, header: DirectoryHeader, torn: bool) -> None:
-        """A directory whose entries are here."""
+        """Record a directory whose entries have been stored.  ``torn`` means that it changed while it was read."""
         super().take_directory(obj, attributes, header, torn)
         self._note(obj, attributes.pack())
         if torn:
             self.doubt(obj)
 
     def take_entries(self, where: int, via: int, entries: Sequence[tuple[bytes, Entry]]) -> None:
-        """Entries as there can be; the others are counted when they are written."""
+        """Record a directory's valid entries, and skip the invalid ones."""
         super().take_entries(where, via, [pair for pair in entries if _can_be(*pair)])
 
     def take_cookies(self, where: int, cookies: Sequence[tuple[int, bytes]]) -> None:
-        """Entries have theirs."""
+        """Ignore the cookie index, since each entry already has its cookie."""
 
     def take_target(self, obj: int, target: bytes) -> None:
-        """The target of a symlink, or the root of replicated contents."""
+        """Record a symlink's target, or the root hash of a file's replicated contents."""
         self._db.execute("UPDATE copied SET target = ? WHERE id = ?", (target, obj))
 
     def take_xattr(self, obj: int, name: bytes, value: bytes) -> None:
-        """An extended attribute."""
+        """Record an extended attribute."""
         self._db.execute("INSERT OR REPLACE INTO xattr VALUES (?, ?, ?)", (obj, name, value))
 
     def take_rows(self, obj: int, rows: Iterable[tuple[bytes, bytes]]) -> None:
@@ -177,59 +184,63 @@ class Copy(Book):
                 self.take_target(obj, value)
 
     def _note(self, obj: int, row: bytes | None) -> None:
-        if self.reading:  # before, there is nothing to forget
+        """Replace an object's attributes row, and clear its target and extended attributes."""
+        if self.reading:  # The first pass has no old extended attributes to delete.
             self._db.execute("DELETE FROM xattr WHERE id = ?", (obj,))
         self._db.execute("INSERT OR REPLACE INTO copied VALUES (?, ?, NULL)", (obj, row))
 
     def has_roots(self) -> bool:
-        """Whether any file has replicated contents other than zeros."""
+        """Return whether any file has a root hash, that is, replicated contents other than zeros."""
         query = "SELECT 1 FROM copied c JOIN object o USING (id) WHERE o.store = ? AND length(c.target) LIMIT 1"
         return bool(self.rows(query, REPLICATED))
 
-    # ---- what is to be read again
+    # ---- rereading changed objects
 
     def doubt(self, obj: int) -> None:
-        """An object that changed while it was read: no later look will find it unchanged."""
+        """Mark an object as changed while it was read.  Clearing its ctime makes the next comparison fail."""
         self._db.execute("UPDATE object SET ctime = NULL WHERE id = ?", (obj,))
 
     def again(self, obj: int) -> None:
-        """Have an object read again."""
+        """Queue an object for rereading."""
         self._db.execute("UPDATE object SET state = 0 WHERE id = ?", (obj,))
         if is_directory(obj):
             self.forget_directory(obj)
 
     def choose(self, *queries: str) -> int:
-        """Choose the objects that some queries give, for :meth:`chosen`.  Return how many they are."""
+        """Select the ids that the SQL queries return, for :meth:`chosen`, and return their number."""
         self._db.execute("DELETE FROM chosen")
         return sum(self._db.execute(f"INSERT OR IGNORE INTO chosen {query}").rowcount for query in queries)
 
     def chosen(self, together: int) -> Iterator[list[tuple[int, int | None]]]:
-        """Yield pages of the chosen objects, with the ctime that they had."""
+        """Yield the selected objects in pages of (id, recorded ctime)."""
         query, after = "SELECT id, ctime FROM chosen JOIN object USING (id) WHERE id > ? ORDER BY id LIMIT ?", 0
         while page := self.rows(query, after, together):
             after = page[-1][0]
             yield page
 
-    # ---- what does not agree
+    # ---- inconsistencies
 
     def names_of(self, state: State) -> list[tuple[int, bytes, int]]:
         """Return directory, name and id of each entry whose object is in this state."""
         return self.rows(_NAMES_OF, state)
 
     def rebind(self, where: int, name: bytes, entry: Entry | None) -> None:
-        """Record what one name is bound to by now.  The directory need not agree with itself any more."""
+        """Replace or remove one directory entry, and mark the directory as changed, as its counts may be off."""
         self._db.execute("DELETE FROM entry WHERE dir = ? AND name = ?", (where, name))
         self.take_entries(where, ROOT, [] if entry is None else [(name, entry)])
         self.doubt(where)
 
     def excuse(self) -> None:
-        """Doubt all miscounted objects.  In a tree that does not come to rest, they need not be faults."""
+        """Mark all objects with a wrong link count or parent as changed.  In a busy tree, they need not be faults."""
         self._db.execute(f"UPDATE object SET ctime = NULL WHERE id IN ({MISCOUNTED})")
 
     # ---- the tree
 
     def plant(self, top: int = ROOT) -> None:
-        """Find the directories that names lead to from a top, each by one name: that in its parent, if it can be."""
+        """Fill the table ``tree`` with a spanning tree of the directories that are reachable from ``top``.
+
+        Each directory gets one name, preferably the one in its recorded parent.
+        """
         self._db.execute("DELETE FROM tree")
         self._graft(top, top, b"")
 
@@ -241,23 +252,24 @@ class Copy(Book):
         self._db.execute(f"INSERT INTO links SELECT obj, count(*) {names}")
 
     def meet(self, obj: int) -> int:
-        """Count one more name of an object, and return its number."""
+        """Count one more visited hard link of an object, and return how many have been visited."""
         self._db.execute("INSERT INTO met VALUES (?, 1) ON CONFLICT (id) DO UPDATE SET count = count + 1", (obj,))
         return self.number("SELECT count FROM met WHERE id = ?", obj)
 
     def _graft(self, obj: int, where: int, name: bytes) -> None:
-        """Add a directory to the tree, with all that it leads to."""
+        """Add a directory and all directories reachable from it to the table ``tree``."""
         first = depth = self.number("SELECT coalesce(max(depth) + 1, 0) FROM tree")
         self._db.execute("INSERT INTO tree VALUES (?, ?, ?, ?)", (obj, where, name, depth))
         while True:
             while self._db.execute(_CHILDREN, (depth + 1, depth)).rowcount:
                 depth += 1
-            if not self._db.execute(_STRAYS, (depth + 1, first)).rowcount:  # A namespace at rest has none.
+            # These are directories named outside their recorded parent.  An idle, sound namespace has none.
+            if not self._db.execute(_STRAYS, (depth + 1, first)).rowcount:
                 return
             first = depth = depth + 1
 
     def set_aside(self) -> int:
-        """Give the nameless objects names in a new directory for root alone.  Return how many got one."""
+        """Link unreachable objects into a new directory that only root can access.  Return how many were linked."""
         self.plant()
         if not self.choose(NAMELESS):
             return 0
@@ -285,7 +297,10 @@ class Copy(Book):
         return obj
 
     def _nameless_top(self, obj: int) -> int | None:
-        """Follow names upwards, to their end or once round a circle.  Return None if they lead into the tree."""
+        """Return the topmost ancestor of an unreachable object, or a member of the cycle above it.
+
+        Return None if the object is reachable from the tree.
+        """
         seen = set()
         while obj not in seen:
             seen.add(obj)

@@ -1,7 +1,8 @@
-"""The lines of a dump: from what they say to JSON and back.
+"""Encode and parse the JSON lines of a dump.
 
-Names, targets and extended attributes are bytes: what is no UTF-8 stands in base64.  Ids are written as the files of a
-contents folder are called; times, like them, are strings, for many a reader of JSON has 53 bits for a number.
+Names, symlink targets and extended attributes are bytes, and are written in base64 unless they are valid UTF-8.  Ids
+are written in hex, like the file names in a contents folder.  Ids and times are strings, because many JSON parsers keep
+only 53 bits of a number.
 """
 
 import json
@@ -41,20 +42,20 @@ _REQUIRED: Final = object()
 
 
 class Broken(ValueError):
-    """A line is none of a dump's."""
+    """The error for a line that is not valid in a dump."""
 
 
 class Header(NamedTuple):
-    """The first line; ``dump`` names the dump, ``made`` is for people."""
+    """The first line of a dump.  ``dump`` is its UUID, and ``made`` is its creation time, for display only."""
 
     dump: bytes
     made: str
     key_fingerprint: bytes | None = None
-    """Of the key that its replicated contents need; None without any, and in dumps of earlier releases."""
+    """Fingerprint of the key for the replicated contents.  None if there are none, and in dumps of earlier releases."""
 
 
 class Item(NamedTuple):
-    """An object: its attributes, a symlink's target or the root of replicated contents, its extended attributes."""
+    """An object's metadata: attributes, symlink target or root hash of its contents, and extended attributes."""
 
     attributes: Attributes
     target: bytes = b""
@@ -62,7 +63,10 @@ class Item(NamedTuple):
 
 
 class Directory(NamedTuple):
-    """A directory, whose names follow; its link count, which these give, is 2 here."""
+    """The line for a directory, which the lines of its entries follow.
+
+    Its link count is always 2 here, because the real count follows from the entries.
+    """
 
     obj: int
     parent: int
@@ -71,7 +75,7 @@ class Directory(NamedTuple):
 
 
 class Name(NamedTuple):
-    """A name in a directory; with the first one of what is no directory comes the object."""
+    """The line for a directory entry.  A non-directory's first entry also carries its metadata in ``item``."""
 
     where: int
     name: bytes
@@ -82,7 +86,7 @@ class Name(NamedTuple):
 
 
 class End(NamedTuple):
-    """The last line; ``sha256`` is that of all bytes before."""
+    """The last line of a dump.  ``sha256`` is the checksum of all preceding bytes."""
 
     directories: int
     files: int
@@ -92,7 +96,7 @@ class End(NamedTuple):
 
 
 def as_argument(attributes: Attributes) -> tuple[object, ...]:
-    """Attributes as the methods of a load take them."""
+    """Convert attributes to the tuple that the replicas' ``load`` methods take."""
     a = attributes
     numbers = (a.type, a.mode, a.nlink, a.uid, a.gid, a.size, *a.rdev)
     return (*numbers, a.atime, a.mtime, a.ctime, a.store, a.generation, *([a.holes] if a.holes else []))
@@ -105,7 +109,7 @@ Line = Header | Directory | Name | End
 
 
 def pack_line(line: Line) -> bytes:
-    """A line with its end."""
+    """Encode a line as JSON, with a trailing newline."""
     text = json.dumps(_fields(line), ensure_ascii=False, separators=(",", ":"))
     return text.encode() + b"\n"
 
@@ -130,7 +134,7 @@ def _fields(line: Line) -> dict[str, Any]:
 
 
 def _item(item: Item) -> dict[str, Any]:
-    """The fields of an object; those that say nothing are left out."""
+    """Return an object's JSON fields, omitting optional fields that are empty."""
     attributes = item.attributes
     found: dict[str, Any] = {"mode": f"{attributes.mode:04o}", "uid": attributes.uid, "gid": attributes.gid}
     if attributes.type == ftype3.NF3REG:
@@ -174,7 +178,7 @@ def _text(value: bytes) -> str | dict[str, str]:
 
 
 def parse_line(line: bytes) -> Line:
-    """What a line says.  Raises Broken for what no dump has in it."""
+    """Parse one line of a dump.  Raise Broken if it is invalid."""
     try:
         fields = _Fields(json.loads(line.decode()))
         if "name" in fields:
@@ -196,7 +200,7 @@ def parse_line(line: bytes) -> Line:
 
 
 class _Fields:
-    """The fields of a line, each to be taken once."""
+    """The JSON fields of a line.  Reading a field removes it, so that unknown fields can be detected."""
 
     def __init__(self, fields: object) -> None:
         if type(fields) is not dict:
@@ -207,7 +211,7 @@ class _Fields:
         return name in self._fields
 
     def take(self, name: str, kind: type, default: Any = _REQUIRED) -> Any:
-        """A field of a type."""
+        """Remove and return a field.  Raise Broken if it has the wrong type, or is missing and has no default."""
         value = self._fields.pop(name, default)
         if value is _REQUIRED:
             raise Broken(f"no {name}")
@@ -216,31 +220,31 @@ class _Fields:
         return value
 
     def matching(self, name: str, pattern: re.Pattern[str]) -> re.Match[str]:
-        """A string of a certain form."""
+        """Remove a string field and return its match.  Raise Broken if it does not match the pattern."""
         found = pattern.fullmatch(self.take(name, str))
         if found is None:
             raise Broken(f"{name} is not what it should be")
         return found
 
     def id(self, name: str) -> int:
-        """The id of an object."""
+        """Remove and return a field that holds an object id."""
         obj = int(self.matching(name, _ID)[0], 16)
         if not is_valid(obj):
             raise Broken(f"{name} is no id")
         return obj
 
     def time(self, name: str) -> int:
-        """Nanoseconds."""
+        """Remove a time field, and return it in nanoseconds."""
         sign, whole, rest = self.matching(name, _TIME).groups()
         nanoseconds = int(whole) * _SECOND + int(rest)
         return -nanoseconds if sign else nanoseconds
 
     def text(self, name: str) -> bytes:
-        """Bytes."""
+        """Remove a string or base64 field, and return it as bytes."""
         return _bytes(self._fields.pop(name, None))
 
     def expect_no_more(self) -> None:
-        """Raise Broken for a field that nobody knows: what it says would be lost."""
+        """Raise Broken if an unknown field remains, since ignoring it would lose data."""
         if self._fields:
             raise Broken(f"unknown field {next(iter(self._fields))!r}")
 

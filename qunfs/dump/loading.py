@@ -1,7 +1,8 @@
-"""Puts the tree of a dump into a new cluster, a few objects with each update and several updates at a time.
+"""Load a dump into a new cluster, with several objects per update and several updates in flight.
 
-The root directory comes last, after the end of the dump has been seen and everything else is there: until then nobody
-sees any of it, and a load that was broken off can be made again.
+The root directory is written last, after the dump's end has been verified and all other objects are stored.  Until then
+no loaded file is visible, and an interrupted load can be rerun.  A *piece* is the packed record that carries an object,
+or a part of a large one, in an update.
 """
 
 import os
@@ -25,31 +26,37 @@ from qunfs.protocol.model.packing import pack
 from qunfs.scan.walk import SUPERUSER
 
 LINE_BYTES_MAX: Final = 1 << 20
-"""More than any line has: 64 KiB of extended attributes as \\u0000 are 384 KiB."""
+"""Upper bound on the length of a line.  At worst, 64 KiB of extended attributes, escaped as \\u0000, take 384 KiB."""
 
 _READ_BYTES: Final = 64 * 1024
 _UPDATES_AT_ONCE: Final = 16
 _OBJECTS_TOGETHER: Final = DEFAULT_LIMITS.objects_per_operation_max
 _BATCH_BYTES: Final = DEFAULT_LIMITS.argument_bytes_max - 256
 _PART_BYTES: Final = 24 * 1024
-"""Of the names or the extended attributes of an object, in one piece; a long value has a piece to itself."""
+"""Size at which an object's entries or extended attributes are split into several pieces.
+
+A long attribute value gets a piece of its own.
+"""
 _ENTRY_BYTES: Final = 24
-"""Of an entry in a piece, at most, besides the name."""
+"""Maximum packed size of a directory entry, excluding its name."""
 _PIECES: Final = 0x90
-"""How msgpack begins a list of up to 15."""
+"""The msgpack prefix for an array of up to 15 items."""
 
 
 _PACKED: Final = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh")
-"""How files begin that gzip, zstd, xz and bzip2 have made."""
+"""Magic numbers of gzip, zstd, xz and bzip2 files."""
 
 
 def lines_of(file: BinaryIO) -> Iterator[bytes]:
-    """The lines of a file, none of which fills the memory."""
+    """Return an iterator over a file's lines, splitting any longer than LINE_BYTES_MAX to bound memory."""
     return iter(lambda: file.readline(LINE_BYTES_MAX), b"")
 
 
 async def lines_from(file: BinaryIO) -> AsyncGenerator[bytes, None]:
-    """The same, also of a pipe, past any buffer: whoever waits for it holds nobody up."""
+    """Yield the lines of a file or pipe.
+
+    A pipe is read directly, bypassing ``file``'s buffer, so that waiting for data does not block other tasks.
+    """
     if file.seekable():
         for line in lines_of(file):
             yield line
@@ -61,7 +68,7 @@ async def lines_from(file: BinaryIO) -> AsyncGenerator[bytes, None]:
         *lines, rest = (rest + data).split(b"\n")
         for line in lines:
             yield line + b"\n"
-        if rest and (not data or len(rest) > LINE_BYTES_MAX):  # the end is missing, which is for others to say
+        if rest and (not data or len(rest) > LINE_BYTES_MAX):  # The caller reports the missing newline.
             yield rest
             rest = b""
         if not data:
@@ -69,9 +76,9 @@ async def lines_from(file: BinaryIO) -> AsyncGenerator[bytes, None]:
 
 
 def verify(lines: Iterable[bytes], key_fingerprint: bytes | None = None) -> End:
-    """Go through a dump to its end, which says how much is in it.
+    """Verify a dump's header and checksum, and return its last line, which has the object counts.
 
-    Raises LocalError when it is not whole, or needs another contents key.
+    Raise LocalError if the dump is incomplete or damaged, or needs a different contents key.
     """
     digest, before = sha256(), b""
     for number, line in enumerate(lines):
@@ -105,7 +112,10 @@ def _expect_header(line: bytes) -> Header:
 
 
 def _require_key(header: Header, key_fingerprint: bytes | None) -> None:
-    """A cluster that has no key yet can still get the right one."""
+    """Raise LocalError if the dump needs a different contents key than the cluster's.
+
+    A cluster without a key passes, because it can still be given the right one.
+    """
     if header.key_fingerprint and key_fingerprint and header.key_fingerprint != key_fingerprint:
         raise LocalError(
             "this cluster has another contents key than the dump's files, and could never read them: load into a new "
@@ -115,7 +125,7 @@ def _require_key(header: Header, key_fingerprint: bytes | None) -> None:
 
 @dataclass(slots=True)
 class _Open:
-    """A directory whose names are being read."""
+    """The directory whose entries are currently being read from the dump."""
 
     line: Directory
     entries: list[tuple[bytes, int, int, int]] = field(default_factory=list)
@@ -124,7 +134,7 @@ class _Open:
 
 
 class _Batch:
-    """Pieces that go together: of objects with one preferred quorum."""
+    """Pieces of objects that share a preferred quorum, to be sent in one update."""
 
     def __init__(self) -> None:
         self.objects: list[int] = []
@@ -132,18 +142,21 @@ class _Batch:
         self.bytes = 0
 
     def has_room(self, size: int) -> bool:
-        """For a piece of so many bytes."""
+        """Return whether another piece of ``size`` bytes fits into this batch."""
         return len(self.pieces) < _OBJECTS_TOGETHER and self.bytes + size <= _BATCH_BYTES
 
     def add(self, obj: int, piece: bytes) -> None:
-        """One more."""
         self.objects.append(obj)
         self.pieces.append(piece)
         self.bytes += len(piece)
 
 
 class Load:
-    """One load; ``of`` tells people how many names there are, ``key_fingerprint`` is the cluster's."""
+    """A loader of one dump into a cluster.
+
+    ``of`` is text with the total number of names, for progress messages.  ``key_fingerprint`` identifies the cluster's
+    contents key.
+    """
 
     def __init__(
         self,
@@ -156,15 +169,15 @@ class Load:
         self._core, self._n, self._on_progress = core, n, on_progress
         self._of, self._key_fingerprint = of, key_fingerprint
         self.names_key = False
-        """Whether the dump says which contents key it needs."""
+        """True if the dump's header identifies the contents key that it needs."""
         self._batches = [_Batch() for _ in range(n)]
         self._open: _Open | None = None
         self._begun = {ROOT}
-        """Objects that are there in part."""
+        """Ids of objects that already exist in part at the replicas."""
         self.directories = self.files = self.names = self.replicated = 0
 
     async def run(self, file: BinaryIO) -> End:
-        """Load a dump from a file.  Raises LocalError, which names the line if one is wrong."""
+        """Load a dump from a file, and return its last line.  Raise LocalError on failure, naming any invalid line."""
         digest, number, end = sha256(), 0, None
         async with trio.open_nursery() as nursery:
             self._send, receive = trio.open_memory_channel[_Batch](0)
@@ -188,11 +201,11 @@ class Load:
                     if batch.pieces:
                         await self._send.send(batch)
         assert self._open is not None
-        await self._finish(self._open, alone=True)  # the root directory: all is there
+        await self._finish(self._open, alone=True)  # Write the root directory, now that all else is stored.
         return end
 
     async def _take(self, number: int, line: bytes, digest: Callable[[], str]) -> End | None:
-        """Deal with a line; the last one is given back."""
+        """Process one line.  Return it parsed if it is the dump's last line, and None otherwise."""
         if not line.endswith(b"\n"):
             raise Broken("it is cut off")
         if number == 1:
@@ -216,6 +229,7 @@ class Load:
         return None
 
     def _expect(self, end: End, digest: str) -> None:
+        """Raise Broken unless the last line's checksum and counts match, and the root directory came last."""
         if end.sha256 != digest:
             raise Broken("the checksum of the lines before is another")
         if (end.directories, end.files, end.names) != (self.directories, self.files, self.names):
@@ -261,7 +275,7 @@ class Load:
             self._on_progress(f"{self.names}{self._of} names loaded")
 
     async def _finish(self, now: _Open, alone: bool = False) -> None:
-        """The last piece of a directory."""
+        """Send or queue the last piece of a directory."""
         line = now.line
         line.item.attributes.nlink = 2 + now.subdirectories
         await self._put(line.obj, line.item, line.parent, line.next_cookie, tuple(now.entries), alone)
@@ -269,7 +283,10 @@ class Load:
     async def _put(
         self, obj: int, item: Item, parent: int, next_cookie: int, entries: Any, alone: bool = False
     ) -> None:
-        """An object, of which this has the last piece; extended attributes that are too long for it go before."""
+        """Queue an object's last piece in its batch, or with ``alone`` send it at once.
+
+        Extended attributes that do not fit are sent first, in separate pieces.
+        """
         xattrs, size = list(item.xattrs), sum(len(name) + len(value) for name, value in item.xattrs)
         while size > _PART_BYTES:
             name, value = xattrs.pop()
@@ -288,7 +305,7 @@ class Load:
         batch.add(obj, piece)
 
     async def _put_part(self, obj: int, xattrs: Any, parent: int, next_cookie: int, entries: Any) -> None:
-        """A piece that others follow, and so must be there first."""
+        """Send a non-final piece of an object, and wait, since it must arrive before the later pieces."""
         await self._put_batch([obj], [pack((obj, None, b"", xattrs, parent, next_cookie, entries))])
         self._begun.add(obj)
 

@@ -1,8 +1,8 @@
-"""Reads a whole tree while others may work in it, until what was read is as it was at one moment.
+"""Read a whole tree while clients may be changing it, and reread changes until the copy is consistent.
 
-After everything has been read, all objects are asked for their ctimes, which every change moves on; what has changed
-is read again, and all are asked anew.  When nothing has changed from the end of one such round to the end of the next,
-then all of it was so at the moment between the two.
+After the first walk, each round fetches the ctime of every object and rereads those that have changed.  Every change
+advances the ctime.  So if nothing has changed between the ends of two successive rounds, the copy shows the tree as it
+was at the moment between them.
 """
 
 from collections.abc import Callable, Sequence
@@ -22,16 +22,16 @@ from qunfs.scan.namespace_database import State
 from qunfs.scan.walk import SUPERUSER, Walk, attributes_in, replies
 
 _TOGETHER: Final = 256
-"""Limits.queries_per_message_max."""
+"""Maximum number of queries in one message, equal to Limits.queries_per_message_max."""
 _OF_A_QUORUM: Final = 224
-"""Of so many on average, those with one preferred quorum mostly fit into a message."""
+"""Average number of objects per preferred quorum in a page.  Low enough that each group usually fits one message."""
 _MESSAGES_AT_ONCE: Final = 16
 _VALUES_TOGETHER: Final = 32
-"""Values of extended attributes, of 60 KiB at most: together they stay below Limits.reply_bytes_max."""
+"""Number of extended attribute values per request.  At up to 60 KiB each, they stay below Limits.reply_bytes_max."""
 
 
 class _Wanted(NamedTuple):
-    """Something that an object has besides its attributes: an extended attribute, or (None) a target or root."""
+    """A value that needs its own query: an extended attribute or, without ``name``, a symlink target or root hash."""
 
     obj: int
     ctime: int
@@ -40,7 +40,7 @@ class _Wanted(NamedTuple):
 
 
 class Reader(Walk):
-    """Reads objects with all that they have."""
+    """A tree walk that also reads extended attributes, symlink targets and root hashes into a ``Copy``."""
 
     def __init__(self, core: QueryUpdate, copy: Copy, n: int, on_progress: Callable[[str], None]) -> None:
         super().__init__(core, copy, n, on_progress)
@@ -64,7 +64,7 @@ class Reader(Walk):
         return obj, rows[0][0] if rows else None
 
     async def _read_items(self, objects: Sequence[int], take: Callable[[int, fattr3], None]) -> None:
-        """The names of extended attributes come with the attributes; for what else there is one asks again."""
+        """Read the objects' attributes and the names of their extended attributes, then fetch the remaining values."""
         calls = [query_call(SUPERUSER, "attr.listxattr", obj) for obj in objects]
         wanted: list[_Wanted] = []
         for obj, reply in zip(objects, await replies(self._core, calls) if calls else [], strict=True):
@@ -93,7 +93,7 @@ class Reader(Walk):
             attributes = None if reply is None else attributes_in(reply, one.obj)
             if reply is None:
                 self._copy.settle(one.obj, State.UNREADABLE)
-            elif attributes is None:  # it is gone by now
+            elif attributes is None:  # The object has been removed meanwhile.
                 self._copy.settle(one.obj, State.ABSENT)
             elif attributes.ctime != one.ctime:
                 self._copy.doubt(one.obj)
@@ -101,18 +101,21 @@ class Reader(Walk):
                 continue
             if one.name is None:
                 if attributes is not None and attributes.type is ftype3.NF3REG:
-                    self._copy.take_attributes(one.obj, attributes)  # a root must go with the size that it had
+                    self._copy.take_attributes(one.obj, attributes)  # The size must match this root hash.
                 self._copy.take_target(one.obj, reply.result)
             else:
                 self._copy.take_xattr(one.obj, one.name, reply.result)
 
     async def alone(self, obj: int) -> None:
-        """Read an object without what it names."""
+        """Read one object's metadata, without its entries if it is a directory."""
         self._copy.add([obj], via=ROOT)
         await self._read_items([obj], self._copy.take_file)
 
     async def refresh(self, *queries: str) -> int:
-        """Read again what has changed since it was read, of what some queries give or else of all.  Return how many."""
+        """Reread the objects that have changed since they were read, and return their number.
+
+        Only the ids that the SQL ``queries`` select are checked, or all objects if there is no query.
+        """
         self._copy.next_reading()
         self._copy.choose(*queries or [EVERYTHING])
         changed = looked = 0
@@ -124,7 +127,7 @@ class Reader(Walk):
         return changed
 
     async def follow_names(self) -> bool:
-        """Look up again the names whose objects are gone.  Return whether any has another one now."""
+        """Repeat the lookup of each name whose object is gone.  Return whether any now refers to another object."""
         names, has_moved_on = self._copy.names_of(State.ABSENT), False
         for start in range(0, len(names), _TOGETHER):
             some = names[start : start + _TOGETHER]
@@ -137,7 +140,7 @@ class Reader(Walk):
         return has_moved_on
 
     async def compare(self, seen: Sequence[tuple[int, int | None]]) -> int:
-        """Have objects read again that no longer have this ctime; how many."""
+        """Queue for rereading each object whose ctime differs from the given one, and return their number."""
         found: list[int] = []
 
         async def look(some: Sequence[tuple[int, int | None]]) -> None:

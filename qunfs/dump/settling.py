@@ -1,10 +1,12 @@
 """Read a whole tree from a cluster with protocol 12 or 13, whose replicas may be too old to serve a mirror.
 
-If nothing changes for one round of comparing, the tree is of one moment.  Otherwise each object is as it was at a
-moment of its own.  A walk by names misses what is moved into a directory that it has passed, so a census lists all
-objects first.  An operation that gives or takes a name changes the ctime of the object and of the directory.  So
-where names and objects do not agree, what has changed is read again, a few times.  What then still has no name is set
-aside.
+If a round of ctime comparisons finds no change, the copy is a point-in-time view.  Otherwise each object may have been
+read at a different time.  A tree walk misses objects that are moved into a directory that it has already passed, so a
+census first lists the ids of all objects.
+
+Adding or removing a name changes the ctime of both the object and the directory.  So where directory entries and
+objects disagree, the changed objects are reread, up to ROUNDS_MAX times.  Objects that are still unreachable are then
+linked into a separate directory of the copy.
 """
 
 from collections.abc import Callable
@@ -20,11 +22,11 @@ from qunfs.scan.census import Census, Replicas
 from qunfs.scan.namespace_database import State
 
 ROUNDS_MAX: Final = 8
-"""So often the directories are read again, and so often a name is followed to its next file."""
+"""Maximum number of times that directories are reread, and that a replaced name is looked up again."""
 
 
 class Settling:
-    """Reads on until the tree is whole."""
+    """A tree reader that rereads changed objects until directory entries and objects agree."""
 
     def __init__(
         self,
@@ -38,15 +40,18 @@ class Settling:
         self._copy, self._reader = copy, reader
         self._census = Census(replicas, quorums, on_progress)
         self.set_aside = 0
-        """So many objects had no name in the end."""
+        """Number of unreachable objects that were linked into a separate directory."""
 
     @property
     def litter(self) -> dict[int, int]:
-        """By a client's number, how many objects it has littered at least."""
+        """Map from client index to a lower bound on the number of unfinished or useless objects that it left."""
         return self._census.litter.by_client()
 
     async def run(self, still_s: float | None = None) -> bool:
-        """Read the tree, and return whether it is of one moment.  Such a moment is awaited for ``still_s`` seconds."""
+        """Read the tree, and return whether the copy is a point-in-time view.
+
+        If ``still_s`` is given, wait up to that many seconds for a round without changes.
+        """
         copy, reader = self._copy, self._reader
         await self._census.take(copy.note_listed)
         copy.has_census = True
@@ -59,18 +64,19 @@ class Settling:
         return False
 
     async def _stands_still(self, until: float) -> bool:
+        """Reread changes until a round finds none, and return True.  Return False if the deadline passes first."""
         while await self._reads_more():
             if trio.current_time() >= until:
                 return False
         return True
 
     async def _reads_more(self, *queries: str) -> bool:
-        """Read what has changed and what has been put off, and return whether there was any."""
+        """Reread changed objects and read deferred directories.  Return whether there were any."""
         has_put_off = self._copy.has_put_off()
         return bool(await self._reader.refresh(*queries)) or has_put_off
 
     async def _agree(self) -> None:
-        """Read on until names and objects agree.  What disagrees although it stands still is a fault."""
+        """Reread until directory entries and objects agree.  A mismatch in unchanged objects is a real fault."""
         copy, reader = self._copy, self._reader
         for _ in range(ROUNDS_MAX):
             await self._follow_names()
@@ -78,9 +84,9 @@ class Settling:
             if is_whole or not await self._reads_more(NAMELESS, MISCOUNTED, DIRECTORIES):
                 return
         copy.plant()
-        await reader.refresh(NAMELESS, MISCOUNTED)  # Most of these are simply removed by now.
+        await reader.refresh(NAMELESS, MISCOUNTED)  # Most of these objects have simply been removed by now.
         await self._follow_names()
-        for where, name, _ in copy.names_of(State.PUT_OFF):  # These were made after the census.
+        for where, name, _ in copy.names_of(State.PUT_OFF):  # These directories were created after the census.
             copy.rebind(where, name, None)
         copy.excuse()
 

@@ -1,4 +1,4 @@
-"""Dump a namespace: read it, at one moment if possible, and write it to a file."""
+"""Dump a namespace: read it, as a point-in-time view if possible, and write it to a file."""
 
 from collections.abc import Callable
 from contextlib import closing
@@ -27,7 +27,7 @@ STILL_S: Final = 30.0
 
 @dataclass(slots=True)
 class Dump:
-    """A dump of one namespace; ``still_s``: how long to wait for a moment in which nothing changes."""
+    """A job that dumps one namespace.  ``still_s`` is the timeout for getting a point-in-time view."""
 
     core: QueryUpdate
     replicas: Replicas
@@ -35,12 +35,12 @@ class Dump:
     on_progress: Callable[[str], None]
     still_s: float = STILL_S
     key_fingerprint: bytes | None = None
-    """Of the cluster's contents key."""
+    """Fingerprint of the cluster's contents key."""
     protocol: int = FIRST
     """The cluster's protocol.  From 14 on, ``core`` must be a QuClient."""
 
     async def write(self, file: BinaryIO) -> Written:
-        """Write it to a file.  Raises OSError, and LocalError when there is no whole tree to be had."""
+        """Read the namespace and write the dump.  Raises OSError, and LocalError if the tree cannot be read."""
         with Copy(self.quorums.n) as copy:
             if self.protocol >= MIRRORS:
                 with closing(Mirror(self.quorums, self.on_progress)) as mirror:
@@ -57,7 +57,10 @@ class Dump:
 
 
 async def fill_copy(copy: Copy, mirror: Mirror, keeps_nameless: bool) -> int:
-    """Fill a copy from a mirror, and return how many nameless objects were set aside."""
+    """Fill a copy from a mirror.
+
+    With ``keeps_nameless``, link unreachable objects into a separate directory.  Return how many were linked there.
+    """
     for count, (prefix, rows) in enumerate(groupby(mirror.rows(), key=lambda row: row[0][:ID_BYTES])):
         copy.take_rows(int.from_bytes(prefix), ((key[ID_BYTES:], value) for key, value in rows))
         if count % 1024 == 0:
@@ -71,7 +74,7 @@ async def fill_copy(copy: Copy, mirror: Mirror, keeps_nameless: bool) -> int:
 async def write_copy(
     copy: Copy, file: BinaryIO, on_progress: Callable[[str], None], moment: bool, key_fingerprint: bytes | None
 ) -> Written:
-    """Write what has been read as a new dump."""
+    """Write a copy of a namespace to a file as a new dump."""
     made = datetime.now(UTC).isoformat(timespec="seconds")
     header = Header(uuid4().bytes, made, key_fingerprint if copy.has_roots() else None)
     return await Writer(copy, file, on_progress, moment).write(header)

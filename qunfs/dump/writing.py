@@ -1,7 +1,7 @@
-"""Writes what was read: one directory after the other with its names, the root directory last.
+"""Write a copy of a namespace as dump lines: each directory followed by its entries, with the root directory last.
 
-What is written is whole whatever the namespace was: names of nothing are left out, and link counts are those of the
-names that are written.  A sound namespace has nothing to set right.
+The output is a valid tree even if the namespace was damaged.  Dangling entries are omitted, and link counts are
+recomputed from the entries that are written.  A sound namespace needs no such corrections.
 """
 
 from collections.abc import Callable, Iterator
@@ -39,23 +39,23 @@ SELECT count(*), count(DISTINCT cookie), coalesce(min(cookie), 3), coalesce(max(
 
 @dataclass(slots=True)
 class Written:
-    """What a dump has in it; ``left_out`` and ``mended`` count names and objects that were not as they should be."""
+    """Statistics of a written dump.  ``left_out`` counts omitted items, and ``mended`` counts corrections."""
 
     moment: bool
-    """Whether it was so at one moment."""
+    """True if the dump shows the whole tree at a single point in time."""
     directories: int = 0
     files: int = 0
     names: int = 0
     left_out: int = 0
     mended: int = 0
     litter: dict[int, int] = field(default_factory=dict)
-    """This maps a client's number to how many objects it has littered at least."""
+    """Map from client index to a lower bound on the number of unfinished or useless objects that it left."""
     set_aside: int = 0
-    """So many objects were moved all the time, or have no name.  They are in a directory of their own."""
+    """Number of objects that were linked into a separate directory, because they kept moving or have no name."""
 
 
 class Lines:
-    """This turns a copy into the lines of its directories and names."""
+    """A converter from a copy of a namespace to the ``Directory`` and ``Name`` lines of a dump."""
 
     def __init__(
         self, copy: Copy, put: Callable[[Line], None], on_progress: Callable[[str], None], moment: bool
@@ -64,7 +64,7 @@ class Lines:
         self.written = Written(moment)
 
     async def give(self) -> Written:
-        """Put all lines.  Raises LocalError when there is no root directory to begin with."""
+        """Pass each line to ``put``, and return statistics.  Raise LocalError if the root directory is unreadable."""
         if not self._copy.number("SELECT count(*) FROM object WHERE id = ? AND state = 1", ROOT):
             raise LocalError("there is no root directory that can be read: see what qunfs fsck says")
         self._copy.plant()
@@ -80,9 +80,9 @@ class Lines:
         ((row, said, next_cookie, entries, ctime),) = self._copy.rows(_DIRECTORY_ROW, obj)
         ((count, places, first, last),) = self._copy.rows(_PLACES, obj)
         attributes = self._directory(obj, row)
-        # without a ctime it changed while it was read, page by page, and need not agree with itself
+        # A directory without a ctime changed while it was read page by page, so its inconsistencies are not counted.
         if not (first >= FIRST_COOKIE and places == count and last < next_cookie <= COOKIE_MAX):
-            next_cookie = max(last, FIRST_COOKIE) + count + 1  # names get other places, all of which are below
+            next_cookie = max(last, FIRST_COOKIE) + count + 1  # Leave space below it for reassigned cookies.
             self.written.mended += ctime is not None
         self.written.mended += ctime is not None and (said != parent or entries != count)
         self._put(Directory(obj, parent, next_cookie, self._item(obj, attributes, b"")))
@@ -92,10 +92,10 @@ class Lines:
             self.written.names += 1
             if self.written.names % _PAGE == 0:
                 self._on_progress(f"{self.written.names} names written")
-                await trio.lowlevel.checkpoint()  # somebody may have had enough
+                await trio.lowlevel.checkpoint()  # Allow cancellation.
 
     def _directory(self, obj: int, row: bytes) -> Attributes:
-        """A directory's attributes: root's own where it has none that can be, for what is in it."""
+        """Return a directory's attributes.  If they are invalid, use root-only defaults so that its entries survive."""
         attributes = unpack_attributes(row)
         attributes.nlink, attributes.size = 2, DIRECTORY_BYTES
         try:
@@ -105,11 +105,12 @@ class Lines:
             return Attributes(_DIRECTORY, 0o700, 2, 0, 0, DIRECTORY_BYTES, (0, 0), 0, 0, 0, b"", 0)
 
     def _names(self, where: int) -> Iterator[Name]:
-        """The names of a directory in the order of their cookies, which are all different."""
+        """Yield a directory's entries in cookie order, reassigning duplicate cookies."""
         before = FIRST_COOKIE - 1
         for name, obj, kind, cookie, row, target, *kept, is_doubted, links in self._copy.each(_NAMES, where):
             if row is not None and is_directory(obj) and kept != [where, name]:
-                self.written.left_out += not is_doubted  # A directory that was moved meanwhile has both names.
+                # A directory that moved during the walk appears under both names, which is no fault.
+                self.written.left_out += not is_doubted
                 continue
             place = max(cookie, before + 1)
             line = None if row is None else self._name(where, name, place, obj, row, target or b"", links)
@@ -122,7 +123,7 @@ class Lines:
             yield line
 
     def _name(self, where: int, name: bytes, cookie: int, obj: int, row: bytes, target: bytes, links: int) -> Any:
-        """A name with what it names; None when no object can be so."""
+        """Return the line for a directory entry, or None if its object is invalid or has too many links."""
         try:
             attributes = unpack_attributes(row)
             if is_directory(obj):
@@ -139,13 +140,13 @@ class Lines:
     def _item(self, obj: int, attributes: Attributes, target: bytes) -> Item:
         xattrs = self._copy.rows("SELECT name, value FROM xattr WHERE id = ? ORDER BY name", obj)
         while sum(len(xattr_key(name)) + len(value) for name, value in xattrs) > XATTRS_BYTES_MAX:
-            xattrs.pop()  # Values that were read at different moments can be more than an object may have.
+            xattrs.pop()  # Values read at different times can add up to more than an object's limit.
             self.written.left_out += 1
         return Item(attributes, target, tuple(xattrs))
 
 
 class Writer:
-    """Writes a copy to a file."""
+    """A writer of a complete dump file, with header and checksum, from a copy of a namespace."""
 
     def __init__(self, copy: Copy, file: BinaryIO, on_progress: Callable[[str], None], moment: bool) -> None:
         self._file, self._lines = file, Lines(copy, self._put, on_progress, moment)
@@ -153,7 +154,7 @@ class Writer:
         self._digest = sha256()
 
     async def write(self, header: Header) -> Written:
-        """Write all of it.  Raises OSError, and LocalError when there is no root directory to begin with."""
+        """Write the whole dump.  Raises OSError, and LocalError if the root directory is unreadable."""
         self._put(header)
         done = await self._lines.give()
         self._put(End(done.directories, done.files, done.names, done.moment, self._digest.hexdigest()))
