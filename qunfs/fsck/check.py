@@ -1,4 +1,4 @@
-"""A check lists all objects, walks the tree, confirms what seems wrong, and repairs it."""
+"""Run a file system check: list all objects, walk the tree, confirm suspected faults, and optionally repair them."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -28,9 +28,9 @@ def _silent(_text: str) -> None:
 
 @dataclass(slots=True)
 class Check:
-    """This checks one namespace.
+    """A consistency check of one namespace.
 
-    ``contents`` is the folder of the client that it runs as, or None to check no folder.
+    ``contents`` is the contents folder of the client that runs the check, or None to skip checking a folder.
     """
 
     core: QueryUpdate
@@ -43,11 +43,12 @@ class Check:
     open_folder: Callable[[Path], ContentStore] = ContentStore
 
     async def run(self) -> Report:
-        """Check, and repair if wanted.  Raises LocalError when too few replicas answer."""
+        """Run the check, with repairs if ``repair`` is set.  Raise LocalError if too few replicas reply."""
         report = Report()
         census = Census(self.replicas, self.quorums, self.on_progress)
         with Book(self.quorums.n) as book:
-            await census.take(book.note_listed)  # before the walk, which then finds whatever was there by now and stays
+            # List the objects first, so that the walk reaches every listed object that is not removed meanwhile.
+            await census.take(book.note_listed)
             walk = Walk(self.core, book, self.quorums.n, self.on_progress)
             await walk.from_root()
             await walk.from_ids(book.unreached())
@@ -109,6 +110,7 @@ class Check:
         report.faults += faults
 
     async def _compare_replicas(self, book: Book, census: Census, report: Report) -> None:
+        """Report replicas that lag or contradict the others.  With ``repair``, bring lagging ones up to date."""
         report.replicas = census.states
         for obj, server, text in await census.contradictions():
             report.faults.append(Fault(Kind.REPLICA, obj, text=text, seen=(server,)))
@@ -121,7 +123,8 @@ class Check:
             )
         lagging = Lagging(self.core, self.replicas, self.quorums, census)
         unseen = await self._tell_what_may_be_lost(book, lagging, census, report)
-        due = await lagging.still(obj for obj in census.due if obj not in unseen)  # or what few hold would be gone
+        # Skip the unseen objects: synchronising them would destroy versions that only a few replicas hold.
+        due = await lagging.still(obj for obj in census.due if obj not in unseen)
         before = by_server(due, self.quorums.n)
         if self.repair and due:
             due = await lagging.bring_up_to_date(due, self.on_progress)
@@ -135,9 +138,9 @@ class Check:
                 report.notes.append(f"replica {finding.server} is under suspicion: {finding.text}")
 
     async def _tell_what_may_be_lost(self, book: Book, lagging: Lagging, census: Census, report: Report) -> set[int]:
-        """Note which replicas are rebuilding.
+        """Report rebuilding replicas, and objects whose newest version may have been lost.
 
-        Return the objects of which a quorum may hide a version that a client has seen.
+        Return the ids of those objects.  For them, a quorum may return an older version than a client has already seen.
         """
         forgetful = 0
         for server in range(self.quorums.n):

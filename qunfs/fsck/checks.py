@@ -1,7 +1,7 @@
-"""These checks find what does not fit together in a scan's database.
+"""Find inconsistencies in the database that a tree walk has filled.
 
-The database is filled while others go on working.  So each finding is only a *suspicion*, which :mod:`confirming` looks
-at again before it is reported.
+Clients keep working during the walk, so each finding is only a suspected fault.  :mod:`qunfs.fsck.confirming` checks it
+again before it is reported.
 """
 
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ from qunfs.objects.state import FIRST_COOKIE
 from qunfs.scan.namespace_database import Book
 
 OF_THE_WALK: Final = (Kind.LINKS, Kind.ORPHAN, Kind.CYCLE)
-"""These kinds depend on names that were not found, so only another whole walk can confirm them."""
+"""Kinds of faults that rest on a name not having been found, so that only another full walk can confirm them."""
 
 _DIRECTORY: Final = int(ftype3.NF3DIR)
 _BELOW: Final = """
@@ -24,11 +24,11 @@ WITH RECURSIVE below (id) AS (
 """
 
 _PARENT_KNOWN: Final = "o.parent NOT IN (SELECT id FROM object WHERE state = 3)"
-"""This leaves out directories whose parent cannot be read, since nobody knows what that names."""
+"""SQL condition that excludes directories with an unreadable parent, whose entries are unknown."""
 
 
 def suspicions(book: Book) -> list[Fault]:
-    """Return all that does not fit together, with at most FINDINGS_MAX faults from each check."""
+    """Run all checks and return the suspected faults, at most FINDINGS_MAX from each check."""
     found: list[Fault] = []
     for look in (_unreadable, _dangling, _mistyped, _named_twice, _parents, _links, _indexes, _orphans, _cycles):
         found += islice(look(book), FINDINGS_MAX)
@@ -72,10 +72,10 @@ def _named_twice(book: Book) -> Iterator[Fault]:
 
 
 def _name_to_keep(book: Book, obj: int, names: list[tuple[int, bytes]]) -> tuple[int, bytes]:
-    """Choose which of a directory's names stays.
+    """Choose which name to keep for a directory that has several.
 
-    That is the name in the parent which the directory records, unless that parent can be reached only through the
-    directory itself.
+    Prefer the name in the directory's recorded parent, unless that parent is reachable only through the directory
+    itself.
     """
     parent, via = book.rows("SELECT parent, via FROM object WHERE id = ?", obj)[0]
     order = [where for where in (parent, via) if where and not _leads_through(book, where, obj)]
@@ -101,6 +101,7 @@ def _leads_through(book: Book, at: int, obj: int) -> bool:
 
 
 def _parents(book: Book) -> Iterator[Fault]:
+    """Yield the directories whose recorded parent is wrong."""
     query = (
         "SELECT e.dir, e.name, e.obj, o.parent FROM entry e JOIN object o ON o.id = e.obj "
         f"WHERE o.directory AND o.state = 1 AND o.id != ? AND {_PARENT_KNOWN} "
@@ -112,7 +113,7 @@ def _parents(book: Book) -> Iterator[Fault]:
         if obj not in told and _name_to_keep(book, obj, names) == (where, name):
             told.add(obj)
             yield _parent_fault(book, obj, where, name, parent)
-    # named in the parent that it says, but one gets there only through itself
+    # Also find directories whose recorded parent has an entry for them, but is reachable only through them.
     twice = "SELECT obj FROM entry GROUP BY obj HAVING count(*) > 1"
     for obj, parent in book.each(
         f"SELECT id, parent FROM object o WHERE directory AND state = 1 AND id != ? AND {_PARENT_KNOWN} "
@@ -140,9 +141,9 @@ def _links(book: Book) -> Iterator[Fault]:
 
 
 def _indexes(book: Book) -> Iterator[Fault]:
-    """Yield the directories that do not fit their own entries.
+    """Yield the directories whose cookies, entry count or link count disagree with their entries.
 
-    Each was read at one moment, so no second walk is needed.
+    Each of these directories was read at a single point in time, so no second walk is needed.
     """
     wrong: dict[int, list[str]] = {}
     for query, text in _INDEX_QUERIES:
@@ -230,9 +231,9 @@ def _cycles(book: Book) -> Iterator[Fault]:
 
 
 def _round_of(book: Book, start: int) -> dict[int, tuple[int, bytes]]:
-    """Go up from a directory to a cycle, and return each member's parent and its name there.
+    """Follow parents from a directory up to a cycle, and return a map from each member to its parent and name.
 
-    The result is empty if the way up ends, which damage can cause.
+    The result is empty if the chain of parents ends without a cycle, which damage can cause.
     """
     up: dict[int, tuple[int, bytes]] = {}
     at = start

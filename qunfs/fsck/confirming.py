@@ -1,8 +1,9 @@
-"""A suspicion becomes a fault only if a quorum shows it at one moment.
+"""Confirm suspected faults, to rule out those that concurrent changes made the walk see.
 
-If two or three objects contradict each other, one joint query shows them together.  If an object lacks names, the walk
-is made again.  That walk has found all its names if the object has not changed and no directory has moved meanwhile.
-An unreadable directory may name anything, so while there is one, no name is known to be missing.
+A fault counts only if a quorum shows it at a single point in time.  If two or three objects contradict each other, one
+multi-object query reads them together.  If an object seems to lack names, the tree is walked again.  That walk has
+found all its names if the object has not changed and no directory has moved meanwhile.  An unreadable directory could
+contain any name, so no missing name is confirmed while one exists.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -19,7 +20,7 @@ from qunfs.scan.namespace_database import Book
 from qunfs.scan.walk import SUPERUSER, Walk, attributes_in, generation, replies
 
 WALKS_MAX: Final = 3
-"""At most so many walks are made to confirm a fault while directories move."""
+"""Maximum number of walks to confirm a fault while directories keep being moved."""
 
 _TOGETHER: Final = 64
 _LOOSE: Final = "SELECT id FROM object WHERE via = 0 AND state IN (1, 3)"
@@ -40,7 +41,7 @@ async def confirmed(core: QueryUpdate, faults: Iterable[Fault]) -> list[Fault]:
 
 
 def _look(fault: Fault) -> Call:
-    """Return a query that shows, at one moment, everything that a fault is about."""
+    """Return a query that atomically reads all the objects and entries involved in a fault."""
     if fault.kind in (Kind.INDEX, Kind.UNREADABLE):
         method, argument = ("fsck.rows", (b"", 1)) if is_directory(fault.obj) else ("attr.getattr", None)
         return query_call(SUPERUSER, method, fault.obj, argument)
@@ -51,7 +52,7 @@ def _look(fault: Fault) -> Call:
 
 
 def names_call(obj: int, pairs: Sequence[tuple[int, bytes]]) -> Call:
-    """Return a query that shows an object and some names at one moment."""
+    """Return a query that atomically reads an object and the given (directory, name) entries."""
     objects = {obj, *[where for where, _ in pairs]}
     assert len(objects) <= DEFAULT_LIMITS.objects_per_operation_max
     return Call("fsck.names", tuple((o, type_of(o)) for o in objects), pack((obj, tuple(pairs))), SUPERUSER)
@@ -60,9 +61,9 @@ def names_call(obj: int, pairs: Sequence[tuple[int, bytes]]) -> Call:
 def _holds(fault: Fault, reply: Reply | None) -> bool:
     """Return whether a reply still shows the fault."""
     if reply is None:
-        return True  # what it is about makes no sense, so that nothing speaks against it
+        return True  # The objects are unreadable, so nothing refutes the fault.
     if fault.kind in (Kind.INDEX, Kind.UNREADABLE):
-        # it was seen in one object alone, as that was at one moment, and the object is still there
+        # The fault was seen in one consistent read of a single object, so it holds if the object still exists.
         return reply.ok or fault.obj == ROOT
     if not reply.ok:
         return False
@@ -82,10 +83,10 @@ def _holds(fault: Fault, reply: Reply | None) -> bool:
 
 
 class SecondWalk:
-    """A second walk confirms the faults that no single query can.
+    """A repeated tree walk that confirms the faults that no single query can.
 
-    ``unsettled`` counts the objects that kept changing.  ``unread`` counts the unreadable directories, which keep
-    anything from being confirmed.
+    ``unsettled`` counts the objects that kept changing.  ``unread`` counts the unreadable directories, which prevent
+    any confirmation.
     """
 
     def __init__(self, core: QueryUpdate, n: int, on_progress: Callable[[str], None]) -> None:
@@ -123,7 +124,7 @@ class SecondWalk:
         return []
 
     async def _ctimes(self, faults: Iterable[Fault]) -> list[tuple[int, Any]]:
-        """Return each object with its ctime, or with None if it is not there."""
+        """Return (id, ctime) for the object of each fault, with a ctime of None if the object cannot be read."""
         objects = sorted({fault.obj for fault in faults})
         found: list[tuple[int, Any]] = []
         for start in range(0, len(objects), _TOGETHER):

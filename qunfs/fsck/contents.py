@@ -1,7 +1,7 @@
-"""This module compares a client's contents folder with the namespace, while nobody mounts with that folder.
+"""Compare a client's contents folder with the namespace, while no mount is using that folder.
 
-Contents that no longer belong to a file of this store are moved to ``FOLDER/lost+found``.  They are not deleted,
-because somebody may want to see them first.  Missing contents cannot be repaired.
+Content files that no longer belong to a file stored in this folder are moved to ``FOLDER/lost+found``.  They are not
+deleted, because the user may want to inspect them first.  Missing contents cannot be repaired.
 """
 
 import os
@@ -29,9 +29,9 @@ _TOGETHER: Final = 256
 
 
 class ContentsCheck:
-    """This checks one folder.  It holds the folder's lock, so that nobody can mount with it meanwhile.
+    """A check of one contents folder.  It holds the folder's lock, so that no mount can use the folder meanwhile.
 
-    Raises LocalError if the folder is another cluster's or in use, or has updates that a mount has not sent.
+    The constructor raises LocalError if the folder belongs to another cluster, is in use, or holds unsent updates.
     """
 
     def __init__(
@@ -41,7 +41,7 @@ class ContentsCheck:
         self._store = open_folder(folder)
         self.files = 0
         self.shortened: list[int] = []
-        """A power cut has taken an unsynced end from these files.  That is no fault, since they can be used."""
+        """Ids of files whose unsynced tail was lost in a power cut.  They remain usable, so this is not a fault."""
         try:
             if JournalFile(folder).backlog().entries:
                 raise LocalError(f"contents folder {folder} holds updates that its last mount has not sent: mount it")
@@ -50,11 +50,11 @@ class ContentsCheck:
             raise
 
     def close(self) -> None:
-        """Let mounts have the folder."""
+        """Release the folder's lock."""
         self._store.close()
 
     async def faults(self, book: Book) -> list[Fault]:
-        """Return the contents without a file, and the files whose contents are missing or short."""
+        """Return faults for orphaned content files, and for files whose contents are missing or too short."""
         found: list[Fault] = []
         some: list[tuple[int, Path]] = []
         for obj, path in self._contents():
@@ -79,6 +79,7 @@ class ContentsCheck:
             raise LocalError(f"contents folder {self._folder} cannot be read: {error}") from error
 
     async def _superfluous(self, some: Sequence[tuple[int, Path]]) -> list[Fault]:
+        """Return a fault for each content file whose object is gone or no longer keeps its contents in this folder."""
         found = []
         calls = [query_call(SUPERUSER, "attr.getattr", obj) for obj, _ in some]
         for (obj, path), reply in zip(some, await replies(self._core, calls) if calls else [], strict=True):
@@ -112,6 +113,7 @@ class ContentsCheck:
         return found
 
     def _judge(self, told: fattr3) -> list[Fault]:
+        """Compare a file's attributes with its content file, and return a fault if data is missing."""
         with self._opened(told.fileid) as fd:
             found, size = compare(self._store, told, fd)
         if found is Found.SHORTENED:
@@ -137,7 +139,7 @@ class ContentsCheck:
                 os.close(fd)
 
     def move_aside(self, faults: Sequence[Fault]) -> None:
-        """Move contents without a file into the folder's ``lost+found``."""
+        """Move orphaned content files into the folder's ``lost+found``."""
         aside = self._folder / ASIDE
         for fault in faults:
             if fault.kind is not Kind.CONTENTS:
@@ -152,13 +154,13 @@ class ContentsCheck:
 
 
 def _free(path: Path) -> Path:
-    """Return the path if nothing is there, or else the path with an unused number."""
+    """Return ``path`` if it does not exist, or else ``path`` with the first unused numeric suffix."""
     paths = chain([path], (path.with_name(f"{path.name}.{number}") for number in count(1)))
     return next(one for one in paths if not os.path.lexists(one))
 
 
 def object_of(folder: str, name: str) -> int | None:
-    """Return the id that a content file is named after, or None if the name is no id."""
+    """Return the object id that a content file is named after, or None if it is not a valid content file name."""
     if len(name) != 16 or not set(name) <= set("0123456789abcdef"):
         return None
     obj = int(name, 16)

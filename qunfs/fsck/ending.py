@@ -1,7 +1,8 @@
-"""This module ends the removed objects that replicas cannot bury by themselves.
+"""Finalize removed objects that the replicas cannot replace with tombstones by themselves.
 
-What an earlier release has removed has no final version.  And if a replica that took part in a removal is down, another
-has to hear of that removal first.  A nameless file waits for its last claim, whose holder may be dead.
+There are three cases.  An object removed by an earlier release has no final version.  If a replica that took part in a
+removal is down, another replica must first be sent that removal. And an unlinked file is kept until its last lock claim
+is released, but the claim's holder may have died.
 """
 
 import time
@@ -23,11 +24,11 @@ from qunfs.scan.walk import SUPERUSER, replies
 
 _READ_TOGETHER: Final = 1024
 _AT_ONCE: Final = 16
-"""So many updates are under way together."""
+"""Maximum number of concurrent updates."""
 
 
 async def end_removed(core: QueryUpdate, client: int, listing: Listing, on_progress: Callable[[str], None]) -> int:
-    """See to all such objects, and return how many got a final version."""
+    """Finalize the removed objects in ``listing``, and return how many were given a final version."""
     absent = listing.absent
     ended = 0
     at_once = trio.CapacityLimiter(_AT_ONCE)
@@ -36,7 +37,7 @@ async def end_removed(core: QueryUpdate, client: int, listing: Listing, on_progr
         nonlocal ended
         call = Call("fsck.end", ((obj, type_of(obj)),), NO_ARGUMENT, SUPERUSER, home=obj, everyone=True)
         async with at_once:
-            with suppress(OperationRefused, OutcomeUnknown):  # Somebody else has been quicker.
+            with suppress(OperationRefused, OutcomeUnknown):  # Another client has already finalized the object.
                 is_ended = parse_answer(await core.update(call)).ok
                 ended += is_ended
 
@@ -54,9 +55,10 @@ async def end_removed(core: QueryUpdate, client: int, listing: Listing, on_progr
 
 
 async def end_nameless(core: QueryUpdate, client: int, absent: Sequence[int]) -> None:
-    """Ask the claims on removed objects, and revoke those that have been silent for longer than a journal waits.
+    """Query the holders of lock claims on removed files, and revoke the claims of holders that do not reply.
 
-    Nobody wants these locks, so an earlier revocation would only drop what a stopped mount has queued under them.
+    A claim is revoked only after KEPT_NS, which is longer than a mount's journal may wait to be sent.  No other client
+    wants these locks, so revoking sooner would only discard updates that a stopped mount has queued under them.
     """
     claims = Claims(core, client)
     for start in range(0, len(absent), _READ_TOGETHER):
@@ -70,7 +72,10 @@ async def end_nameless(core: QueryUpdate, client: int, absent: Sequence[int]) ->
 
 
 async def _views(claims: Claims, files: Sequence[int]) -> list[tuple[int, View]]:
-    """Return the nameless objects with their claims.  An id of the wrong type fails its batch, which is then halved."""
+    """Return the unlinked files with their lock claims.
+
+    An id of the wrong type fails the whole batch, so the batch is then split in half and retried.
+    """
     try:
         views = await claims.look_at(files, SUPERUSER)
     except WrongType:

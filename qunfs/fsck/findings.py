@@ -1,4 +1,4 @@
-"""These types say what a check has found, and what became of it."""
+"""Types for the faults that a file system check finds, and for its report."""
 
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -8,47 +8,47 @@ from qunfs.scan.census import ReplicaState as ReplicaState
 from qunfs.scan.noted import NotedFile
 
 FINDINGS_MAX: Final = 10_000
-"""One check handles at most so many faults of a kind, which bounds its memory and its report.
+"""Maximum number of faults of one kind that a check handles.  This bounds its memory and its report.
 
 After a repair, the next check finds the rest.
 """
 
 
 class Kind(StrEnum):
-    """A fault's kind says what is wrong."""
+    """The kind of a fault."""
 
     DANGLING = "dangling-entry"
-    """A name leads to an object that is not there."""
+    """A directory entry refers to an object that does not exist."""
     TYPE = "wrong-type"
-    """An entry records another type than its object has."""
+    """The file type in a directory entry differs from the object's type."""
     TWICE = "directory-named-twice"
     PARENT = "wrong-parent"
-    """A directory records another parent than the one that names it."""
+    """A directory's recorded parent is not the directory that contains it."""
     LINKS = "wrong-link-count"
     INDEX = "directory-index"
-    """Cookies, counters or the link count of a directory do not fit its entries."""
+    """A directory's cookies, counters or link count disagree with its entries."""
     ORPHAN = "orphan"
-    """No name leads to an object."""
+    """No directory entry refers to the object."""
     CYCLE = "directory-cycle"
-    """Directories name each other, and no name outside leads to them."""
+    """Directories contain each other in a cycle that is unreachable from the root."""
     UNREADABLE = "unreadable"
-    """An object's rows make no sense."""
+    """An object's stored rows cannot be parsed."""
     CONTENTS = "contents-without-file"
-    """Local contents belong to no file, or their file has moved to another store."""
+    """A local content file belongs to no file, or the file's contents are now stored elsewhere."""
     NO_CONTENTS = "file-without-contents"
-    """A file's contents should be in this folder, and are not."""
+    """A file's contents are missing from the contents folder that should hold them."""
     SHORT_CONTENTS = "file-with-short-contents"
-    """A file's local contents have lost their end, and no power cut explains it."""
+    """A file's local contents are shorter than its size, and no power cut explains it."""
     LOST_BLOCKS = "file-with-lost-blocks"
-    """A part of a file's replicated contents is on no server, or makes no sense."""
+    """A block of a file's replicated contents is missing from all servers, or is invalid."""
     COPIES = "too-few-copies"
-    """Fewer than t+b+1 servers have some blocks."""
+    """Some blocks are stored on fewer than t+b+1 servers."""
     REPLICA = "replica-contradicts"
-    """A replica said what a correct one does not say."""
+    """A replica has sent a reply that no correct replica would send."""
 
 
 class Fate(StrEnum):
-    """A fault's fate says whether it was repaired."""
+    """The repair status of a fault."""
 
     LEFT = "left"
     REPAIRED = "repaired"
@@ -56,7 +56,7 @@ class Fate(StrEnum):
 
 @dataclass(slots=True)
 class Fault:
-    """A fault is one thing that is wrong with an object, an entry of a directory, or a replica."""
+    """One inconsistency in an object, a directory entry or a replica."""
 
     kind: Kind
     obj: int
@@ -64,40 +64,40 @@ class Fault:
     name: bytes = b""
     text: str = ""
     seen: tuple[int, ...] = ()
-    """A repair depends on these numbers that were seen.  Their meaning depends on the kind."""
+    """Observed values that a repair uses as its precondition.  Their meaning depends on the kind of fault."""
     keep: tuple[int, bytes] | None = None
-    """If a directory is named twice, this is the parent and the name that stay."""
+    """For a directory with several names, the parent and name to keep."""
     path: str = ""
     fate: Fate = Fate.LEFT
     why: str = ""
-    """If a repair was tried, this says what it did or why it did nothing."""
+    """Description of what a repair did, or of why it did nothing."""
 
     @property
     def key(self) -> tuple[Kind, int, int, bytes]:
-        """Return what identifies the fault from one walk to the next."""
+        """The fields that identify the same fault in different walks."""
         return self.kind, self.obj, self.where, self.name
 
 
 @dataclass(slots=True)
 class Report:
-    """A report has all that a check has to say."""
+    """The results of a file system check."""
 
     faults: list[Fault] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
-    """These lines are worth saying, but are no faults."""
+    """Messages for the user that are not faults."""
     replicas: list[ReplicaState] = field(default_factory=list)
     directories: int = 0
     files: int = 0
     entries: int = 0
     contents: int = 0
     unseen: int = 0
-    """So many objects have a newer version at some replicas than a quorum shows."""
+    """Number of objects for which some replicas hold a newer version than a quorum returns."""
     litter: dict[int, int] = field(default_factory=dict)
-    """For each client's number, this says how many objects it has littered at least."""
+    """Map from client index to a lower bound on the number of unfinished or useless objects that it left."""
     lost_bytes: list[NotedFile] = field(default_factory=list)
-    """These files are no faults: the namespace is sound, and only their users can say what is to become of them."""
+    """Files marked as having lost data.  These are not faults: the namespace is sound, and their users must decide."""
 
     @property
     def left(self) -> int:
-        """Return how many faults are not repaired."""
+        """Number of faults that have not been repaired."""
         return sum(fault.fate is Fate.LEFT for fault in self.faults)

@@ -1,7 +1,7 @@
-"""This module repairs what is safe to repair.
+"""Repair the faults that can be repaired safely.
 
-Each repair names what the check has seen, and does nothing if that has changed.  Only names without an object and
-second names of directories are deleted.  An object without a name gets one in ``/lost+found``.
+Each repair is conditional on the state that the check saw, and does nothing if that has changed.  Only dangling entries
+and extra names of directories are deleted.  An orphaned object is linked into ``/lost+found``.
 """
 
 from collections.abc import Awaitable, Callable
@@ -21,7 +21,7 @@ from qunfs.scan.walk import SUPERUSER, generation
 LOST_AND_FOUND: Final = b"lost+found"
 
 _ORDER: Final = (Kind.DANGLING, Kind.TYPE, Kind.PARENT, Kind.TWICE, Kind.LINKS, Kind.INDEX, Kind.ORPHAN, Kind.CYCLE)
-"""Names are repaired first, then the counts and indexes that depend on them, and then objects without a name."""
+"""Order of repairs: directory entries first, then the counts and indexes that depend on them, then orphans."""
 
 _DONE: Final = {
     Kind.DANGLING: "the name was removed",
@@ -35,11 +35,11 @@ _DONE: Final = {
 }
 
 _ATTEMPTS: Final = 8
-"""A repair starts over at most so often because some directory has moved meanwhile."""
+"""Maximum number of attempts at a repair that fails because directories are being moved."""
 
 
 class Repairs:
-    """Repairs faults one after the other."""
+    """A repairer that fixes confirmed faults one at a time."""
 
     def __init__(
         self,
@@ -48,9 +48,11 @@ class Repairs:
         holders: Callable[..., Any] | None = None,
         on_progress: Callable[[str], None] | None = None,
     ) -> None:
-        """``holders`` tells which replicas hold an object that a quorum does not show.
+        """Initialize the repairer.
 
-        The first release had ``on_progress`` in its place.  Without ``holders``, a name that names nothing stays.
+        ``holders`` returns the replicas that still hold an object that a quorum reports as absent.  Without it,
+        dangling entries with a valid id are kept.  For compatibility with the first release, ``on_progress`` may be
+        passed in its position.
         """
         if on_progress is None:
             holders, on_progress = None, holders
@@ -61,7 +63,7 @@ class Repairs:
         self._lost_and_found: int | None = None
 
     async def run(self, faults: list[Fault]) -> None:
-        """Repair what can be repaired, and note in each fault what became of it."""
+        """Try to repair each fault, and record the outcome in its ``fate`` and ``why``."""
         for kind in _ORDER:
             some = [fault for fault in faults if fault.kind is kind]
             for done, fault in enumerate(some):
@@ -72,7 +74,7 @@ class Repairs:
                     fault.why = str(error)
 
     async def _settle(self, fault: Fault) -> None:
-        """Repair a fault, or say why not."""
+        """Repair one fault, or record why it was not repaired."""
         cannot = await self._obstacle(fault)
         if cannot is not None:
             fault.why = cannot
@@ -131,6 +133,7 @@ class Repairs:
                 return reply
 
     async def _attach(self, fault: Fault) -> Reply:
+        """Link an orphan into ``/lost+found``."""
         target, obj, ctime = await self._find_lost_and_found(), fault.obj, fault.seen[0]
         assert target is not None
         if not is_directory(obj):
@@ -150,7 +153,7 @@ class Repairs:
         return Reply(got.status)
 
     async def _moving(self, attempt: Callable[[int], Awaitable[Reply]]) -> Reply:
-        """Make an attempt with the topology's generation, and repeat it if that has changed meanwhile."""
+        """Call ``attempt`` with the directory topology's current generation.  Retry if a directory moved meanwhile."""
         now = await generation(self._core)
         for _ in range(_ATTEMPTS):
             reply = await attempt(now)
@@ -160,10 +163,10 @@ class Repairs:
         return reply
 
     async def _find_lost_and_found(self) -> int | None:
-        """Return ``/lost+found``, which is made if need be, or None if it cannot be used.
+        """Return the id of ``/lost+found``, creating it if necessary, or None if it cannot be used.
 
-        It must be a directory of the superuser or of the root directory's owner.  Any other owner could take away what
-        is put there.
+        It must be a directory owned by the superuser or by the root directory's owner.  Any other owner could take the
+        recovered files.
         """
         if self._lost_and_found is None:
             got = await self._service.lookup(SUPERUSER, ROOT, LOST_AND_FOUND)

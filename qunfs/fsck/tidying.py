@@ -1,4 +1,7 @@
-"""Any update drops an object's old receipts and sessions.  So idle objects that hold many are given an update."""
+"""Free the expired duplicate-request rows (receipts and sessions) of idle objects.
+
+Any update of an object deletes such rows, so an idle object that holds many is sent an update.
+"""
 
 import time
 from collections.abc import Callable, Sequence
@@ -13,11 +16,11 @@ from qunfs.scan.lagging import refresh
 from qunfs.scan.walk import SUPERUSER, replies
 
 WORTH_BYTES: Final = 1024
-"""Fewer bytes are not worth an update, which leaves a version and an entry of its own."""
+"""Minimum size of expired rows that justifies an update, which itself adds a version and a row."""
 
 
 async def tidy(core: QueryUpdate, listing: Listing, on_progress: Callable[[str], None]) -> int:
-    """Go through the namespace as root, and return how many objects got an update."""
+    """Update each object that holds enough expired rows, acting as root.  Return the number of such objects."""
     ids = listing.present
     untidy: set[int] = set()
     for start in range(0, len(ids), TOGETHER):
@@ -28,6 +31,6 @@ async def tidy(core: QueryUpdate, listing: Listing, on_progress: Callable[[str],
 
 
 async def holding_much(core: QueryUpdate, objects: Sequence[int], now_ns: int) -> list[int]:
-    """Return the objects that hold enough old rows to be worth an update."""
+    """Return the objects that hold at least WORTH_BYTES of expired rows."""
     said = await replies(core, [query_call(SUPERUSER, OUTDATED, obj, now_ns) for obj in objects])
     return [obj for obj, reply in zip(objects, said, strict=True) if reply and reply.ok and reply.result >= WORTH_BYTES]
