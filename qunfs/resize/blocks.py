@@ -1,6 +1,7 @@
-"""A mover gives the new block servers every block that an old one has, with its owner, pin and gc mark.
+"""Copy every block from the old block servers to the new ones, with its owner, pin and gc mark (its *promise*).
 
-It needs no list of files.  So blocks that are not committed yet arrive too, and those that only a dump names.
+The copy uses the servers' block lists, not a list of files.  So it includes blocks that are not committed yet, and
+blocks that only a dump refers to.
 """
 
 import errno
@@ -28,7 +29,7 @@ from qunfs.snapshots.catalog import ID_DIGITS, Catalog, Listing
 from qunfs.upkeep.holders import READ_TOGETHER, Copies, Holders
 
 _PAGE: Final = NAMES_MAX // 2
-"""Each block takes two names of a question."""
+"""Number of blocks per batch.  Each block takes the space of two names in a request."""
 _SCHEMA: Final = """
 PRAGMA journal_mode = OFF;
 PRAGMA cache_size = -16384;
@@ -37,7 +38,7 @@ CREATE TABLE listed (name BLOB, server INTEGER, promise BLOB, PRIMARY KEY (name,
 _NEXT: Final = """SELECT name, server, promise FROM listed
     WHERE name IN (SELECT DISTINCT name FROM listed ORDER BY name LIMIT ?) ORDER BY name"""
 _DISK_S: Final = 1.0
-"""A server may need so long to write, while others have nothing to write."""
+"""Extra time allowed for a server that has to write to disk while the others have nothing to write."""
 _GONE: Final = placing.error_of(Status.MISSING).args
 
 _BYTES_PER_S: Final = 8 << 20
@@ -47,7 +48,7 @@ Told = Mapping[bytes, Mapping[int, Promise]]
 
 
 class _NewHolders(Holders):
-    """The new block servers, which errors must tell from those in use."""
+    """The new block servers.  Errors say "new" to distinguish them from the servers in use."""
 
     def require_enough(self) -> None:
         if len(self.left_out) > self.quorums.t:
@@ -55,7 +56,10 @@ class _NewHolders(Holders):
 
 
 class BlockMover:
-    """It keeps nothing between runs, since the new servers can tell what they have.  Methods raise LocalError."""
+    """A copier of blocks to the new block servers.  Methods raise LocalError.
+
+    It keeps no state between runs, because it can query the new servers for the blocks that they have.
+    """
 
     def __init__(self, new: BlockClient, seal: Seal, show: Callable[[str], None]) -> None:
         self._new, self._seal, self._show = _NewHolders(new), seal, show
@@ -66,20 +70,20 @@ class BlockMover:
         self._entered: set[Listing] = set()
         self._began_ns: dict[int, int] = {}
         self._unread: dict[int, str] = {}
-        """These old servers have failed, and may have had the last copy of a block."""
+        """Map from each failed old server to its error.  Such a server may have held the last copy of a block."""
         self._is_last = False
 
     def close(self) -> None:
         self._db.close()
 
     def troubles(self) -> list[str]:
-        """Return a line for each server that has been left out."""
+        """Return a message for each old or new server that failed or was too slow."""
         old = dict.fromkeys(self.listener.unheard, "it is too slow to list its blocks") | self._unread
         lines = [f"old block server {server}: {why}" for server, why in sorted(old.items())]
         return lines + [f"new block server {server}: {why}" for server, why in sorted(self._new.left_out.items())]
 
     async def one_pass(self, old: BlockClient, patience_s: float = 0.0, rests: float = 0.0) -> int:
-        """Bring over what has been put or pinned since the last pass, and return how many blocks that were."""
+        """Copy the blocks that were stored or pinned since the last pass, and return how many were listed."""
         holders = Holders(old)
         try:
             return await self._pass(holders, patience_s, rests)
@@ -87,7 +91,7 @@ class BlockMover:
             self._unread |= holders.left_out
 
     async def finish(self, sealed: BlockClient, patience_s: float) -> None:
-        """Make the last pass.  Clients wait for it, so it waits for no server that it can do without."""
+        """Run the last pass.  Clients are blocked meanwhile, so it waits only for the servers that it needs."""
         holders, self._is_last = Holders(sealed), True
         for some in (holders, self._new):
             some.hurry(patience_s)
@@ -123,7 +127,10 @@ class BlockMover:
         self._began_ns[server] = (await self._new.blocks.condition(server)).now_ns
 
     async def _require_no_loss(self, is_first: bool, server: int) -> None:
-        """The first pass of a run makes up for what was lost before, since it looks at every block."""
+        """Raise OSError if a new server has lost blocks.
+
+        The first pass of a run checks every block, so it first clears the losses from before the run.
+        """
         if is_first:
             await self._new.blocks.scrubbed(server, self._began_ns[server])
         if (await self._new.blocks.condition(server)).losses:
@@ -135,7 +142,7 @@ class BlockMover:
         self._db.executemany("INSERT OR REPLACE INTO listed VALUES (?, ?, ?)", listed)
 
     async def _copy(self, old: Holders, told: Told, pace: Pace) -> None:
-        """Copy some blocks with their promises, and again if a new server has failed meanwhile."""
+        """Copy a batch of blocks with their owners, pins and gc marks.  Retry if a new server fails meanwhile."""
         new, gone = self._new, set[bytes]()
         found = await new.claims(list(told))
         promises = {one.name: self._believed(told[one.name], len(one.servers) <= new.quorums.b) for one in found}
@@ -160,7 +167,7 @@ class BlockMover:
         await pace.step()
 
     def _takers(self, copies: Copies) -> list[int]:
-        """Return the new servers that are to get a copy."""
+        """Return the new servers that should receive a copy of a block."""
         quorums, left_out = self._new.quorums, self._new.left_out.keys()
         able = [server for server in placing.preference(copies.name, quorums.n) if server not in left_out]
         lacking = placing.copies(quorums) - len(copies.servers - left_out)
@@ -175,7 +182,7 @@ class BlockMover:
             raise OSError("its disk is too small: add space there") from error
 
     async def _carry(self, promises: Mapping[bytes, Promise]) -> list[Copies]:
-        """Give the new servers the promises, and return which of them keep each block."""
+        """Send each block's owner, pin and gc mark to the new servers, and return which servers hold each block."""
         found = [Copies(name) for name in promises]
 
         async def carry(server: int) -> None:
@@ -187,10 +194,11 @@ class BlockMover:
         return found
 
     async def _fetch(self, old: Holders, told: Told) -> dict[bytes, bytes]:
-        """Return those blocks that exist.  Others were collected since they were listed, or a liar has made them up.
+        """Fetch blocks from the old servers, omitting those that were deleted meanwhile or invented by a lying server.
 
-        A quorum's denial shows that a block has not been put lately.  An older one may be down to its last copy, so
-        the passes before the seal also ask the servers that have listed it.
+        If a quorum lacks a block, it was not stored recently.  But an older block may be down to its last copy, so the
+        passes before the old servers are sealed also query the servers that listed it.  A block that at most b servers
+        listed must decrypt with the contents key.
         """
         found = await _get(old.blocks, list(told))
         missing = [name for name in told if name not in found]
@@ -205,7 +213,7 @@ class BlockMover:
         return {name: block for name, block in found.items() if len(told[name]) > self._b or self._is_sealed(block)}
 
     def _is_sealed(self, block: bytes) -> bool:
-        """Return whether a client has made a block.  A lying server lacks the key."""
+        """Return whether a block decrypts with the contents key.  A lying server lacks the key, so cannot forge one."""
         try:
             self._seal.open(block)
         except Damaged:
@@ -213,9 +221,10 @@ class BlockMover:
         return True
 
     def _believed(self, by_server: Mapping[int, Promise], is_new: bool) -> Promise:
-        """Return what the new servers are to promise for a block.
+        """Combine the old servers' reports on a block into the owner, pin and gc mark to set at the new servers.
 
-        One server's word is enough for a pin, as any admin client's is.  A new owner or a gc mark needs b+1.
+        One server's report suffices for a pin, just as any admin client's request does.  Changing the owner or setting
+        a gc mark takes b+1 reports.
         """
         told = by_server.values()
         owner, votes = Counter(one.owner for one in told).most_common(1)[0]
@@ -227,7 +236,7 @@ class BlockMover:
         return Promise(owner if is_new or votes > self._b else 0, since_ns, max(ends, default=0), is_condemned)
 
     async def _copy_catalog(self, old: Holders) -> None:
-        """List the snapshots at the new servers, each with its takers and its dates."""
+        """Copy the snapshot catalog to the new servers, with each snapshot's clients, time and expiry date."""
         listings = [one for one in await Catalog(old, self._seal).listings() if one not in self._entered]
         own = old.blocks.cluster.client().index
 
@@ -244,7 +253,7 @@ class BlockMover:
 
 
 async def _get(old: BlockClient, names: Sequence[bytes]) -> dict[bytes, bytes]:
-    """Return the blocks that no quorum denies."""
+    """Fetch the named blocks, omitting those that a quorum reports as missing."""
     try:
         return dict(zip(names, map(bytes, await old.get(names)), strict=True))
     except OSError as error:

@@ -1,7 +1,7 @@
-"""Copy the objects of the old servers to the new ones.
+"""Copy all objects from the old replicas to the new ones.
 
-When the old servers are sealed and a pass copies nothing, the new ones have every acknowledged update, and no half of
-one.
+Once the old servers are sealed (closed to clients) and a pass copies nothing, the new servers have every acknowledged
+update, and no partial one.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -23,14 +23,17 @@ from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.scan.walk import SUPERUSER
 
 WITNESS: Final = RESERVED_MAX - 1
-"""This counter at the new servers grows with the notes.  If it falls behind them, those servers have lost data."""
+"""Id of a counter at the new servers that is incremented whenever copy progress is recorded in the local notes.
+
+If the counter is lower than the notes say, the new servers have lost data.
+"""
 
 _COUNTER: Final = ((WITNESS, COUNTER_TYPE),)
 _PUTS_AT_ONCE: Final = 16
 
 
 class ObjectMover(Copier):
-    """A copier whose target is another set of servers."""
+    """A ``Copier`` that writes objects to the new set of servers."""
 
     method = (READ, RESIZING)
     who = "old servers"
@@ -43,19 +46,19 @@ class ObjectMover(Copier):
         show: Callable[[str], None],
         protocol: int = PROTOCOL,
     ) -> None:
-        """``quorums`` and ``protocol`` are those of the old servers."""
+        """Initialize the copier.  ``quorums`` and ``protocol`` describe the old servers."""
         super().__init__(quorums, notes, show)
         self._new, self.uses_differences = new, protocol >= MIRRORS
         self._slots = trio.CapacityLimiter(_PUTS_AT_ONCE)
 
     async def finish(self, sealed: Source) -> None:
-        """Make passes until one copies nothing.  ``sealed`` must reach no server that clients can still use."""
+        """Run passes until one copies nothing.  ``sealed`` must reach only servers that clients can no longer use."""
         while await self.one_pass(sealed):
             pass
         await self._witness()
 
     async def has_all_arrived(self) -> bool:
-        """Return whether the new servers still have what the notes say."""
+        """Return whether the new servers still hold everything that the notes record as copied."""
         (answer,) = await self._new.query(Call("counter.fetch", _COUNTER, NO_ARGUMENT, SUPERUSER))
         return bool(msgpack.unpackb(answer.value) >= self._notes.witness())
 
@@ -75,7 +78,10 @@ class ObjectMover(Copier):
         self._notes.take_copied(copied, await self._witness())
 
     async def _put(self, pages: Sequence[Page]) -> None:
-        """Write pages in one update.  An object that is final at the new servers has been copied in full before."""
+        """Write pages in one update.  If it is refused, write them one by one.
+
+        An object that is already final at the new servers was fully copied earlier, so its refusal is ignored.
+        """
         objects = list(dict.fromkeys(page.obj for page in pages))
         argument = pack([(page.obj, page.start[0], page.stop and page.stop[0], page.chunks) for page in pages])
         fresh = [one.obj for one in pages if one.start == FIRST and self._notes.version_of(one.obj) == UNCOPIED]
@@ -91,7 +97,7 @@ class ObjectMover(Copier):
             await self._put([page])
 
     async def _witness(self) -> int:
-        """Count the witness up, and return its value."""
+        """Increment the WITNESS counter and return its value.  Raise LocalError if the new servers have lost data."""
         call = Call("counter.increment", _COUNTER, NO_ARGUMENT, SUPERUSER, WITNESS, everyone=True)
         count: int = msgpack.unpackb(await self._new.update(call))
         if count <= self._notes.witness():
