@@ -1,7 +1,7 @@
-"""What a malevolent client with valid keys can do to objects, message by message; no network in here.
+"""Attacks by a malevolent client with valid keys.  This module builds the messages, and does no I/O.
 
-Such a client cannot forge: it shows histories that servers have given it, with their MACs.  What it may do is choose
-which of them to show, to whom to send a request, and when to stop half-way.
+Such a client cannot forge histories: it can only present those that servers have sent it, with their MACs.  But it can
+choose which histories to present, which servers get a request, and when to stop halfway.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -37,56 +37,56 @@ from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
 BURST: Final = 5
-"""Messages of a flood to each server in a round."""
+"""Number of messages that a flood sends to each server per round."""
 ITEMS: Final = 8
-"""Questions in one message of a flood."""
+"""Number of queries in one message of a flood."""
 NOBODY: Final = Credentials(65534, 65534)
 _NUMBERS: Final = 1 << 32
 
 Out = tuple[int, bytes]
-"""A server, and a payload for it."""
+"""A destination server and the payload to send to it."""
 Signed = tuple[ReplicaHistory, bytes]
-"""A history of a server's and its MACs for all servers."""
+"""A server's history of an object, and its authenticator (one MAC per server)."""
 
 
 class Attack:
-    """What all of them know and can do; a kind says what a round is."""
+    """Base class of client attacks.  It tracks the servers' histories, and subclasses define each round's messages."""
 
     awaits_replies = True
-    """Whether a round begins when the last one has been answered; otherwise by the clock alone."""
+    """True if a round waits for the replies to the previous one.  Otherwise only the rate limit paces the rounds."""
     rounds_per_s = 1000.0
-    """Rounds at most, unless somebody says otherwise: here so many that it is replies that they wait for."""
+    """Default rate limit.  This value is so high that replies set the pace."""
 
     def __init__(self, client: int, quorums: QuorumSystem, target: int, chance: Random) -> None:
         self.client, self.quorums, self.target, self.chance = client, quorums, target, chance
         self.wall_ns = 0
-        """The clock, to be set before each round."""
+        """Wall-clock time, which the caller must set before each round."""
         self.newest: dict[int, Signed] = {}
-        """What each server has shown last."""
+        """Map from server to the latest history that it has sent."""
         self.first: dict[int, Signed] = {}
-        """What each showed first: a true history for ever, and out of date soon."""
+        """Map from server to the first history that it sent, which stays authentic but soon becomes stale."""
         self.accepted = 0
-        """Requests that single servers have taken."""
+        """Number of ACCEPTED replies from individual servers."""
         self._session = chance.randbytes(SESSION_BYTES)
         self._number = 0
         self._sequence = 0
         self._asked = self._answered = 0
-        """The servers that the last round went to, and those that have replied."""
+        """Bit masks of the servers that the last round was sent to, and of those that have replied."""
 
-    # ---- for whoever carries the messages
+    # ---- interface for the transport
 
     def round(self) -> list[Out]:
-        """What to send now."""
+        """Return the messages of the next round: the attack if possible, or else a query for histories."""
         out = (self.strike() if len(self.newest) >= self.quorums.q else []) or self.read()
         self._asked, self._answered = mask_of([server for server, _ in out]), 0
         return out
 
     def is_answered(self) -> bool:
-        """Whether the last round has been answered, by all that it went to or by a quorum."""
+        """Return whether all recipients of the last round, or a quorum, have replied."""
         return self._answered == self._asked or self.quorums.contains_quorum(self._answered)
 
     def receive(self, server: int, payload: bytes) -> None:
-        """Learn from a reply; what is not understood is of no use."""
+        """Record the histories in a server's reply.  Malformed replies are ignored."""
         with suppress(MalformedMessage):
             number, reply = parse_reply_untrusted(payload, ((self.target,),), self.quorums.n)
             if number == self._number:
@@ -104,31 +104,31 @@ class Attack:
                     self.first.setdefault(server, (history, vector))
 
     def strike(self) -> list[Out]:
-        """A round of the kind, when a quorum's histories are known; nothing when there is no way just now."""
+        """Return one round of the attack, or an empty list if none is possible now.  Needs a quorum's histories."""
         raise NotImplementedError
 
-    # ---- means
+    # ---- helpers for subclasses
 
     def everybody(self) -> range:
-        """All servers."""
+        """Return the indexes of all servers."""
         return range(self.quorums.n)
 
     def some(self) -> list[int]:
-        """Fewer servers than a quorum, others each time."""
+        """Return a random, non-empty set of servers that is smaller than a quorum."""
         return self.chance.sample(self.everybody(), self.chance.randrange(1, self.quorums.q))
 
     def next_number(self) -> int:
-        """The number of a further message."""
+        """Return the next message number."""
         self._number = (self._number + 1) % _NUMBERS
         return self._number
 
     def read(self) -> list[Out]:
-        """Ask all for their histories and MACs."""
+        """Return a query to every server for its history of the target, with MACs."""
         payload = Query((QueryItem((self.target,), (b"",), want_auth=True),)).pack(self.next_number())
         return [(server, payload) for server in self.everybody()]
 
     def operation(self) -> Operation:
-        """One more increment."""
+        """Return a new operation that increments the target counter."""
         self._sequence += 1
         return Operation(
             (self.target,), (COUNTER_TYPE,), "counter.increment", 1, pack(None), NOBODY,
@@ -136,18 +136,18 @@ class Attack:
         )  # fmt: skip
 
     def newest_view(self) -> dict[int, Signed]:
-        """The histories of a quorum, those that are furthest."""
+        """Return the most advanced histories of a quorum of servers."""
         ahead = sorted(self.newest, key=lambda server: self.newest[server][0].latest.lt, reverse=True)
         return {server: self.newest[server] for server in ahead[: self.quorums.q]}
 
     def torn_view(self) -> dict[int, Signed]:
-        """The same with one old history among them: it looks as if an update had stopped half-way."""
+        """Return the newest view with one history replaced by a stale one, so that an update appears half done."""
         view = self.newest_view()
         old = next((server for server in view if self.first[server][0] != view[server][0]), None)
         return view if old is None else {**view, old: self.first[old]}
 
     def request(self, kind: Kind, view: Mapping[int, Signed], to: Iterable[int]) -> list[Out]:
-        """A request that goes by these histories; nothing when they do not allow one of the kind."""
+        """Return messages for a request conditioned on ``view``, or none if the view does not allow that kind."""
         histories = {server: history for server, (history, _) in view.items()}
         shown = ObjectHistorySet.of(self.target, histories, mask_of(list(view)))
         operation = self.operation() if kind is Kind.METHOD else None
@@ -164,7 +164,7 @@ class Attack:
         ]
 
     def first_update(self, to: Iterable[int]) -> list[Out]:
-        """An increment as if the object had never been used."""
+        """Return messages for an increment that treats the object as never written."""
         request = Request(
             Kind.METHOD, self.client, self._session, self.operation(), (ObjectHistorySet(self.target, ()),)
         )
@@ -172,26 +172,26 @@ class Attack:
         return [(server, payload) for server in to]
 
     def barrier(self) -> list[Out]:
-        """A barrier at every server, by whatever view calls for one."""
+        """Return a barrier request for every server, based on the newest view or else on a torn one."""
         return self.request(Kind.BARRIER, self.newest_view(), self.everybody()) or self.request(
             Kind.BARRIER, self.torn_view(), self.everybody()
         )
 
 
 class Neighbours(Attack):
-    """Attacks nobody and increments a counter of its own, as correct clients do: the price of sharing the machine."""
+    """Increment a private counter as a correct client would, to measure the cost of sharing the machine."""
 
     def __init__(self, client: int, quorums: QuorumSystem, target: int, chance: Random) -> None:
-        own = target + quorums.n * ((1 + client) << 32)  # which prefers the same servers
+        own = target + quorums.n * ((1 + client) << 32)  # This id has the target's preferred quorum.
         super().__init__(client, quorums, own, chance)
         self._preferred = quorums.rotated(own)[: quorums.q]
 
     def read(self) -> list[Out]:
-        """The first update needs nothing read, and the replies to each say what the next one goes by."""
+        """Start with an update, which needs no histories.  Its replies supply the histories for the next one."""
         return super().read() if self.newest else self.first_update(self._preferred)
 
     def strike(self) -> list[Out]:
-        """An increment, or what makes one possible again."""
+        """Return an increment, or else the copy or barrier that repairs the object."""
         view = self.newest_view()
         return (
             self.request(Kind.METHOD, view, self._preferred)
@@ -201,82 +201,81 @@ class Neighbours(Attack):
 
 
 class Barriers(Attack):
-    """Puts a barrier on the object in each round trip."""
+    """Put a barrier on the object in every round trip."""
 
     def strike(self) -> list[Out]:
-        """One more."""
         return self.barrier()
 
 
 class UnfinishedCopies(Attack):
-    """Puts barriers on the object and begins the copies that would end them, at too few servers, for ever."""
+    """Put barriers on the object, and send the copies that would clear them to too few servers."""
 
     def strike(self) -> list[Out]:
-        """A copy where a barrier allows it."""
+        """Return a copy request for less than a quorum if a barrier allows it, or else a barrier."""
         return self.request(Kind.COPY, self.newest_view(), self.some()) or self.barrier()
 
 
 class StaleMethods(Attack):
-    """Sends updates that go by histories of long ago: they always fail, and look like those of one who loses."""
+    """Send updates based on stale histories, which always fail and look like those of a client losing a race."""
 
     def strike(self) -> list[Out]:
-        """One more, by the histories that were seen first."""
+        """Return an update based on the first histories that the servers sent."""
         old = dict(sorted(self.first.items())[: self.quorums.q])
         return self.request(Kind.METHOD, old, self.everybody()) or self.first_update(self.everybody())
 
 
 class HalfUpdates(Attack):
-    """Sends each update to some servers only and leaves the rest to others."""
+    """Send each update to less than a quorum, and leave the repair to other clients."""
 
     def strike(self) -> list[Out]:
-        """A new update by the newest histories, as soon as these allow it."""
+        """Return an update for less than a quorum, if the newest histories allow one."""
         return self.request(Kind.METHOD, self.newest_view(), self.some())
 
 
 class Flood(Attack):
-    """Sends without waiting, to all servers alike; no reply is of any use."""
+    """Base class of attacks that send to all servers without waiting, and ignore the replies."""
 
     awaits_replies = False
     rounds_per_s = 50.0
 
     def round(self) -> list[Out]:
-        """So many messages for each server."""
+        """Return BURST messages for each server."""
         return [(server, self.message()) for _ in range(BURST) for server in self.everybody()]
 
     def receive(self, server: int, payload: bytes) -> None:
-        """Nothing to learn."""
+        """Ignore the reply."""
 
     def message(self) -> bytes:
-        """One of them."""
+        """Return one message of the flood."""
         raise NotImplementedError
 
     def unknown(self) -> int:
-        """The id of an object that nobody has made."""
+        """Return a random id of an object that does not exist."""
         return self.chance.randrange(1 << 62, 1 << 63)
 
 
 class TinyFrames(Flood):
-    """Floods servers with the smallest messages that there are."""
+    """Flood the servers with the smallest possible messages."""
 
     def message(self) -> bytes:
-        """A question about nothing."""
+        """Return an empty query."""
         return Query(()).pack(self.next_number())
 
 
 class UnknownIds(Flood):
-    """Floods servers with queries for objects that nobody has made, and has each answer authenticated."""
+    """Flood the servers with queries for nonexistent objects, and request MACs for each reply."""
 
     def message(self) -> bytes:
-        """Other ids each time."""
+        """Return a query for ITEMS random ids."""
         items = tuple(QueryItem((self.unknown(),), (b"",), want_auth=True) for _ in range(ITEMS))
         return Query(items).pack(self.next_number())
 
 
 class ParkedRequests(Flood):
-    """Floods servers with requests that they can only park while they ask each other for records that do not exist."""
+    """Flood the servers with requests that must wait while the servers query each other for nonexistent records."""
 
     def message(self) -> bytes:
-        """The adoption of a made-up record."""
+        """Return a request to adopt a made-up record."""
         lt = LogicalTimestamp(1, 0, self.client, self.chance.randbytes(32))
         record = method(lt, (self.unknown(),), (ZERO_TIMESTAMP,))
         return Adopt(record, mask_of(self.everybody())).pack(self.next_number())
@@ -293,4 +292,4 @@ KINDS: Final[Mapping[str, type[Attack]]] = {
     "neighbours": Neighbours,
 }
 OF_READERS: Final[Sequence[str]] = ("barriers", "copies")
-"""Those that a client which may change nothing can do as well."""
+"""Names of the attacks that a read-only client can also carry out."""

@@ -1,4 +1,4 @@
-"""How the bytes of an honest replica become lies: pure functions, which the simulator's liars use too."""
+"""Pure functions that falsify an honest replica's replies.  The simulator's Byzantine replicas use them too."""
 
 from collections.abc import Callable, Container
 from itertools import repeat
@@ -24,7 +24,7 @@ Objects = tuple[tuple[int, ...], ...]
 
 
 def objects_of(message: ToServer) -> Objects:
-    """The objects that a reply to the message is about, as the reply's reader names them."""
+    """Return the ids of the objects in a request, grouped as the parser of its reply expects them."""
     if isinstance(message, Query):
         return tuple(item.objects for item in message.items)
     if isinstance(message, Update):
@@ -38,12 +38,12 @@ def objects_of(message: ToServer) -> Objects:
 
 
 def wrong(value: bytes) -> bytes:
-    """Different bytes of the same length, or one where there was none."""
+    """Return ``value`` with its last bit flipped, or a single byte if it is empty."""
     return bytes((*value[:-1], value[-1] ^ 1)) if value else b"\x01"
 
 
 def wrong_answers(reply: Reply) -> Reply:
-    """Wrong bytes wherever a client wants to know a value."""
+    """Corrupt the answers in a reply to a client's query or update."""
     if isinstance(reply, QueryReply):
         return QueryReply(tuple(map(_wrong_result, reply.results)))
     if isinstance(reply, UpdateReply):
@@ -59,7 +59,7 @@ def _wrong_result(result: QueryResult) -> QueryResult:
 
 
 def wrong_data(reply: Reply) -> Reply:
-    """Wrong bytes wherever another replica wants to know a value."""
+    """Corrupt the record or the rows in a reply to another replica."""
     if isinstance(reply, VouchReply):
         return reply._replace(record=wrong(reply.record))
     if isinstance(reply, SyncReply) and reply.known:
@@ -68,13 +68,13 @@ def wrong_data(reply: Reply) -> Reply:
 
 
 def spoilt_rows(reply: SyncReply, more: bool, whole: bool = True) -> SyncReply:
-    """A part of an object sync that holds together, with other rows than there are."""
+    """Return an object sync reply with false rows and a digest that matches them."""
     rows = (*((key, b"spoilt") for key, _ in reply.rows), (b"zz", b"lie"))
     return SyncReply(True, rows_digest(rows, more), rows if whole else (), more)
 
 
 def mutated(payload: bytes, at: int, byte: int) -> bytes:
-    """A payload with another byte in one place."""
+    """Return ``payload`` with the byte at offset ``at`` replaced."""
     return payload[:at] + bytes((byte,)) + payload[at + 1 :]
 
 
@@ -82,7 +82,7 @@ def mutated(payload: bytes, at: int, byte: int) -> bytes:
 
 
 def with_histories(reply: Reply, objects: Objects, change: Callable[[int, Shown], Shown]) -> Reply:
-    """A reply with each history changed, given the object it is of."""
+    """Return a reply in which each history is replaced by ``change(object id, history)``."""
     if isinstance(reply, UpdateReply):
         shown = tuple(map(change, objects[0] if objects else repeat(0), reply.histories))
         return reply._replace(histories=shown)
@@ -99,15 +99,15 @@ def with_histories(reply: Reply, objects: Objects, change: Callable[[int, Shown]
 
 
 def damaged(vector: bytes, victims: Container[int], noise: Callable[[], bytes]) -> bytes:
-    """MACs that do not hold for some servers."""
+    """Return an authenticator in which the MACs for the servers in ``victims`` are replaced by ``noise()``."""
     kept = [vector[at : at + MAC_BYTES] for at in range(0, len(vector), MAC_BYTES)]
     return b"".join(noise() if server in victims else mac for server, mac in enumerate(kept))
 
 
 def under_a_barrier(history: ReplicaHistory, obj: int, ahead: int, client: int, digest: bytes) -> ReplicaHistory:
-    """A history with a barrier on top that nobody asked for, so far ahead in time.
+    """Return a history that ends in a forged barrier, ``ahead`` logical time steps after its latest record.
 
-    It has no more records than any honest history: the base, the newest other version, and that barrier.
+    It has no more records than an honest history: the base, the newest other version, and the barrier.
     """
     lt = LogicalTimestamp(history.latest.lt.time + ahead, 1, client, digest)
     versions = (history.base,) if history.head == history.base else (history.base, history.head)

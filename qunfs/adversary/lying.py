@@ -1,4 +1,4 @@
-"""A replica whose replies are falsified on their way out: what all that lie so have in common."""
+"""The base class of replicas that run the protocol correctly, but falsify their outgoing replies."""
 
 from typing import Any, Final
 
@@ -9,18 +9,18 @@ from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 
 REMEMBERED_MAX: Final = 65_536
-"""Questions whose replies are still to come; more are a flood, and its replies may be true."""
+"""Maximum number of pending requests that are tracked.  Replies to requests beyond that may go out unfalsified."""
 
 
 class LyingReplica(Replica):
-    """Runs the protocol honestly and says something else."""
+    """A replica that runs the protocol correctly, and passes each reply through :meth:`lie`."""
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
         self._asked: dict[tuple[int, int], Objects] = {}
 
     def step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
-        """An honest step with dishonest replies."""
+        """Handle a message correctly, then falsify the replies."""
         if HEADER.unpack_from(payload)[0] in (Type.QUERY, Type.UPDATE, Type.ADOPT):
             number, message = parse_to_server_untrusted(payload, origin.principal)
             self.hear(message)
@@ -29,28 +29,28 @@ class LyingReplica(Replica):
         return self._twisted(super().step(origin, payload, now, wall_ns))
 
     def tick(self, now: float, wall_ns: int) -> list[Send]:
-        """An honest tick with dishonest replies to the requests that waited."""
+        """Run the timers correctly, then falsify the replies to requests that were waiting."""
         return self._twisted(super().tick(now, wall_ns))
 
     def hear(self, message: ToServer) -> None:
-        """Learn from what a client asks, before it is answered."""
+        """Inspect a request before it is handled.  Subclasses may override this hook."""
 
     def lie(self, reply: Reply, objects: Objects) -> Reply | None:
-        """What to say instead; None to say nothing."""
+        """Return the reply to send instead of the true one, or None to send nothing."""
         raise NotImplementedError
 
     def _twisted(self, sends: list[Send]) -> list[Send]:
         return [told for send in sends if (told := self._twist(send)) is not None]
 
     def _twist(self, send: Send) -> Send | None:
-        if send.origin is None:  # a question to another server
+        if send.origin is None:  # This is a request to another server, not a reply.
             return send
         _, number = HEADER.unpack_from(send.payload)
         objects = self._asked.pop((send.origin.link, number), ())
         try:
             _, reply = parse_reply_untrusted(send.payload, objects, self.quorums.n)
             told = self.lie(reply, objects)
-        except MalformedMessage:  # the reply to a question that was not remembered
+        except MalformedMessage:  # The request was not tracked, so its reply cannot be parsed.
             return send
         if told == reply:
             return send

@@ -1,6 +1,7 @@
-"""A block server that lies: ``python -m qunfs.adversary.lying_blocks DIR --server I --kind wrong``.
+"""Run a block server that lies: ``python -m qunfs.adversary.lying_blocks DIR --server I --kind wrong``.
 
-It ends the honest one and takes its store.  The replica starts another, which waits until the liar has ended.
+It kills the honest block server and uses its store.  The replica then starts a new honest one, which waits until the
+lying one exits.
 """
 
 import argparse
@@ -34,19 +35,22 @@ KINDS: Final = {
     "full": "says that it has no room",
 }
 _APPENDING: Final = os.O_WRONLY | os.O_APPEND
-"""Without making a file that has just been removed."""
+"""Flags for appending without O_CREAT, so that a cue file that was just removed is not recreated."""
 
 
 class Liar(Answerer):
-    """Lies in one of the KINDS."""
+    """A block server's request handler that misbehaves in one of the ways in KINDS."""
 
     def __init__(self, kind: str, store: BlockStore, quorums: QuorumSystem, cue: Path | None = None) -> None:
-        """With ``cue`` it lies only while that file exists, and adds a byte to it for each such put or get."""
+        """Initialize the handler.
+
+        With ``cue``, it lies only while that file exists, and appends a byte to it for each PUT or GET in that time.
+        """
         super().__init__(store, quorums)
         self._kind, self._last, self._cue = kind, b"", cue
 
     def answer(self, client: Client, request: Request) -> Answer | None:
-        """What it says."""
+        """Return the possibly false reply to a request, or None to send nothing."""
         if not self._is_lying():
             return super().answer(client, request)
         if self._cue is not None and request.kind in (PUT, GET):
@@ -62,7 +66,7 @@ class Liar(Answerer):
         return self._served(honest) if honest is not None and request.kind == GET else honest
 
     def left(self, client: Client, disk_bytes: int) -> Left:
-        """What it tells of its space."""
+        """Return the free space to report, as if the disk were full while lying as ``full``."""
         return super().left(client, 0 if self._kind == "full" and self._is_lying() else disk_bytes)
 
     def _is_lying(self) -> bool:
@@ -82,7 +86,7 @@ class Liar(Answerer):
 
 @contextlib.contextmanager
 def lying(cluster: Cluster, server: int, kind: str) -> Iterator[int]:
-    """Within the block a liar listens in place of a block server; its process number."""
+    """Run a lying block server in place of the honest one for the ``with`` block, and yield its process id."""
     arguments = [str(cluster.directory), "--server", str(server), "--kind", kind]
     env = {**os.environ, processes.SERVER_SET: str(cluster.server_set)}
     with subprocess.Popen([sys.executable, "-m", __name__, *arguments], stdin=subprocess.DEVNULL, env=env) as child:
@@ -91,7 +95,7 @@ def lying(cluster: Cluster, server: int, kind: str) -> Iterator[int]:
             while (pid := block_pid(cluster, server)) != child.pid:
                 if child.poll() is not None or time.monotonic() > end:
                     raise LocalError(f"the liar did not take the place of block server {server}")
-                if pid is not None:  # it may have come up only after the liar looked
+                if pid is not None:  # An honest server may have started after the liar checked for one.
                     processes.send_signal(pid, signal.SIGKILL)
                 time.sleep(processes.POLL_SECONDS)
             yield child.pid
@@ -100,7 +104,7 @@ def lying(cluster: Cluster, server: int, kind: str) -> Iterator[int]:
 
 
 def main() -> int:
-    """Lie until killed."""
+    """Run the lying block server until it is killed."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("directory")
     parser.add_argument("--server", type=int, required=True)

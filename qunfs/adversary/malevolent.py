@@ -1,7 +1,7 @@
-"""A lying replica in an honest one's place: ``python -m qunfs.adversary.malevolent DIR --server I --kind KIND``.
+"""Run a Byzantine replica: ``python -m qunfs.adversary.malevolent DIR --server I --kind KIND``.
 
-It has that replica's keys and data and runs the same protocol; only what it says, or what it remembers, is wrong.
-Liars of one kind tell the same lies, as colluding ones would.
+It takes an honest replica's place, with that replica's keys and data, and runs the same protocol.  Only its replies or
+its stored histories are wrong.  Replicas of the same kind tell the same lies, as colluding ones would.
 """
 
 import argparse
@@ -29,30 +29,28 @@ from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows, StoreView
 from qunfs.protocol.store.versions import VersionStore
 
-# ---- what is wrong in replies
+# ---- false replies
 
 
 class WrongAnswers(LyingReplica):
-    """Answers of queries, updates and syncs are not what the methods gave; who holds which record is true."""
+    """A replica that returns wrong data for queries, updates and syncs, but true histories."""
 
     def lie(self, reply: Reply, objects: Objects) -> Reply:  # noqa: ARG002 - as in the other kinds
-        """Wrong bytes wherever somebody wants to know a value."""
         return wrong_data(wrong_answers(reply))
 
 
 class WrongData(LyingReplica):
-    """Clients are told the truth, replicas that lack a version or ask for a vouching are not."""
+    """A replica that is honest to clients, but sends wrong data in sync and vouch replies to other replicas."""
 
     def lie(self, reply: Reply, objects: Objects) -> Reply:  # noqa: ARG002 - as in the other kinds
-        """Wrong bytes wherever another replica wants to know a value."""
         return wrong_data(reply)
 
 
 class CorruptMacs(LyingReplica):
-    """True histories and answers, but the other servers refuse requests that carry this one's authenticators."""
+    """A replica with true histories and answers, but invalid MACs.  Other servers refuse requests that carry them."""
 
     def lie(self, reply: Reply, objects: Objects) -> Reply:
-        """Other bytes in every vector."""
+        """Replace all MACs in the reply with zeros."""
         return with_histories(reply, objects, lambda _, shown: Shown(shown.history, self._spoilt(shown.vector)))
 
     def _spoilt(self, vector: bytes) -> bytes:
@@ -60,7 +58,7 @@ class CorruptMacs(LyingReplica):
 
 
 class CorruptMac(CorruptMacs):
-    """Its authenticators hold for every server but one, so that nobody can tell which of the two lies."""
+    """A replica whose MACs are invalid for just one server, so that clients cannot tell which of the two lies."""
 
     def _spoilt(self, vector: bytes) -> bytes:
         victim = (self.server + 1) % self.quorums.n
@@ -68,12 +66,12 @@ class CorruptMac(CorruptMacs):
 
 
 class ForgedBarriers(LyingReplica):
-    """Its histories end in barriers that nobody asked for, far ahead in time but not too far."""
+    """A replica whose histories end in forged barriers, with timestamps that are far ahead but still plausible."""
 
     AHEAD = 1 << 20
 
     def lie(self, reply: Reply, objects: Objects) -> Reply:
-        """A barrier on every history."""
+        """Add a forged barrier to each history that does not already end in one."""
         return with_histories(reply, objects, self._forged)
 
     def _forged(self, obj: int, shown: Shown) -> Shown:
@@ -85,20 +83,20 @@ class ForgedBarriers(LyingReplica):
 
 
 class ForgedTimes(ForgedBarriers):
-    """The same at times that no honest history reaches for thousands of years."""
+    """A replica that forges barriers with timestamps that no honest history would reach for thousands of years."""
 
     AHEAD = 1 << 60
 
 
 class Replay(LyingReplica):
-    """Whatever it does, it shows histories of long ago that it had then, with the authenticators of then."""
+    """A replica that replays its earlier histories, with their original authenticators."""
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
         self._archive: dict[int, deque[Shown]] = {}
 
     def lie(self, reply: Reply, objects: Objects) -> Reply:
-        """The oldest that is remembered of each object."""
+        """Replace each history with the oldest of the last eight for its object."""
         return with_histories(reply, objects, self._old)
 
     def _old(self, obj: int, shown: Shown) -> Shown:
@@ -110,10 +108,10 @@ class Replay(LyingReplica):
 
 
 class Complaints(LyingReplica):
-    """Refuses every update, because of the authenticators of everybody else."""
+    """A replica that refuses every update, claiming that all other servers' authenticators are invalid."""
 
     def lie(self, reply: Reply, objects: Objects) -> Reply:
-        """CULLED, with everybody on the list."""
+        """Reply CULLED to an update, blaming every other server."""
         if not isinstance(reply, UpdateReply):
             return reply
         others = [server for server in range(self.quorums.n) if server != self.server]
@@ -122,19 +120,19 @@ class Complaints(LyingReplica):
 
 
 class Refusals(LyingReplica):
-    """Does what it is asked and says that it has not, each time for another reason."""
+    """A replica that executes updates but reports failure, with a different status each time."""
 
     REASONS = (Status.REFUSED, Status.BUSY, Status.TIME, Status.FAIL)
 
     def lie(self, reply: Reply, objects: Objects) -> Reply:  # noqa: ARG002 - as in the other kinds
-        """No, in place of yes."""
+        """Replace an update's status with the next one in REASONS."""
         if not isinstance(reply, UpdateReply):
             return reply
         return reply._replace(status=self.REASONS[self.counters["lies"] % len(self.REASONS)], answer=b"no")
 
 
 class Mutations(Replica):
-    """One byte of every few messages is another."""
+    """A replica that overwrites a random byte in about one of every EVERY messages."""
 
     EVERY = 5
 
@@ -143,7 +141,7 @@ class Mutations(Replica):
         self._chance = Random(self.server)  # noqa: S311 - nothing is secret
 
     def step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
-        """An honest step with damaged replies."""
+        """Handle a message correctly, then corrupt some of the outgoing messages."""
         return [self._damaged(send) for send in super().step(origin, payload, now, wall_ns)]
 
     def _damaged(self, send: Send) -> Send:
@@ -154,11 +152,11 @@ class Mutations(Replica):
         return send._replace(payload=mutated(send.payload, at, chance.randrange(256)))
 
 
-# ---- two lives
+# ---- two replicas with one identity
 
 
 class Twins(Replica):
-    """Two replicas with one identity: the second starts with nothing; they take turns at everybody's messages."""
+    """Two replicas that share one identity and split the requests between them.  The second has a fresh store."""
 
     def __init__(
         self, server: int, quorums: QuorumSystem, authenticator: Authenticator, registry: Registry, store: StoreView,
@@ -174,7 +172,7 @@ class Twins(Replica):
         self._turns: dict[Origin, int] = {}
 
     def step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
-        """One of the two takes it; replies of other servers go to both, and one of them has asked."""
+        """Route a request to one twin by message number.  Replies go to both, as either may have sent the request."""
         kind, number = HEADER.unpack_from(payload)
         if kind >= Type.QUERY_REPLY:
             mine = super().step(origin, payload, now, wall_ns)
@@ -184,11 +182,11 @@ class Twins(Replica):
         return self._commit(self._other.step(origin, payload, now, wall_ns))
 
     def tick(self, now: float, wall_ns: int) -> list[Send]:
-        """Both go on."""
+        """Run the timers of both twins."""
         return super().tick(now, wall_ns) + self._commit(self._other.tick(now, wall_ns))
 
     def busy(self) -> bool:
-        """Whether either waits for others."""
+        """Return whether either twin is waiting for other servers."""
         return super().busy() or self._other.busy()
 
     def _commit(self, sends: list[Send]) -> list[Send]:
@@ -196,11 +194,11 @@ class Twins(Replica):
         return sends
 
 
-# ---- histories that do not move
+# ---- frozen histories
 
 
 class _FrozenStore:
-    """A store that keeps versions and forgets that they were accepted: histories stay as they were at the start."""
+    """A store wrapper that saves versions but discards history updates, so that histories never advance."""
 
     def __init__(self, store: StoreView) -> None:
         self._store = store
@@ -209,14 +207,14 @@ class _FrozenStore:
         return getattr(self._store, name)
 
     def set_history(self, obj: int, history: ReplicaHistory) -> None:
-        """Say yes and do nothing."""
+        """Discard the new history."""
 
 
 class _EmptyStore(_FrozenStore):
-    """A store whose objects have never been touched, it says."""
+    """A store wrapper that reports every object as never written."""
 
     def history(self, obj: int) -> ReplicaHistory:  # noqa: ARG002 - the shape of StoreView
-        """Nothing has ever happened."""
+        """Return the initial history."""
         return ZERO_HISTORY
 
 
@@ -224,7 +222,7 @@ def stale(
     server: int, quorums: QuorumSystem, authenticator: Authenticator, registry: Registry, store: StoreView, *rest: Any,
     **named: Any,
 ) -> Replica:  # fmt: skip
-    """Accepts everything and shows, with good authenticators, the histories of the time when it started to lie."""
+    """Return a replica that accepts requests, but reports its histories from startup, with valid authenticators."""
     return Replica(server, quorums, authenticator, registry, cast(StoreView, _FrozenStore(store)), *rest, **named)
 
 
@@ -232,20 +230,20 @@ def amnesia(
     server: int, quorums: QuorumSystem, authenticator: Authenticator, registry: Registry, store: StoreView, *rest: Any,
     **named: Any,
 ) -> Replica:  # fmt: skip
-    """Accepts everything and claims that no object was ever touched, with good authenticators."""
+    """Return a replica that accepts requests, but reports every object as never written, with valid authenticators."""
     return Replica(server, quorums, authenticator, registry, cast(StoreView, _EmptyStore(store)), *rest, **named)
 
 
 class Silent(Replica):
-    """Takes every message and never says anything."""
+    """A replica that processes every message, but never sends one."""
 
     def step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
-        """Do the work, keep the replies."""
+        """Handle a message, and discard the replies."""
         super().step(origin, payload, now, wall_ns)
         return []
 
     def tick(self, now: float, wall_ns: int) -> list[Send]:
-        """Ask nobody anything."""
+        """Run the timers, and discard the outgoing messages."""
         super().tick(now, wall_ns)
         return []
 
@@ -269,7 +267,7 @@ KINDS: Final[Mapping[str, Callable[..., Replica]]] = {
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run a lying replica until SIGTERM; the exit code."""
+    """Run a lying replica until SIGTERM, and return the exit code."""
     parser = argparse.ArgumentParser(
         prog="python -m qunfs.adversary.malevolent",
         description="Run a replica that lies, in the place of an honest one that has been stopped.",

@@ -1,7 +1,7 @@
-"""A client that attacks with valid keys: ``python -m qunfs.adversary.malevolent_client DIR --client NAME --kind KIND``.
+"""Run a Byzantine client: ``python -m qunfs.adversary.malevolent_client DIR --client NAME --kind KIND``.
 
-It attacks only clusters that have been made for that (:func:`may_be_attacked`), on this machine's loopback whatever
-their file says, at a bounded rate and for a bounded time.
+The client has valid keys.  It attacks only clusters that were marked with :func:`may_be_attacked`, and connects only to
+loopback, whatever addresses cluster.toml lists.  Its rate and duration are bounded.
 """
 
 import argparse
@@ -26,56 +26,59 @@ from qunfs.protocol.model.errors import LocalError, QunfsError
 
 LOOPBACK: Final = "127.0.0.1"
 PERMISSION: Final = "may-be-attacked"
-"""The file in a cluster's directory without which nobody attacks it."""
+"""Name of the marker file that must exist in a cluster's directory before the cluster can be attacked."""
 RATE_MAX: Final = 1000.0
 SECONDS_MAX: Final = 600.0
 PATIENCE_S: Final = 0.1
-"""How long a round may go unanswered before the next."""
+"""Timeout for the replies to a round, after which the next round starts anyway."""
 REDIAL_S: Final = 0.25
 START_S: Final = 10.0
-"""How long it may take to reach a quorum at first."""
+"""Timeout for the initial connection to a quorum."""
 
 
 def may_be_attacked(made: Cluster) -> None:
-    """Allow attacks on a cluster, which holds nothing that anybody needs."""
+    """Mark a cluster as open to attacks.  Use this only for clusters with disposable data."""
     (made.directory / PERMISSION).touch()
 
 
 class MalevolentClient:
-    """Carries an attack's messages over real connections."""
+    """A client that sends an attack's messages over real connections."""
 
     def __init__(self, loaded: Cluster, name: str, attack: Attack) -> None:
         self._cluster, self._attack = loaded, attack
         self.reactor = Reactor(self, loaded.client_tls(name), loaded.peers)
         self._connections: dict[int, Connection] = {}
         self._redial: dict[int, float] = dict.fromkeys(range(loaded.n), 0.0)
-        """When to call the servers again that are not connected."""
+        """Map from each disconnected server to the time of the next connection attempt."""
         self.rounds = self.sent = 0
 
-    # ---- what the reactor tells
+    # ---- reactor callbacks
 
     def on_connected(self, connection: Connection) -> None:
-        """A server has been reached."""
+        """Record a new connection to a server."""
         self._connections[connection.peer.index] = connection
 
     def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
-        """Replies of servers."""
+        """Pass the servers' replies to the attack."""
         for connection, payload in batch:
             self._attack.receive(connection.peer.index, payload)
 
     def on_closed(self, connection: Connection, reason: str) -> None:  # noqa: ARG002 - the shape of a handler
-        """A server has had enough."""
+        """Forget a closed connection, and schedule a reconnect."""
         self._connections.pop(connection.peer.index, None)
         self._redial[connection.peer.index] = time.monotonic() + REDIAL_S
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:  # noqa: ARG002 - the shape of a handler
-        """A server does not answer."""
+        """Schedule another connection attempt."""
         self._redial[peer.index] = time.monotonic() + REDIAL_S
 
     # ---- the attack
 
     def run(self, stopping: Stopping, rate: float, seconds: float) -> None:
-        """So many rounds a second at most, until told to stop or the time is over.  Raises LocalError."""
+        """Attack at up to ``rate`` rounds per second, until a signal arrives or ``seconds`` have passed.
+
+        Raise LocalError if no quorum can be reached at the start.
+        """
         self._connect(stopping)
         print(json.dumps({"ready": True}), flush=True)
         end, last = time.monotonic() + seconds, 0.0
@@ -116,7 +119,7 @@ class MalevolentClient:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Attack until the time is over or SIGTERM comes; the exit code.  The last line says what was done, as JSON."""
+    """Attack until the time is up or SIGTERM arrives, print statistics as JSON, and return the exit code."""
     parser = argparse.ArgumentParser(
         prog="python -m qunfs.adversary.malevolent_client",
         description="Attack one counter of a cluster that was made to be attacked, as a client with valid keys.",

@@ -1,7 +1,7 @@
-"""Lies that never relent: each answers what a client has just tried, so that the next attempt fares no better.
+"""Adaptive Byzantine replicas, which react to each attempt of a client so that its retry fails too.
 
-Liars of one kind work together as far as separate processes can: none sees what another has stored, but the requests
-of clients show all of them the histories of a quorum.
+Replicas of one kind collude as far as separate processes can.  None sees another's store, but clients' requests show
+all of them the histories of a quorum.
 """
 
 from collections.abc import Callable, Mapping
@@ -13,31 +13,31 @@ from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.messages import Culled, Reply, Shown, Status, ToServer, Update, UpdateReply
 
 AHEAD: Final = 1000
-"""How far above all that it has seen a liar's barrier stands: more than others add to it in a few rounds."""
+"""Logical time by which a forged barrier exceeds the newest timestamp seen.  Others advance less in a few rounds."""
 
 
 def always() -> bool:
-    """From the beginning."""
+    """Return True.  This is the default for ``begun``, and makes a replica lie from the start."""
     return True
 
 
 class Relentless(LyingReplica):
-    """What such liars know, and what each of them can do; the kinds choose from it."""
+    """Base class of adaptive lying replicas.  It tracks clients' requests and provides the tactics for subclasses."""
 
     def __init__(self, *arguments: Any, begun: Callable[[], bool] = always, lasts: bool = True, **named: Any) -> None:
-        """Lies once ``begun`` says so; unless that ``lasts``, only while it does."""
+        """Start lying once ``begun()`` returns True.  If ``lasts`` is False, lie only while it returns True."""
         super().__init__(*arguments, **named)
         self._begun, self._lasts = begun, lasts
         self._lying = False
         self._newest: dict[int, int] = {}
-        """The latest time that requests have shown of each object."""
+        """Map from object id to the latest logical time seen in any request."""
         self._counted_on = 0
-        """The servers whose histories the last update has shown."""
+        """Bit mask of the servers whose histories the last update request was conditioned on."""
         self.rounds = 0
-        """Updates that clients have asked for."""
+        """Number of update requests received."""
 
     def hear(self, message: ToServer) -> None:
-        """See what the others have, and whom the client goes by."""
+        """Decide whether to lie, and record an update's newest timestamps and the servers that it relies on."""
         self._lying = (self._lasts and self._lying) or self._begun()
         if not isinstance(message, Update):
             return
@@ -52,21 +52,21 @@ class Relentless(LyingReplica):
             self._counted_on |= view.mask
 
     def lie(self, reply: Reply, objects: Objects) -> Reply | None:
-        """The truth until it begins."""
+        """Return the result of :meth:`attack` while lying, and the true reply otherwise."""
         return self.attack(reply, objects) if self._lying else reply
 
     def attack(self, reply: Reply, objects: Objects) -> Reply | None:
-        """What to say instead; None to say nothing."""
+        """Return the reply to send instead of the true one, or None to send nothing."""
         raise NotImplementedError
 
-    # ---- what they can do
+    # ---- tactics
 
     def topped(self, reply: Reply, objects: Objects) -> Reply:
-        """Refuse what is asked, and show a barrier that is newer than anything anybody has."""
+        """Refuse updates, and add to each history a forged barrier that is newer than any timestamp seen."""
         return with_histories(self.refused(reply, objects), objects, self._under_a_newer_barrier)
 
     def refused(self, reply: Reply, objects: Objects) -> Reply:
-        """FAIL, whatever became of an update, with true histories."""
+        """Reply FAIL to an update, whatever its real outcome, with true histories."""
         if not isinstance(reply, UpdateReply):
             return reply
         return UpdateReply(Status.FAIL, histories=self._current(objects[0] if objects else ()))
@@ -79,7 +79,7 @@ class Relentless(LyingReplica):
         return Shown(forged, shown.vector and self._authenticator.tags(obj, forged).vector)
 
     def framed(self, reply: Reply, objects: Objects) -> Reply:
-        """MACs that are bad for one server, and complaints about that server's, each time another one's."""
+        """Frame a different server in each round, by rejecting its MACs or by sending MACs that are invalid for it."""
         others = [server for server in range(self.quorums.n) if server != self.server]
         victim = others[self.rounds % len(others)]
         if isinstance(reply, UpdateReply) and self._counted_on >> victim & 1:
@@ -92,51 +92,46 @@ class Relentless(LyingReplica):
         )
 
     def two_faced(self, reply: Reply, objects: Objects) -> Reply:
-        """Agree with everybody when read, and have something newer when asked to do anything."""
+        """Reply truthfully to queries, but refuse updates and show a newer forged barrier."""
         return self.topped(reply, objects) if isinstance(reply, UpdateReply) else reply
 
     def withheld(self, reply: Reply, objects: Objects) -> Reply | None:  # noqa: ARG002 - as the others
-        """Nothing to an update that goes by this server's own history; the truth to all else."""
+        """Withhold the reply to an update that relies on this server's history, and reply truthfully otherwise."""
         return None if isinstance(reply, UpdateReply) and self._counted_on >> self.server & 1 else reply
 
 
 class NewerBarriers(Relentless):
-    """Tops every history with a newer barrier than anybody has, and takes no update."""
+    """A replica that refuses every update, and tops every history with an ever newer forged barrier."""
 
     def attack(self, reply: Reply, objects: Objects) -> Reply:
-        """A newer barrier each time."""
         return self.topped(reply, objects)
 
 
 class Frames(Relentless):
-    """Has its MACs fail at one server and complains about that server's, another one each time."""
+    """A replica that frames another server in each round, by corrupting the MACs for it or rejecting those from it."""
 
     def attack(self, reply: Reply, objects: Objects) -> Reply:
-        """One of the two, for the victim of the round."""
         return self.framed(reply, objects)
 
 
 class TwoFaced(Relentless):
-    """Agrees when read and refuses when asked."""
+    """A replica that replies truthfully to queries, but refuses updates."""
 
     def attack(self, reply: Reply, objects: Objects) -> Reply:
-        """The truth to queries only."""
         return self.two_faced(reply, objects)
 
 
 class Withholds(Relentless):
-    """Says nothing just when a client counts on it, and answers everything else."""
+    """A replica that stays silent exactly when a client's update relies on it, and replies to everything else."""
 
     def attack(self, reply: Reply, objects: Objects) -> Reply | None:
-        """Silence at chosen moments."""
         return self.withheld(reply, objects)
 
 
 class Fickle(Relentless):
-    """Does another one of all these in each round."""
+    """A replica that switches to the next of the four tactics in each round."""
 
     def attack(self, reply: Reply, objects: Objects) -> Reply | None:
-        """What it is the turn of."""
         turns = (self.topped, self.framed, self.two_faced, self.withheld)
         return turns[self.rounds % len(turns)](reply, objects)
 
