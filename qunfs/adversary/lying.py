@@ -26,11 +26,11 @@ class LyingReplica(Replica):
             self.hear(message)
             if len(self._asked) < REMEMBERED_MAX:
                 self._asked[origin.link, number] = objects_of(message)
-        return self._twisted(super().step(origin, payload, now, wall_ns))
+        return self._falsify_all(super().step(origin, payload, now, wall_ns))
 
     def tick(self, now: float, wall_ns: int) -> list[Send]:
         """Run the timers correctly, then falsify the replies to requests that were waiting."""
-        return self._twisted(super().tick(now, wall_ns))
+        return self._falsify_all(super().tick(now, wall_ns))
 
     def hear(self, message: ToServer) -> None:
         """Inspect a request before it is handled.  Subclasses may override this hook."""
@@ -39,20 +39,20 @@ class LyingReplica(Replica):
         """Return the reply to send instead of the true one, or None to send nothing."""
         raise NotImplementedError
 
-    def _twisted(self, sends: list[Send]) -> list[Send]:
-        return [told for send in sends if (told := self._twist(send)) is not None]
+    def _falsify_all(self, sends: list[Send]) -> list[Send]:
+        return [false_reply for send in sends if (false_reply := self._falsify(send)) is not None]
 
-    def _twist(self, send: Send) -> Send | None:
+    def _falsify(self, send: Send) -> Send | None:
         if send.origin is None:  # This is a request to another server, not a reply.
             return send
         _, number = HEADER.unpack_from(send.payload)
         objects = self._asked.pop((send.origin.link, number), ())
         try:
             _, reply = parse_reply_untrusted(send.payload, objects, self.quorums.n)
-            told = self.lie(reply, objects)
+            false_reply = self.lie(reply, objects)
         except MalformedMessage:  # The request was not tracked, so its reply cannot be parsed.
             return send
-        if told == reply:
+        if false_reply == reply:
             return send
         self.counters["lies"] += 1
-        return None if told is None else send._replace(payload=told.pack(number))
+        return None if false_reply is None else send._replace(payload=false_reply.pack(number))

@@ -14,10 +14,10 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final, cast
 
-from qunfs import cluster
 from qunfs.adversary import relentless
 from qunfs.adversary.lies import Objects, damaged, mutated, under_a_barrier, with_histories, wrong_answers, wrong_data
 from qunfs.adversary.lying import LyingReplica
+from qunfs.cluster import Cluster, load
 from qunfs.host import processes
 from qunfs.protocol.model.authenticator import MAC_BYTES, Authenticator
 from qunfs.protocol.model.errors import QunfsError
@@ -288,10 +288,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error(f"--kind {given.kind} lies from the beginning: leave out {'--once' if lasts else '--while'}")
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     try:
-        loaded = processes.set_to_serve(cluster.load(given.directory), given.server)
-        loaded.data_directory(given.server)
-        with processes.registered(loaded, given.server):
-            return _run(loaded, given.server, given.durability, _factory(given.kind, cue, lasts))
+        cluster = processes.set_to_serve(load(given.directory), given.server)
+        cluster.data_directory(given.server)
+        with processes.registered(cluster, given.server):
+            return _run(cluster, given.server, given.durability, _factory(given.kind, cue, lasts))
     except QunfsError as error:
         print(f"qunfs: {error}", file=sys.stderr)
         return 1
@@ -303,10 +303,10 @@ def _factory(kind: str, cue: Path | None, lasts: bool) -> Callable[..., Replica]
     return relentless.KINDS[kind] if cue is None else partial(relentless.KINDS[kind], begun=cue.exists, lasts=lasts)
 
 
-def _run(loaded: cluster.Cluster, server: int, durability: Any, replica: Callable[..., Replica]) -> int:
+def _run(cluster: Cluster, server: int, durability: Any, replica: Callable[..., Replica]) -> int:
     from qunfs.server import service
 
-    return service.run(loaded, server, durability=durability, replica_factory=replica)
+    return service.run(cluster, server, durability=durability, replica_factory=replica)
 
 
 if __name__ == "__main__":

@@ -14,9 +14,8 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from qunfs import cluster
 from qunfs.adversary.attacks import KINDS, Attack
-from qunfs.cluster import Cluster
+from qunfs.cluster import Cluster, load
 from qunfs.net.connection import Connection, send_each
 from qunfs.net.reactor import Reactor
 from qunfs.net.stopping import Stopping
@@ -137,12 +136,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if not 0 < rate <= RATE_MAX or not 0 < given.seconds <= SECONDS_MAX:
         parser.error(f"give a --rate of at most {RATE_MAX:.0f} and --seconds of at most {SECONDS_MAX:.0f}")
     try:
-        loaded = cluster.load(given.directory)
-        if not (loaded.directory / PERMISSION).exists():
-            raise LocalError(f"{loaded.directory}: not made to be attacked; run: qunfs bench attack")
+        cluster = load(given.directory)
+        if not (cluster.directory / PERMISSION).exists():
+            raise LocalError(f"{cluster.directory}: not made to be attacked; run: qunfs bench attack")
         chance = Random(os.urandom(16))  # noqa: S311 - nothing is secret
-        attack = KINDS[given.kind](loaded.client(given.client).index, loaded.quorums, given.target, chance)
-        made = MalevolentClient(loaded, given.client, attack)
+        attack = KINDS[given.kind](cluster.client(given.client).index, cluster.quorums, given.target, chance)
+        made = MalevolentClient(cluster, given.client, attack)
         stopping = Stopping()
         stopping.listen()
         with stopping.waking(made.reactor):

@@ -31,7 +31,7 @@ class Relentless(LyingReplica):
         self._lying = False
         self._newest: dict[int, int] = {}
         """Map from object id to the latest logical time seen in any request."""
-        self._counted_on = 0
+        self._relied_on = 0
         """Bit mask of the servers whose histories the last update request was conditioned on."""
         self.rounds = 0
         """Number of update requests received."""
@@ -42,14 +42,14 @@ class Relentless(LyingReplica):
         if not isinstance(message, Update):
             return
         self.rounds += 1
-        self._counted_on = 0
+        self._relied_on = 0
         if len(self._newest) >= REMEMBERED_MAX:
             self._newest.clear()
         for view in (*message.request.views, *message.request.evidence):
             times = [history.latest.lt.time for history, _ in view.groups]
             self._newest[view.obj] = max([self._newest.get(view.obj, 0), *times])
         for view in message.request.views:
-            self._counted_on |= view.mask
+            self._relied_on |= view.mask
 
     def lie(self, reply: Reply, objects: Objects) -> Reply | None:
         """Return the result of :meth:`attack` while lying, and the true reply otherwise."""
@@ -82,7 +82,7 @@ class Relentless(LyingReplica):
         """Frame a different server in each round, by rejecting its MACs or by sending MACs that are invalid for it."""
         others = [server for server in range(self.quorums.n) if server != self.server]
         victim = others[self.rounds % len(others)]
-        if isinstance(reply, UpdateReply) and self._counted_on >> victim & 1:
+        if isinstance(reply, UpdateReply) and self._relied_on >> victim & 1:
             ids = objects[0] if objects else ()
             return UpdateReply(Status.CULLED, culled=tuple(Culled(obj, victim, False) for obj in ids))
         return with_histories(
@@ -97,7 +97,7 @@ class Relentless(LyingReplica):
 
     def withheld(self, reply: Reply, objects: Objects) -> Reply | None:  # noqa: ARG002 - as the others
         """Withhold the reply to an update that relies on this server's history, and reply truthfully otherwise."""
-        return None if isinstance(reply, UpdateReply) and self._counted_on >> self.server & 1 else reply
+        return None if isinstance(reply, UpdateReply) and self._relied_on >> self.server & 1 else reply
 
 
 class NewerBarriers(Relentless):

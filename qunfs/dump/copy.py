@@ -65,7 +65,7 @@ HAVING count(e.obj) != CASE WHEN o.directory THEN 1 ELSE o.nlink END OR max(o.di
 _NAMES_OF: Final = "SELECT e.dir, e.name, e.obj FROM object o CROSS JOIN entry e ON e.obj = o.id WHERE o.state = ?"
 
 
-def _can_be(name: bytes, entry: Entry) -> bool:
+def _is_valid_entry(name: bytes, entry: Entry) -> bool:
     """Return whether a directory entry has a valid name and id.  An oversized cookie is reset to 0."""
     try:
         sound = not is_dot(parse_name(name)) and is_valid(entry.obj) and entry.obj != ROOT
@@ -122,14 +122,14 @@ class Copy(Book):
     def settle(self, obj: int, state: State) -> None:
         """Record that an object is absent or unreadable, and discard its metadata."""
         super().settle(obj, state)
-        self._note(obj, None)
+        self._set_row(obj, None)
         if is_directory(obj):
             self.forget_directory(obj)
 
     def take_file(self, obj: int, attributes: fattr3) -> None:
         """Record the attributes of a non-directory."""
         super().take_file(obj, attributes)
-        self._note(obj, _row_of(attributes))
+        self._set_row(obj, _row_of(attributes))
 
     def take_attributes(self, obj: int, attributes: fattr3) -> None:
         """Update a file's attributes, except for the link count, which the entries already read must match."""
@@ -140,13 +140,13 @@ class Copy(Book):
     def take_directory(self, obj: int, attributes: Attributes, header: DirectoryHeader, torn: bool) -> None:
         """Record a directory whose entries have been stored.  ``torn`` means that it changed while it was read."""
         super().take_directory(obj, attributes, header, torn)
-        self._note(obj, attributes.pack())
+        self._set_row(obj, attributes.pack())
         if torn:
             self.doubt(obj)
 
     def take_entries(self, where: int, via: int, entries: Sequence[tuple[bytes, Entry]]) -> None:
         """Record a directory's valid entries, and skip the invalid ones."""
-        super().take_entries(where, via, [pair for pair in entries if _can_be(*pair)])
+        super().take_entries(where, via, [pair for pair in entries if _is_valid_entry(*pair)])
 
     def take_cookies(self, where: int, cookies: Sequence[tuple[int, bytes]]) -> None:
         """Ignore the cookie index, since each entry already has its cookie."""
@@ -171,7 +171,7 @@ class Copy(Book):
                     self._db.execute(
                         "UPDATE object SET state = 1, type = ?, nlink = ?, ctime = ?, store = ? WHERE id = ?", seen
                     )
-                    self._note(obj, value)
+                    self._set_row(obj, value)
             elif attributes is None:
                 return
             elif key == layout.DIRECTORY_ROW:
@@ -183,7 +183,7 @@ class Copy(Book):
             elif key in (layout.TARGET_ROW, layout.ROOT_ROW):
                 self.take_target(obj, value)
 
-    def _note(self, obj: int, row: bytes | None) -> None:
+    def _set_row(self, obj: int, row: bytes | None) -> None:
         """Replace an object's attributes row, and clear its target and extended attributes."""
         if self.reading:  # The first pass has no old extended attributes to delete.
             self._db.execute("DELETE FROM xattr WHERE id = ?", (obj,))

@@ -39,11 +39,11 @@ A long attribute value gets a piece of its own.
 """
 _ENTRY_BYTES: Final = 24
 """Maximum packed size of a directory entry, excluding its name."""
-_PIECES: Final = 0x90
+_ARRAY_PREFIX: Final = 0x90
 """The msgpack prefix for an array of up to 15 items."""
 
 
-_PACKED: Final = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh")
+_COMPRESSION_MAGIC: Final = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh")
 """Magic numbers of gzip, zstd, xz and bzip2 files."""
 
 
@@ -103,7 +103,7 @@ def _expect_header(line: bytes) -> Header:
     try:
         header = parse_line(line)
     except Broken as error:
-        if line.startswith(_PACKED):
+        if line.startswith(_COMPRESSION_MAGIC):
             raise LocalError("this is compressed: unpack it, into qunfs load - DIR for example") from error
         raise LocalError(f"this is no dump that qunfs can read: {error}") from error
     if not isinstance(header, Header):
@@ -124,7 +124,7 @@ def _require_key(header: Header, key_fingerprint: bytes | None) -> None:
 
 
 @dataclass(slots=True)
-class _Open:
+class _OpenDirectory:
     """The directory whose entries are currently being read from the dump."""
 
     line: Directory
@@ -171,7 +171,7 @@ class Load:
         self.names_key = False
         """True if the dump's header identifies the contents key that it needs."""
         self._batches = [_Batch() for _ in range(n)]
-        self._open: _Open | None = None
+        self._open: _OpenDirectory | None = None
         self._begun = {ROOT}
         """Ids of objects that already exist in part at the replicas."""
         self.directories = self.files = self.names = self.replicated = 0
@@ -211,19 +211,19 @@ class Load:
         if number == 1:
             await self._begin(_expect_header(line))
             return None
-        said = parse_line(line)
-        if isinstance(said, Directory):
+        parsed = parse_line(line)
+        if isinstance(parsed, Directory):
             if self._open is not None:
                 if self._open.line.obj == ROOT:
                     raise Broken("the root directory is the last one")
                 await self._finish(self._open)
-            self._open = _Open(said)
+            self._open = _OpenDirectory(parsed)
             self.directories += 1
-        elif isinstance(said, Name):
-            await self._take_name(said)
-        elif isinstance(said, End):
-            self._expect(said, digest())
-            return said
+        elif isinstance(parsed, Name):
+            await self._take_name(parsed)
+        elif isinstance(parsed, End):
+            self._expect(parsed, digest())
+            return parsed
         else:
             raise Broken("a second beginning")
         return None
@@ -255,18 +255,18 @@ class Load:
         if status is not nfsstat3.NFS3_OK:
             raise LocalError(f"replicas refuse to load anything: {status.name}")
 
-    async def _take_name(self, said: Name) -> None:
+    async def _take_name(self, parsed: Name) -> None:
         now = self._open
-        if now is None or said.where != now.line.obj:
+        if now is None or parsed.where != now.line.obj:
             raise Broken("a name of another directory than the last")
-        now.entries.append((said.name, said.obj, said.type, said.cookie))
-        now.bytes += len(said.name) + _ENTRY_BYTES
-        now.subdirectories += said.type == ftype3.NF3DIR
+        now.entries.append((parsed.name, parsed.obj, parsed.type, parsed.cookie))
+        now.bytes += len(parsed.name) + _ENTRY_BYTES
+        now.subdirectories += parsed.type == ftype3.NF3DIR
         self.names += 1
-        if said.item is not None:
+        if parsed.item is not None:
             self.files += 1
-            self.replicated += said.item.attributes.store == REPLICATED
-            await self._put(said.obj, said.item, 0, 0, ())
+            self.replicated += parsed.item.attributes.store == REPLICATED
+            await self._put(parsed.obj, parsed.item, 0, 0, ())
         if now.bytes > _PART_BYTES:
             line = now.line
             await self._put_part(line.obj, (), line.parent, line.next_cookie, tuple(now.entries))
@@ -274,7 +274,7 @@ class Load:
         if self.names % 1024 == 0:
             self._on_progress(f"{self.names}{self._of} names loaded")
 
-    async def _finish(self, now: _Open, alone: bool = False) -> None:
+    async def _finish(self, now: _OpenDirectory, alone: bool = False) -> None:
         """Send or queue the last piece of a directory."""
         line = now.line
         line.item.attributes.nlink = 2 + now.subdirectories
@@ -315,7 +315,7 @@ class Load:
                 await self._put_batch(batch.objects, batch.pieces)
 
     async def _put_batch(self, objects: list[int], pieces: list[bytes]) -> None:
-        argument = b"\x91" + bytes((_PIECES + len(pieces),)) + b"".join(pieces)
+        argument = b"\x91" + bytes((_ARRAY_PREFIX + len(pieces),)) + b"".join(pieces)
         status, obj = await self._update("load.put", objects, argument)
         if status is nfsstat3.NFS3ERR_EXIST:
             raise LocalError(f"object {obj:016x} is there, and is another: load into a new cluster")

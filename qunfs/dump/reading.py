@@ -23,14 +23,14 @@ from qunfs.scan.walk import SUPERUSER, Walk, attributes_in, replies
 
 _TOGETHER: Final = 256
 """Maximum number of queries in one message, equal to Limits.queries_per_message_max."""
-_OF_A_QUORUM: Final = 224
+_OBJECTS_PER_QUORUM: Final = 224
 """Average number of objects per preferred quorum in a page.  Low enough that each group usually fits one message."""
 _MESSAGES_AT_ONCE: Final = 16
 _VALUES_TOGETHER: Final = 32
 """Number of extended attribute values per request.  At up to 60 KiB each, they stay below Limits.reply_bytes_max."""
 
 
-class _Wanted(NamedTuple):
+class _PendingValue(NamedTuple):
     """A value that needs its own query: an extended attribute or, without ``name``, a symlink target or root hash."""
 
     obj: int
@@ -66,7 +66,7 @@ class Reader(Walk):
     async def _read_items(self, objects: Sequence[int], take: Callable[[int, fattr3], None]) -> None:
         """Read the objects' attributes and the names of their extended attributes, then fetch the remaining values."""
         calls = [query_call(SUPERUSER, "attr.listxattr", obj) for obj in objects]
-        wanted: list[_Wanted] = []
+        wanted: list[_PendingValue] = []
         for obj, reply in zip(objects, await replies(self._core, calls) if calls else [], strict=True):
             attributes = None if reply is None else attributes_in(reply, obj)
             if reply is None or attributes is None:
@@ -75,14 +75,14 @@ class Reader(Walk):
                 continue
             take(obj, attributes)
             if attributes.type is ftype3.NF3LNK:
-                wanted.append(_Wanted(obj, attributes.ctime, None, "attr.readlink"))
+                wanted.append(_PendingValue(obj, attributes.ctime, None, "attr.readlink"))
             elif attributes.store == REPLICATED and attributes.size:
-                wanted.append(_Wanted(obj, attributes.ctime, None, "attr.contents"))
-            wanted += [_Wanted(obj, attributes.ctime, name) for name in reply.result]
+                wanted.append(_PendingValue(obj, attributes.ctime, None, "attr.contents"))
+            wanted += [_PendingValue(obj, attributes.ctime, name) for name in reply.result]
         for start in range(0, len(wanted), _VALUES_TOGETHER):
             await self._fetch(wanted[start : start + _VALUES_TOGETHER])
 
-    async def _fetch(self, wanted: Sequence[_Wanted]) -> None:
+    async def _fetch(self, wanted: Sequence[_PendingValue]) -> None:
         calls = [
             query_call(SUPERUSER, one.method, one.obj)
             if one.name is None
@@ -118,11 +118,11 @@ class Reader(Walk):
         """
         self._copy.next_reading()
         self._copy.choose(*queries or [EVERYTHING])
-        changed = looked = 0
-        for page in self._copy.chosen(_OF_A_QUORUM * min(self._n, _MESSAGES_AT_ONCE)):
+        changed = checked = 0
+        for page in self._copy.chosen(_OBJECTS_PER_QUORUM * min(self._n, _MESSAGES_AT_ONCE)):
             changed += await self.compare(page)
-            looked += len(page)
-            self._on_progress(f"looking whether anything has changed: {looked} objects")
+            checked += len(page)
+            self._on_progress(f"looking whether anything has changed: {checked} objects")
         await self.from_root()
         return changed
 
@@ -143,7 +143,7 @@ class Reader(Walk):
         """Queue for rereading each object whose ctime differs from the given one, and return their number."""
         found: list[int] = []
 
-        async def look(some: Sequence[tuple[int, int | None]]) -> None:
+        async def check(some: Sequence[tuple[int, int | None]]) -> None:
             calls = [query_call(SUPERUSER, "attr.getattr", obj) for obj, _ in some]
             for (obj, ctime), reply in zip(some, await replies(self._core, calls), strict=True):
                 attributes = None if reply is None else attributes_in(reply, obj)
@@ -154,7 +154,7 @@ class Reader(Walk):
             for _, group in groupby(sorted(seen, key=lambda one: one[0] % self._n), key=lambda one: one[0] % self._n):
                 alike = list(group)
                 for start in range(0, len(alike), _TOGETHER):
-                    nursery.start_soon(look, alike[start : start + _TOGETHER])
+                    nursery.start_soon(check, alike[start : start + _TOGETHER])
         for obj in found:
             self._copy.again(obj)
         return len(found)

@@ -59,29 +59,29 @@ class Settling:
         if still_s is not None and await self._stands_still(trio.current_time() + still_s):
             return True
         await reader.from_ids(copy.unreached())
-        await self._agree()
+        await self._reconcile()
         self.set_aside = copy.set_aside()
         return False
 
     async def _stands_still(self, until: float) -> bool:
         """Reread changes until a round finds none, and return True.  Return False if the deadline passes first."""
-        while await self._reads_more():
+        while await self._reread():
             if trio.current_time() >= until:
                 return False
         return True
 
-    async def _reads_more(self, *queries: str) -> bool:
+    async def _reread(self, *queries: str) -> bool:
         """Reread changed objects and read deferred directories.  Return whether there were any."""
         has_put_off = self._copy.has_put_off()
         return bool(await self._reader.refresh(*queries)) or has_put_off
 
-    async def _agree(self) -> None:
+    async def _reconcile(self) -> None:
         """Reread until directory entries and objects agree.  A mismatch in unchanged objects is a real fault."""
         copy, reader = self._copy, self._reader
         for _ in range(ROUNDS_MAX):
             await self._follow_names()
             is_whole = not (copy.choose(NAMELESS, MISCOUNTED) or copy.has_put_off())
-            if is_whole or not await self._reads_more(NAMELESS, MISCOUNTED, DIRECTORIES):
+            if is_whole or not await self._reread(NAMELESS, MISCOUNTED, DIRECTORIES):
                 return
         copy.plant()
         await reader.refresh(NAMELESS, MISCOUNTED)  # Most of these objects have simply been removed by now.

@@ -32,7 +32,7 @@ WHERE e.dir = ? ORDER BY e.cookie, e.name
 _DIRECTORY_ROW: Final = """
 SELECT c.attributes, o.parent, o.next_cookie, o.entries, o.ctime FROM copied c JOIN object o USING (id) WHERE id = ?
 """
-_PLACES: Final = """
+_COOKIE_STATS: Final = """
 SELECT count(*), count(DISTINCT cookie), coalesce(min(cookie), 3), coalesce(max(cookie), 0) FROM entry WHERE dir = ?
 """
 
@@ -77,14 +77,14 @@ class Lines:
         return self.written
 
     async def _write_directory(self, obj: int, parent: int) -> None:
-        ((row, said, next_cookie, entries, ctime),) = self._copy.rows(_DIRECTORY_ROW, obj)
-        ((count, places, first, last),) = self._copy.rows(_PLACES, obj)
+        ((row, recorded_parent, next_cookie, entries, ctime),) = self._copy.rows(_DIRECTORY_ROW, obj)
+        ((count, distinct_cookies, first, last),) = self._copy.rows(_COOKIE_STATS, obj)
         attributes = self._directory(obj, row)
         # A directory without a ctime changed while it was read page by page, so its inconsistencies are not counted.
-        if not (first >= FIRST_COOKIE and places == count and last < next_cookie <= COOKIE_MAX):
+        if not (first >= FIRST_COOKIE and distinct_cookies == count and last < next_cookie <= COOKIE_MAX):
             next_cookie = max(last, FIRST_COOKIE) + count + 1  # Leave space below it for reassigned cookies.
             self.written.mended += ctime is not None
-        self.written.mended += ctime is not None and (said != parent or entries != count)
+        self.written.mended += ctime is not None and (recorded_parent != parent or entries != count)
         self._put(Directory(obj, parent, next_cookie, self._item(obj, attributes, b"")))
         self.written.directories += 1
         for name in self._names(obj):

@@ -122,7 +122,7 @@ class Check:
                 "or was late for a while: not all were counted"
             )
         lagging = Lagging(self.core, self.replicas, self.quorums, census)
-        unseen = await self._tell_what_may_be_lost(book, lagging, census, report)
+        unseen = await self._report_possible_losses(book, lagging, census, report)
         # Skip the unseen objects: synchronising them would destroy versions that only a few replicas hold.
         due = await lagging.still(obj for obj in census.due if obj not in unseen)
         before = by_server(due, self.quorums.n)
@@ -137,7 +137,7 @@ class Check:
             else:
                 report.notes.append(f"replica {finding.server} is under suspicion: {finding.text}")
 
-    async def _tell_what_may_be_lost(self, book: Book, lagging: Lagging, census: Census, report: Report) -> set[int]:
+    async def _report_possible_losses(self, book: Book, lagging: Lagging, census: Census, report: Report) -> set[int]:
         """Report rebuilding replicas, and objects whose newest version may have been lost.
 
         Return the ids of those objects.  For them, a quorum may return an older version than a client has already seen.

@@ -30,8 +30,8 @@ _PARENT_KNOWN: Final = "o.parent NOT IN (SELECT id FROM object WHERE state = 3)"
 def suspicions(book: Book) -> list[Fault]:
     """Run all checks and return the suspected faults, at most FINDINGS_MAX from each check."""
     found: list[Fault] = []
-    for look in (_unreadable, _dangling, _mistyped, _named_twice, _parents, _links, _indexes, _orphans, _cycles):
-        found += islice(look(book), FINDINGS_MAX)
+    for check in (_unreadable, _dangling, _mistyped, _named_twice, _parents, _links, _indexes, _orphans, _cycles):
+        found += islice(check(book), FINDINGS_MAX)
     return found
 
 
@@ -56,8 +56,10 @@ def _mistyped(book: Book) -> Iterator[Fault]:
         "SELECT e.dir, e.name, e.obj, e.type, o.type FROM entry e JOIN object o ON o.id = e.obj "
         "WHERE o.state = 1 AND e.type != o.type ORDER BY e.dir, e.name"
     )
-    for where, name, obj, said, is_ in book.each(query):
-        yield Fault(Kind.TYPE, obj, where, name, f"the entry says type {said}, the object is of type {is_}", (said,))
+    for where, name, obj, recorded, actual in book.each(query):
+        yield Fault(
+            Kind.TYPE, obj, where, name, f"the entry says type {recorded}, the object is of type {actual}", (recorded,)
+        )
 
 
 def _named_twice(book: Book) -> Iterator[Fault]:
@@ -107,11 +109,11 @@ def _parents(book: Book) -> Iterator[Fault]:
         f"WHERE o.directory AND o.state = 1 AND o.id != ? AND {_PARENT_KNOWN} "
         "AND NOT EXISTS (SELECT 1 FROM entry p WHERE p.obj = o.id AND p.dir = o.parent) ORDER BY e.dir, e.name"
     )
-    told = set()
+    reported = set()
     for where, name, obj, parent in book.each(query, ROOT):
         names = book.rows("SELECT dir, name FROM entry WHERE obj = ? ORDER BY dir, cookie LIMIT 1000", obj)
-        if obj not in told and _name_to_keep(book, obj, names) == (where, name):
-            told.add(obj)
+        if obj not in reported and _name_to_keep(book, obj, names) == (where, name):
+            reported.add(obj)
             yield _parent_fault(book, obj, where, name, parent)
     # Also find directories whose recorded parent has an entry for them, but is reachable only through them.
     twice = "SELECT obj FROM entry GROUP BY obj HAVING count(*) > 1"
@@ -122,13 +124,13 @@ def _parents(book: Book) -> Iterator[Fault]:
     ):
         names = book.rows("SELECT dir, name FROM entry WHERE obj = ? ORDER BY dir, cookie LIMIT 1000", obj)
         where, name = _name_to_keep(book, obj, names)
-        if where != parent and obj not in told:
+        if where != parent and obj not in reported:
             yield _parent_fault(book, obj, where, name, parent)
 
 
 def _parent_fault(book: Book, obj: int, where: int, name: bytes, parent: int) -> Fault:
-    said = f"{book.path(parent)} (directory {parent & (1 << 64) - 1:x})"
-    return Fault(Kind.PARENT, obj, where, name, f"says that its parent is {said}", (parent,))
+    recorded = f"{book.path(parent)} (directory {parent & (1 << 64) - 1:x})"
+    return Fault(Kind.PARENT, obj, where, name, f"says that its parent is {recorded}", (parent,))
 
 
 def _links(book: Book) -> Iterator[Fault]:
@@ -216,21 +218,21 @@ def _cycles(book: Book) -> Iterator[Fault]:
         "UNION SELECT e.obj FROM entry e JOIN below ON e.dir = below.id) SELECT id FROM below)"
     )
     while start := book.rows("SELECT min(id) FROM loose")[0][0]:
-        round_ = _round_of(book, start)
-        if not round_:
+        cycle = _cycle_above(book, start)
+        if not cycle:
             book.rows("DELETE FROM loose WHERE id = ?", start)
             continue
-        member = min(round_)
-        where, name = round_[member]
+        member = min(cycle)
+        where, name = cycle[member]
         ctime = book.number("SELECT ctime FROM object WHERE id = ?", member)
         below = _count_below(book, member)
-        text = f"{len(round_)} directories name each other, and nothing else leads to the {below + 1} objects there"
+        text = f"{len(cycle)} directories name each other, and nothing else leads to the {below + 1} objects there"
         yield Fault(Kind.CYCLE, member, where, name, text, (ctime,))
         book.rows(_BELOW + "DELETE FROM loose WHERE id IN below", member, member)
         book.rows("DELETE FROM loose WHERE id = ?", member)
 
 
-def _round_of(book: Book, start: int) -> dict[int, tuple[int, bytes]]:
+def _cycle_above(book: Book, start: int) -> dict[int, tuple[int, bytes]]:
     """Follow parents from a directory up to a cycle, and return a map from each member to its parent and name.
 
     The result is empty if the chain of parents ends without a cycle, which damage can cause.
@@ -246,10 +248,10 @@ def _round_of(book: Book, start: int) -> dict[int, tuple[int, bytes]]:
             return {}
         up[at] = rows[0]
         at = rows[0][0]
-    round_ = {}
+    cycle = {}
     first = at
     while True:
-        round_[at] = up[at]
+        cycle[at] = up[at]
         at = up[at][0]
         if at == first:
-            return round_
+            return cycle

@@ -33,14 +33,14 @@ async def confirmed(core: QueryUpdate, faults: Iterable[Fault]) -> list[Fault]:
     found: list[Fault] = []
     for start in range(0, len(wanted), _TOGETHER):
         some = wanted[start : start + _TOGETHER]
-        calls = [_look(fault) for fault in some]
+        calls = [_confirming_query(fault) for fault in some]
         for fault, reply in zip(some, await replies(core, calls), strict=True):
-            if _holds(fault, reply):
+            if _is_confirmed(fault, reply):
                 found.append(fault)
     return found
 
 
-def _look(fault: Fault) -> Call:
+def _confirming_query(fault: Fault) -> Call:
     """Return a query that atomically reads all the objects and entries involved in a fault."""
     if fault.kind in (Kind.INDEX, Kind.UNREADABLE):
         method, argument = ("fsck.rows", (b"", 1)) if is_directory(fault.obj) else ("attr.getattr", None)
@@ -58,7 +58,7 @@ def names_call(obj: int, pairs: Sequence[tuple[int, bytes]]) -> Call:
     return Call("fsck.names", tuple((o, type_of(o)) for o in objects), pack((obj, tuple(pairs))), SUPERUSER)
 
 
-def _holds(fault: Fault, reply: Reply | None) -> bool:
+def _is_confirmed(fault: Fault, reply: Reply | None) -> bool:
     """Return whether a reply still shows the fault."""
     if reply is None:
         return True  # The objects are unreadable, so nothing refutes the fault.

@@ -61,9 +61,9 @@ class ContentsCheck:
             self.files += 1
             some.append((obj, path))
             if len(some) >= _TOGETHER:
-                found += await self._superfluous(some)
+                found += await self._orphaned(some)
                 some = []
-        found += await self._superfluous(some)
+        found += await self._orphaned(some)
         found += await self._missing(book)
         return found[:FINDINGS_MAX]
 
@@ -78,7 +78,7 @@ class ContentsCheck:
         except OSError as error:
             raise LocalError(f"contents folder {self._folder} cannot be read: {error}") from error
 
-    async def _superfluous(self, some: Sequence[tuple[int, Path]]) -> list[Fault]:
+    async def _orphaned(self, some: Sequence[tuple[int, Path]]) -> list[Fault]:
         """Return a fault for each content file whose object is gone or no longer keeps its contents in this folder."""
         found = []
         calls = [query_call(SUPERUSER, "attr.getattr", obj) for obj, _ in some]
@@ -109,21 +109,25 @@ class ContentsCheck:
             for obj, reply in zip(some, await replies(self._core, calls), strict=True):
                 attributes = None if reply is None else attributes_in(reply, obj)
                 if attributes is not None and attributes.store == self._store.identity:
-                    found += self._judge(attributes)
+                    found += self._check_size(attributes)
         return found
 
-    def _judge(self, told: fattr3) -> list[Fault]:
+    def _check_size(self, attributes: fattr3) -> list[Fault]:
         """Compare a file's attributes with its content file, and return a fault if data is missing."""
-        with self._opened(told.fileid) as fd:
-            found, size = compare(self._store, told, fd)
+        with self._opened(attributes.fileid) as fd:
+            found, size = compare(self._store, attributes, fd)
         if found is Found.SHORTENED:
-            self.shortened.append(told.fileid)
+            self.shortened.append(attributes.fileid)
         if found is not Found.DAMAGED:
             return []
         if fd is None:
-            return [Fault(Kind.NO_CONTENTS, told.fileid, text=f"its {told.size} bytes should be in {self._folder}")]
-        text = f"{self._folder} has {size} of its {told.size} bytes: restore them, or truncate -s {size} FILE"
-        return [Fault(Kind.SHORT_CONTENTS, told.fileid, text=text)]
+            return [
+                Fault(
+                    Kind.NO_CONTENTS, attributes.fileid, text=f"its {attributes.size} bytes should be in {self._folder}"
+                )
+            ]
+        text = f"{self._folder} has {size} of its {attributes.size} bytes: restore them, or truncate -s {size} FILE"
+        return [Fault(Kind.SHORT_CONTENTS, attributes.fileid, text=text)]
 
     def _size(self, obj: int) -> int:
         with self._opened(obj) as fd:
@@ -146,14 +150,14 @@ class ContentsCheck:
                 continue
             try:
                 aside.mkdir(mode=0o700, exist_ok=True)
-                Path(fault.path).rename(_free(aside / Path(fault.path).name))
+                Path(fault.path).rename(_unused_path(aside / Path(fault.path).name))
             except OSError as error:
                 fault.why = f"it cannot be moved aside: {error.strerror}"
             else:
                 fault.fate, fault.why = Fate.REPAIRED, f"moved to {aside}"
 
 
-def _free(path: Path) -> Path:
+def _unused_path(path: Path) -> Path:
     """Return ``path`` if it does not exist, or else ``path`` with the first unused numeric suffix."""
     paths = chain([path], (path.with_name(f"{path.name}.{number}") for number in count(1)))
     return next(one for one in paths if not os.path.lexists(one))

@@ -43,9 +43,9 @@ async def end_removed(core: QueryUpdate, client: int, listing: Listing, on_progr
 
     for start in range(0, len(absent), _READ_TOGETHER):
         some = absent[start : start + _READ_TOGETHER]
-        said = await replies(core, [query_call(SUPERUSER, "fsck.may_end", obj) for obj in some])
+        answers = await replies(core, [query_call(SUPERUSER, "fsck.may_end", obj) for obj in some])
         async with trio.open_nursery() as nursery:
-            for obj, reply in zip(some, said, strict=True):
+            for obj, reply in zip(some, answers, strict=True):
                 if reply is not None and reply.ok and reply.result:
                     nursery.start_soon(end, obj)
         on_progress(f"{start + len(some)} of {len(absent)} removed objects looked at")

@@ -118,12 +118,12 @@ class Repairs:
         if fault.kind is Kind.INDEX:
             return await self._index(obj)
         if fault.kind is Kind.PARENT:
-            said = fault.seen[0] & (1 << 64) - 1
-            return await self._moving(
-                lambda now: self._update("fsck.reparent", (*named, TOPOLOGY), (where, name, obj, said, now))
+            recorded = fault.seen[0] & (1 << 64) - 1
+            return await self._with_generation(
+                lambda now: self._update("fsck.reparent", (*named, TOPOLOGY), (where, name, obj, recorded, now))
             )
         if fault.kind is Kind.CYCLE:
-            return await self._open_cycle(fault)
+            return await self._break_cycle(fault)
         return await self._attach(fault)
 
     async def _index(self, obj: int) -> Reply:
@@ -138,11 +138,11 @@ class Repairs:
         assert target is not None
         if not is_directory(obj):
             return await self._update("fsck.attach", (target, obj), (target, obj, ctime, None))
-        return await self._moving(
+        return await self._with_generation(
             lambda now: self._update("fsck.attach", (target, obj, TOPOLOGY), (target, obj, ctime, now))
         )
 
-    async def _open_cycle(self, fault: Fault) -> Reply:
+    async def _break_cycle(self, fault: Fault) -> Reply:
         """Move one directory out of its cycle, by an ordinary rename."""
         target = await self._find_lost_and_found()
         assert target is not None
@@ -152,7 +152,7 @@ class Repairs:
         )
         return Reply(got.status)
 
-    async def _moving(self, attempt: Callable[[int], Awaitable[Reply]]) -> Reply:
+    async def _with_generation(self, attempt: Callable[[int], Awaitable[Reply]]) -> Reply:
         """Call ``attempt`` with the directory topology's current generation.  Retry if a directory moved meanwhile."""
         now = await generation(self._core)
         for _ in range(_ATTEMPTS):

@@ -32,5 +32,7 @@ async def tidy(core: QueryUpdate, listing: Listing, on_progress: Callable[[str],
 
 async def holding_much(core: QueryUpdate, objects: Sequence[int], now_ns: int) -> list[int]:
     """Return the objects that hold at least WORTH_BYTES of expired rows."""
-    said = await replies(core, [query_call(SUPERUSER, OUTDATED, obj, now_ns) for obj in objects])
-    return [obj for obj, reply in zip(objects, said, strict=True) if reply and reply.ok and reply.result >= WORTH_BYTES]
+    answers = await replies(core, [query_call(SUPERUSER, OUTDATED, obj, now_ns) for obj in objects])
+    return [
+        obj for obj, reply in zip(objects, answers, strict=True) if reply and reply.ok and reply.result >= WORTH_BYTES
+    ]

@@ -114,10 +114,10 @@ class BlockMover:
         while rows := self._db.execute(_NEXT, (_PAGE,)).fetchall():
             self._show(f"{done:,} of {total:,} blocks copied")
             by_name = groupby(rows, key=lambda row: row[0])
-            told = {name: {s: Promise(*PROMISE.unpack(packed)) for _, s, packed in some} for name, some in by_name}
-            await self._copy(old, told, pace)
+            reports = {name: {s: Promise(*PROMISE.unpack(packed)) for _, s, packed in some} for name, some in by_name}
+            await self._copy(old, reports, pace)
             self._db.execute("DELETE FROM listed WHERE name <= ?", (rows[-1][0],))
-            done += len(told)
+            done += len(reports)
         await self._copy_catalog(old)
         await self._new.each(partial(self._require_no_loss, is_first), allowed_s=_DISK_S)
         self._new.require_enough()
@@ -141,20 +141,20 @@ class BlockMover:
         listed = [(rows[at : at + NAME_BYTES], server, rows[at + NAME_BYTES : at + NEWS_ROW_BYTES]) for at in starts]
         self._db.executemany("INSERT OR REPLACE INTO listed VALUES (?, ?, ?)", listed)
 
-    async def _copy(self, old: Holders, told: Told, pace: Pace) -> None:
+    async def _copy(self, old: Holders, reports: Told, pace: Pace) -> None:
         """Copy a batch of blocks with their owners, pins and gc marks.  Retry if a new server fails meanwhile."""
         new, gone = self._new, set[bytes]()
-        found = await new.claims(list(told))
-        promises = {one.name: self._believed(told[one.name], len(one.servers) <= new.quorums.b) for one in found}
+        found = await new.claims(list(reports))
+        promises = {one.name: self._believed(reports[one.name], len(one.servers) <= new.quorums.b) for one in found}
         while True:
             failed = len(new.left_out)
-            lacking = [copies for copies in found if copies.name not in gone and self._takers(copies)]
+            lacking = [copies for copies in found if copies.name not in gone and self._recipients(copies)]
             for start in range(0, len(lacking), READ_TOGETHER):
                 await pace.step()
                 some = {copies.name: copies for copies in lacking[start : start + READ_TOGETHER]}
-                blocks = await self._fetch(old, {name: told[name] for name in some})
+                blocks = await self._fetch(old, {name: reports[name] for name in some})
                 gone |= some.keys() - blocks.keys()
-                takers = {name: self._takers(some[name]) for name in blocks}
+                takers = {name: self._recipients(some[name]) for name in blocks}
                 await new.each(
                     partial(self._put, blocks, takers), _DISK_S + sum(map(len, blocks.values())) / _BYTES_PER_S
                 )
@@ -166,7 +166,7 @@ class BlockMover:
             raise LocalError("the new block servers do not have blocks that they have just taken: see their logs")
         await pace.step()
 
-    def _takers(self, copies: Copies) -> list[int]:
+    def _recipients(self, copies: Copies) -> list[int]:
         """Return the new servers that should receive a copy of a block."""
         quorums, left_out = self._new.quorums, self._new.left_out.keys()
         able = [server for server in placing.preference(copies.name, quorums.n) if server not in left_out]
@@ -193,24 +193,24 @@ class BlockMover:
         self._new.require_enough()
         return found
 
-    async def _fetch(self, old: Holders, told: Told) -> dict[bytes, bytes]:
+    async def _fetch(self, old: Holders, reports: Told) -> dict[bytes, bytes]:
         """Fetch blocks from the old servers, omitting those that were deleted meanwhile or invented by a lying server.
 
         If a quorum lacks a block, it was not stored recently.  But an older block may be down to its last copy, so the
         passes before the old servers are sealed also query the servers that listed it.  A block that at most b servers
         listed must decrypt with the contents key.
         """
-        found = await _get(old.blocks, list(told))
-        missing = [name for name in told if name not in found]
+        found = await _get(old.blocks, list(reports))
+        missing = [name for name in reports if name not in found]
 
         async def ask(server: int) -> None:
-            names = [name for name in missing if server in told[name]]
+            names = [name for name in missing if server in reports[name]]
             served = zip(names, await old.blocks.get_from(server, names), strict=True)
             found.update({name: bytes(block) for name, block in served if block is not None})
 
         if missing and not self._is_last:
             await old.each(ask)
-        return {name: block for name, block in found.items() if len(told[name]) > self._b or self._is_sealed(block)}
+        return {name: block for name, block in found.items() if len(reports[name]) > self._b or self._is_sealed(block)}
 
     def _is_sealed(self, block: bytes) -> bool:
         """Return whether a block decrypts with the contents key.  A lying server lacks the key, so cannot forge one."""
@@ -226,13 +226,13 @@ class BlockMover:
         One server's report suffices for a pin, just as any admin client's request does.  Changing the owner or setting
         a gc mark takes b+1 reports.
         """
-        told = by_server.values()
-        owner, votes = Counter(one.owner for one in told).most_common(1)[0]
-        pins = sorted((one for one in told if one.until_ns > 0), key=lambda one: one.until_ns, reverse=True)
+        reports = by_server.values()
+        owner, votes = Counter(one.owner for one in reports).most_common(1)[0]
+        pins = sorted((one for one in reports if one.until_ns > 0), key=lambda one: one.until_ns, reverse=True)
         latest_ns = time.time_ns() + int(self._new.blocks.cluster.times.keep_max_s * 1e9)
         ends = [one.until_ns if place >= self._b else min(one.until_ns, latest_ns) for place, one in enumerate(pins)]
         since_ns = min((one.since_ns for one in pins), default=0)
-        is_condemned = sum(one.is_condemned for one in told) > self._b
+        is_condemned = sum(one.is_condemned for one in reports) > self._b
         return Promise(owner if is_new or votes > self._b else 0, since_ns, max(ends, default=0), is_condemned)
 
     async def _copy_catalog(self, old: Holders) -> None:

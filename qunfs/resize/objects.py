@@ -71,7 +71,7 @@ class ObjectMover(Copier):
                 await self._put(some)
 
         async with trio.open_nursery() as nursery:
-            for some in _together(pages):
+            for some in _batches(pages):
                 nursery.start_soon(put, some)
 
     async def _record(self, copied: Sequence[tuple[int, bytes]]) -> None:
@@ -106,7 +106,7 @@ class ObjectMover(Copier):
         return count
 
 
-def _together(pages: Sequence[Page]) -> Iterator[list[Page]]:
+def _batches(pages: Sequence[Page]) -> Iterator[list[Page]]:
     """Yield lists of pages that fit into one update."""
     some: list[Page] = []
     objects, size = set[int](), 0

@@ -26,7 +26,7 @@ log = logging.getLogger("qunfs.mount")
 _OPEN_S: Final = 10.0
 
 
-class _Shown(NamedTuple):
+class _VisibleSnapshot(NamedTuple):
     """A snapshot's entry in the top-level directory."""
 
     snapshot: Snapshot
@@ -36,7 +36,7 @@ class _Shown(NamedTuple):
     """Packed attributes of the snapshot's root, cached so that one damaged snapshot cannot fail the whole listing."""
 
 
-class _Inodes:
+class _InodeMap:
     """A two-way map between inode numbers and (snapshot, object id) pairs, stored in a temporary file.
 
     Object ids repeat from snapshot to snapshot, so they cannot serve as inode numbers.  The numbers are hashes, so an
@@ -47,7 +47,7 @@ class _Inodes:
         self.db = sqlite3.connect("", isolation_level=None)
         self.db.execute("CREATE TABLE inode (number INTEGER PRIMARY KEY, cookie, obj)")
 
-    def number(self, shown: _Shown, obj: int) -> int:
+    def number(self, shown: _VisibleSnapshot, obj: int) -> int:
         digest = int.from_bytes(blake2b(obj.to_bytes(ID_BYTES), key=shown.snapshot.listing.name).digest())
         number = new_id(0, 1, is_directory(obj), lambda bits: digest % (1 << bits))
         self.execute("INSERT OR IGNORE INTO inode VALUES (?, ?, ?)", number, shown.cookie, obj)
@@ -66,10 +66,10 @@ class _Inodes:
             raise OSError(errno.EIO, f"a temporary file failed ({error}): free space, or set TMPDIR") from error
 
 
-class _Renumbered(TableView):
+class _RenumberedView(TableView):
     """A view of one snapshot object whose directory rows hold inode numbers instead of object ids."""
 
-    def __init__(self, inodes: _Inodes, shown: _Shown, obj: int, node: NodeSource) -> None:
+    def __init__(self, inodes: _InodeMap, shown: _VisibleSnapshot, obj: int, node: NodeSource) -> None:
         super().__init__(obj, shown.snapshot.top, node)
         self._inodes, self._shown, self._is_root = inodes, shown, obj == ROOT
 
@@ -99,7 +99,7 @@ class AllSnapshots(Frozen):
 
     def __init__(self, servers: Servers, seal: Seal) -> None:
         super().__init__(servers, seal, 0, b"")
-        self._inodes, self._cookies, self._changed_ns = _Inodes(), count(state.FIRST_COOKIE), 0
+        self._inodes, self._cookies, self._changed_ns = _InodeMap(), count(state.FIRST_COOKIE), 0
         self._build_root({})
 
     def close(self) -> None:
@@ -115,7 +115,7 @@ class AllSnapshots(Frozen):
                 name += f"_{snapshot.id}".encode()
             cookie = next(self._cookies)
             try:
-                shown[cookie] = _Shown(snapshot, name, cookie, await self._read_root(snapshot))
+                shown[cookie] = _VisibleSnapshot(snapshot, name, cookie, await self._read_root(snapshot))
             except (OSError, trio.TooSlowError) as error:
                 log.warning("snapshot %s is not shown: %s", snapshot, str(error) or "the block servers are slow")
         for cookie in self._shown.keys() - shown.keys():
@@ -132,7 +132,7 @@ class AllSnapshots(Frozen):
             raise Forged
         return row
 
-    def _build_root(self, shown: dict[int, _Shown]) -> None:
+    def _build_root(self, shown: dict[int, _VisibleSnapshot]) -> None:
         """Rebuild the top-level directory with an entry for each of the given snapshots."""
         now = self._changed_ns = max(time.time_ns(), self._changed_ns + 1)  # Caches detect changes by a newer ctime.
         links, size = state.DIRECTORY_LINKS + len(shown), state.DIRECTORY_BYTES
@@ -147,6 +147,6 @@ class AllSnapshots(Frozen):
     def _view(self, obj: int, node: NodeSource) -> TableView:
         cookie, inner = self._inodes.find(obj)
         if cookie in self._shown:
-            return _Renumbered(self._inodes, self._shown[cookie], inner, node)
+            return _RenumberedView(self._inodes, self._shown[cookie], inner, node)
         # This node holds only the root's rows, so any other object appears stale.
         return TableView(obj, self._top, lambda *_: self._root)

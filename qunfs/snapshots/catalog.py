@@ -131,12 +131,12 @@ class Snapshot(NamedTuple):
 
 def believed(b: int, catalogs: Mapping[int, Sequence[Entered]]) -> list[Listing]:
     """Return the snapshots that more than b servers list, oldest first."""
-    told: defaultdict[bytes, defaultdict[int, list[Entered]]] = defaultdict(lambda: defaultdict(list))
+    rows_by_head: defaultdict[bytes, defaultdict[int, list[Entered]]] = defaultdict(lambda: defaultdict(list))
     for server, rows in catalogs.items():
         for row in rows:
-            told[row.head][server].append(row)
+            rows_by_head[row.head][server].append(row)
     listings = []
-    for name, by_server in told.items():
+    for name, by_server in rows_by_head.items():
         if len(by_server) > b:
             at_ns = sorted(min(row.at_ns for row in rows) for rows in by_server.values())[b]
             until_ns = sorted(max(row.until_ns for row in rows) for rows in by_server.values())[-1 - b]

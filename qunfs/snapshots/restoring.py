@@ -42,7 +42,7 @@ from qunfs.upkeep.survey import Survey
 
 DRAFT: Final = b".qunfs-restore-"
 DIFFERS: Final = "it exists and differs, and is left as it is"
-_HURT: Final = "the snapshot has lost blocks of it, so it cannot be read in full"
+_LOST_BLOCKS: Final = "the snapshot has lost blocks of it, so it cannot be read in full"
 _AT_ONCE: Final = 32
 _LISTED_MAX: Final = 1000
 _CONFIRMED_S: Final = 60.0
@@ -91,7 +91,7 @@ class Place(NamedTuple):
     there: int | None = None
 
 
-class _Level(NamedTuple):
+class _DirectoryFrame(NamedTuple):
     """A directory being restored, as a frame of the traversal stack.  ``obj`` is the live directory or its draft."""
 
     old: int
@@ -146,7 +146,7 @@ class Restore:
         self._links: dict[int, int] = {}
         """Map from each hard-linked file of the snapshot to its live counterpart."""
         self._mislinked: set[Pair] = set()
-        self._foreign: int | None = None
+        self._shared_target: int | None = None
         """Id of a shared target directory, such as /tmp, whose owner and mode must not change."""
         self._linking = trio.Lock()
         self._is_in_place = False
@@ -169,7 +169,7 @@ class Restore:
             raise LocalError(
                 f"{path_text(target[:-1])} is no directory; make it, or choose another --to ({FROM_THE_ROOT})"
             )
-        await self._find_hurt_files(along[-1], there)
+        await self._find_damaged_files(along[-1], there)
         self._plan(changes(self._old, self._live, target, (along[-1], there), self._links), target, along[-1], there)
         if approve is None or await approve(self.done.plan):
             for depth in range(len(found), len(target)):
@@ -182,11 +182,11 @@ class Restore:
         """Record in ``done.plan`` what the restore will do about each change."""
         plan, top = self.done.plan, self._live.item(there)
         if top and top.attributes.is_directory and not self._is_in_place:
-            is_anothers = top.attributes.uid != self._item(old).attributes.uid and any(self._live.entries(there))
-            self._foreign = there if is_anothers or top.attributes.mode & stat.S_ISVTX else None
+            has_other_owner = top.attributes.uid != self._item(old).attributes.uid and any(self._live.entries(there))
+            self._shared_target = there if has_other_owner or top.attributes.mode & stat.S_ISVTX else None
         for change in found:
             a, b = change.pair
-            if not a or self._obstacle(a, self._live.item(b)) or (b and b == self._foreign):
+            if not a or self._obstacle(a, self._live.item(b)) or (b and b == self._shared_target):
                 if not any(name.startswith(DRAFT) for name in change.path[len(target) :]):
                     plan.add("leave", change)
             else:
@@ -208,7 +208,7 @@ class Restore:
     async def _restore(self, old: int, place: Place) -> None:
         await (self._restore_tree if is_directory(old) else self._restore_file)(old, place)
 
-    async def _find_hurt_files(self, old: int, live: int | None) -> None:
+    async def _find_damaged_files(self, old: int, live: int | None) -> None:
         """Find the snapshot's files with lost blocks, so that no live file is replaced by an unreadable one.
 
         A server detects corruption only when it reads a block.  So the blocks of files that will overwrite others are
@@ -264,7 +264,7 @@ class Restore:
                 levels.append(below)
             self._on_progress(f"{self.done.made + self.done.replaced + self.done.unchanged} names restored")
 
-    async def _enter(self, old: int, place: Place) -> _Level | None:
+    async def _enter(self, old: int, place: Place) -> _DirectoryFrame | None:
         """Start restoring a directory and return its stack frame, or None if a file that must stay has its name."""
         there = self._live.item(place.there)
         if there is None:
@@ -274,7 +274,7 @@ class Restore:
             return None
         obj = place.there if place.there and is_directory(place.there) else await self._draft_directory(old, place)
         self._path.append(place.name)
-        return _Level(old, obj, place, self._old.entries(old))
+        return _DirectoryFrame(old, obj, place, self._old.entries(old))
 
     async def _draft_directory(self, old: int, place: Place) -> int:
         """Create a directory's draft, or reuse the one left by an interrupted restore, and return its id."""
@@ -300,7 +300,7 @@ class Restore:
         self._path.pop()
         item, was = self._item(old), self._live.item(obj)
         is_new = obj != place.there
-        if is_new or (self._overwrite and obj != self._foreign):
+        if is_new or (self._overwrite and obj != self._shared_target):
             for name in dict(was.xattrs if was else ()).keys() - dict(item.xattrs).keys():
                 self._check((await self._service.removexattr(SUPERUSER, obj, name)).status, place)
             await self._fill(obj, item, place)
@@ -308,7 +308,7 @@ class Restore:
             if place.there:  # A rename cannot replace a file with a directory.
                 self._check((await self._service.remove(SUPERUSER, place.where, place.name)).status, place)
             await self._name(old, place, RENAME_NOREPLACE)
-        elif not (was and differences(item, was)) or (self._overwrite and obj == self._foreign):
+        elif not (was and differences(item, was)) or (self._overwrite and obj == self._shared_target):
             self.done.unchanged += 1
         elif self._overwrite:
             self.done.replaced += 1
@@ -333,12 +333,12 @@ class Restore:
         if there and not differences(item, there) and (old, place.there) not in self._mislinked:
             self.done.unchanged += 1
             if old in self._hurt:
-                self._note(place, _HURT)
+                self._note(place, _LOST_BLOCKS)
         elif why := self._obstacle(old, there):
             self._skip(place, why)
         else:
             if old in self._hurt:
-                self._note(place, _HURT)
+                self._note(place, _LOST_BLOCKS)
             if not await self._link(old, item, place, draft):
                 made = await self._create(item, place.where, draft)
                 if made.status is nfsstat3.NFS3ERR_EXIST:

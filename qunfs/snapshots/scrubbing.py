@@ -32,10 +32,10 @@ OWN_ROWS: Final = KEPT_MAX
 Otherwise, copies of forged snapshots could use up the rows that the client needs for scheduled ones.
 """
 _ATTEMPTS: Final = 3
-_CLOCKS_NS: Final = DEFAULT_LIMITS.client_time_window_ns
+_CLOCK_SKEW_NS: Final = DEFAULT_LIMITS.client_time_window_ns
 """Allowed clock skew.  A snapshot that expires within this time may already have expired at some server."""
 _CROWDED: Final = "its catalog is crowded, as by false snapshots, or it has just dropped some"
-_TABLE: Final = 0x100
+_TABLE_DEPTH_OFFSET: Final = 0x100
 """Offset added to the depth of a snapshot table's node, to distinguish it from a node of a file's block tree."""
 
 Block = tuple[int, bytes]
@@ -46,7 +46,7 @@ async def scrub_all(survey: Survey, *, quick: bool = False, dry_run: bool = Fals
     """Scrub the live files and all snapshots.  Raise LocalError if too few servers reply."""
     keeper, scrub = Keeper(survey.holders), Scrub(survey, quick=quick, dry_run=dry_run)
     await keeper.begin()
-    with closing(_Snapshots(survey, scrub, keeper, dry_run)) as snapshots:
+    with closing(_SnapshotScrubber(survey, scrub, keeper, dry_run)) as snapshots:
         try:
             done = await scrub.run()
         except* LocalError:  # Scrub the snapshots even if a client has wrecked the live tree.
@@ -54,12 +54,12 @@ async def scrub_all(survey: Survey, *, quick: bool = False, dry_run: bool = Fals
             raise
         await snapshots.scrub(are_live_files_done=True)
 
-    async def tell(server: int) -> None:
+    async def report_scrubbed(server: int) -> None:
         if keeper.conditions[server].losses and server not in done.troubles():
             await survey.holders.blocks.scrubbed(server, keeper.conditions[server].now_ns)
 
     if not (dry_run or done.short or done.unpinned):
-        await survey.holders.each(tell, allowed_s=1.0)
+        await survey.holders.each(report_scrubbed, allowed_s=1.0)
     return done
 
 
@@ -67,7 +67,7 @@ async def scrub_snapshots(survey: Survey) -> Scrubbed:
     """Run a quick scrub of the snapshots only, which needs no replica.  Raise LocalError if too few servers reply."""
     keeper, scrub = Keeper(survey.holders), Scrub(survey, quick=True)
     await keeper.begin()
-    with closing(_Snapshots(survey, scrub, keeper, dry_run=False)) as snapshots:
+    with closing(_SnapshotScrubber(survey, scrub, keeper, dry_run=False)) as snapshots:
         await snapshots.scrub(are_live_files_done=False)
     return scrub.done
 
@@ -78,14 +78,14 @@ async def pin_snapshots(survey: Survey, keeper: Keeper, snapshots: Sequence[Snap
     Raise LocalError if a block that is not lost ends up pinned at fewer than t+1 servers.
     """
     scrub = Scrub(survey, quick=True)
-    with closing(_Snapshots(survey, scrub, keeper, dry_run=False)) as visitor:
+    with closing(_SnapshotScrubber(survey, scrub, keeper, dry_run=False)) as visitor:
         await visitor.visit(snapshots)
     if visitor.unprotected:
         raise LocalError(f"some blocks have too few copies ({scrub.done.undone()}); see: qunfs status DIR")
     return scrub.done
 
 
-class _Snapshots:
+class _SnapshotScrubber:
     """A traversal that checks, replicates and pins the blocks of snapshots, visiting shared blocks only once."""
 
     def __init__(self, survey: Survey, scrub: Scrub, keeper: Keeper, dry_run: bool) -> None:
@@ -135,19 +135,21 @@ class _Snapshots:
 
         Return how many of them are lost or unreadable, and whether all table nodes among them are intact.
         """
-        self._add([(0, snapshot.listing.name), (_TABLE + snapshot.head.depth, bytes.fromhex(snapshot.head.top))])
+        self._add(
+            [(0, snapshot.listing.name), (_TABLE_DEPTH_OFFSET + snapshot.head.depth, bytes.fromhex(snapshot.head.top))]
+        )
         query = "SELECT rowid, depth, name FROM block WHERE rowid > ? ORDER BY rowid LIMIT ?"
         useless: Counter[int] = Counter()
         while page := self._db.execute(query, (self._visited, NAMES_MAX)).fetchall():
             self._visited = page[-1][0]
             await self._keeper.require_no_drop()
-            lost = await self._keep(list({name for _, _, name in page}), self._date_of(snapshot))
+            lost = await self._keep(list({name for _, _, name in page}), self._expiry_of(snapshot))
             useless.update(depth for _, depth, name in page if name in lost)
             nodes = [(depth, name) for _, depth, name in page if depth and name not in lost]
             for start in range(0, len(nodes), READ_TOGETHER):
                 useless.update(await self._open(nodes[start : start + READ_TOGETHER]))
             self._survey.progress(f"{self._visited} blocks of snapshots", 0, 0)
-        return useless.total(), max(useless, default=0) < _TABLE
+        return useless.total(), max(useless, default=0) < _TABLE_DEPTH_OFFSET
 
     async def _keep(self, names: list[bytes], until_ns: int) -> set[bytes]:
         """Replicate and pin the named blocks, and return the lost ones.  A dry run only checks them."""
@@ -175,7 +177,7 @@ class _Snapshots:
         unsound = []
         for (depth, _), copies in zip(nodes, await self._holders.read([name for _, name in nodes]), strict=True):
             try:
-                self._add(_named_by(self._survey.seal.open(copies.sealed or b""), depth))
+                self._add(_children_of(self._survey.seal.open(copies.sealed or b""), depth))
             except OSError:
                 unsound.append(depth)
         return unsound
@@ -196,26 +198,26 @@ class _Snapshots:
         for snapshot in sorted(snapshots, key=lambda one: client not in one.listing.takers):
             if snapshot.listing.name not in listed:
                 continue
-            name, until_ns = snapshot.listing.name, self._date_of(snapshot)
+            name, until_ns = snapshot.listing.name, self._expiry_of(snapshot)
             lacking = {s for s in own if dates.get((s, name), 0) < until_ns and s not in self._holders.left_out}
             able = {s for s in lacking if has_room(own[s] + OWN_ROWS, others[s] + own[s] + OWN_ROWS)}
             if able and (sealed := (await self._holders.read([name]))[0].sealed) is not None:
                 able -= await self._keeper.enter(name, bytes(sealed), until_ns, able, True)
                 own |= {server: own[server] + 1 for server in able}
-            for server in lacking - able if until_ns > time.time_ns() + _CLOCKS_NS else ():
+            for server in lacking - able if until_ns > time.time_ns() + _CLOCK_SKEW_NS else ():
                 self._scrub.done.servers[server].trouble = f"it does not list snapshot {snapshot.id}: {_CROWDED}"
 
-    def _date_of(self, snapshot: Snapshot) -> int:
+    def _expiry_of(self, snapshot: Snapshot) -> int:
         """Return a snapshot's expiry time, capped by ``keep_max``, which may have been lowered since it was taken."""
         return min(snapshot.until_ns, time.time_ns() + int(self._holders.blocks.cluster.times.keep_max_s * 1e9))
 
 
-def _named_by(plain: bytes, depth: int) -> list[Block]:
+def _children_of(plain: bytes, depth: int) -> list[Block]:
     """Return the blocks that a table node or file tree node points to.  Raise OSError if the node is malformed."""
-    if depth < _TABLE:
+    if depth < _TABLE_DEPTH_OFFSET:
         return tree.named_by(plain, depth)
-    keys, values, _ = parse_node_untrusted(plain, depth - _TABLE)
-    if depth > _TABLE:
+    keys, values, _ = parse_node_untrusted(plain, depth - _TABLE_DEPTH_OFFSET)
+    if depth > _TABLE_DEPTH_OFFSET:
         return [(depth - 1, name) for name in values]
     roots = [value for key, value in zip(keys, values, strict=True) if key[ID_BYTES:] == ROOT_ROW]
     return [tree.split(root) for root in roots if is_root(root, 1)]

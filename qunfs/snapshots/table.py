@@ -39,7 +39,7 @@ _ROWS_MIN: Final = 16
 """Minimum number of rows before a key's hash can end a node, so that users cannot pick names that make nodes tiny."""
 _NODE_BYTES: Final = 128 << 10
 """Size above which a node is ended.  Even with the longest possible last row, the node still fits into a block."""
-_AHEAD: Final = 32
+_PREFETCH_NODES: Final = 32
 _ROW_BYTES: Final = 96
 """Approximate memory overhead of a parsed row in Python."""
 _CACHE_BYTES: Final = 64 << 20
@@ -171,7 +171,7 @@ class TableView:
                 try:
                     yield from self._below(depth - 1, values[at], (keys[at], end), start, stop)
                 except _NotFetched:  # Prefetch the next nodes of a long scan along with the missing one.
-                    for name_after in values[at + 1 : min(at + _AHEAD, bisect_left(keys, stop))]:
+                    for name_after in values[at + 1 : min(at + _PREFETCH_NODES, bisect_left(keys, stop))]:
                         with suppress(_NotFetched):
                             self._node(depth - 1, name_after)
                     raise
@@ -194,30 +194,30 @@ class Frozen:
         await trio.lowlevel.checkpoint()
         answers: dict[int, bytes] = {}
         fetched_bytes = 0
-        lacking: list[tuple[int, bytes]] = []
+        missing: list[tuple[int, bytes]] = []
         held: dict[tuple[int, bytes], Node] = {}  # Keep nodes here, as the cache may evict them before the last run.
 
         def node(depth: int, name: bytes) -> Node:
             if (found := held.get((depth, name)) or self._cache.get((depth, name))) is None:
-                lacking.append((depth, name))
+                missing.append((depth, name))
                 raise _NotFetched
             held[depth, name] = found
             return found
 
         while len(answers) < len(calls):
-            lacking.clear()
+            missing.clear()
             for place in [place for place in range(len(calls)) if place not in answers]:
-                before = len(lacking)
+                before = len(missing)
                 try:
                     answer = self._run(calls[place], node)
                 except Forged:
-                    if len(lacking) == before:
+                    if len(missing) == before:
                         raise
-                if len(lacking) == before:
+                if len(missing) == before:
                     answers[place] = answer
-            wanted = list(set(lacking))
-            for start in range(0, len(wanted), _AHEAD):
-                held |= (fetched := await self._fetch(wanted[start : start + _AHEAD]))
+            wanted = list(set(missing))
+            for start in range(0, len(wanted), _PREFETCH_NODES):
+                held |= (fetched := await self._fetch(wanted[start : start + _PREFETCH_NODES]))
                 if (fetched_bytes := fetched_bytes + sum(one.size for one in fetched.values())) > _QUERY_BYTES_MAX:
                     raise Forged
         for key, used in held.items():

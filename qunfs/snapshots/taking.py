@@ -46,7 +46,7 @@ HOW_TO_FREE: Final = (
 _UNSTORED_BYTES_MAX: Final = 4 << 20
 _SIZE_MAX: Final = (1 << 63) - 1
 _SHOWN_MAX: Final = 20
-_RESTS: Final = 1.0
+_PAUSE_RATIO: Final = 1.0
 """Ratio of pause time to working time while walking the tree."""
 _MOMENT_S: Final = 60.0
 """Timeout for getting a point-in-time view.  The replicas' budget for delaying updates recovers within this time."""
@@ -109,13 +109,13 @@ class Taker:
         if cluster.protocol < MIRRORS:
             return await self._from_walk(still_s)
         try:
-            with cached_mirror(cluster, self._say) as mirror:
+            with cached_mirror(cluster, self._show_progress) as mirror:
                 return await self._from_mirror(mirror)
         except* sqlite3.Error:  # The mirror's disk may be full, so fall back to a temporary mirror.
             pass
         if self._taken is not None:
             return self._taken
-        with closing(Mirror(cluster.quorums, self._say)) as mirror:
+        with closing(Mirror(cluster.quorums, self._show_progress)) as mirror:
             return await self._from_mirror(mirror)
 
     async def _begin(self, keep_s: float) -> None:
@@ -143,10 +143,10 @@ class Taker:
     async def _from_walk(self, still_s: float | None) -> Taken:
         core, quorums = self._survey.core, self._holders.quorums
         with Copy(quorums.n) as copy:
-            reader = Reader(core, copy, quorums.n, self._say)
+            reader = Reader(core, copy, quorums.n, self._show_progress)
             # A throttled walk would rarely find the tree unchanged.
-            reader.pace = Pace(_RESTS if still_s is None else 0.0)
-            settling = Settling(core, core, quorums, copy, reader, self._say)
+            reader.pace = Pace(_PAUSE_RATIO if still_s is None else 0.0)
+            settling = Settling(core, core, quorums, copy, reader, self._show_progress)
             return await self._store_copy(copy, await settling.run(still_s), settling.set_aside)
 
     async def _store_mirror(self, mirror: Mirror) -> Taken:
@@ -177,7 +177,7 @@ class Taker:
     async def _store_copy(self, copy: Copy, moment: bool, set_aside: int) -> Taken:
         """Store a copy of the namespace as a valid tree, correcting names and link counts that disagree."""
         with closing(Rows()) as rows:
-            read = await Lines(copy, rows.put, self._say, moment).give()
+            read = await Lines(copy, rows.put, self._show_progress, moment).give()
             read.set_aside, builder, until_ns = set_aside, Builder(self._seal), self._until_ns()
             await self._add_rows(builder, rows.in_order(), until_ns)
         return await self._finish(builder, until_ns, read, rows.size, rows.local_files)
@@ -193,7 +193,7 @@ class Taker:
                 self._survey.inventory.take_root(int.from_bytes(key[:ID_BYTES]), value)
             if self._is_store_due():
                 await self._store_nodes(until_ns)
-                self._say(f"{self._stored_rows:,} rows stored")
+                self._show_progress(f"{self._stored_rows:,} rows stored")
 
     async def _finish(self, builder: Builder, until_ns: int, read: Written, size: int, local_files: int) -> Taken:
         depth, top = builder.finish()
@@ -265,5 +265,5 @@ class Taker:
                 return Snapshot(listing, head)
         raise LocalError("the snapshot has run out or was dropped as soon as it was taken")
 
-    def _say(self, text: str) -> None:
+    def _show_progress(self, text: str) -> None:
         self._survey.progress(text, 0, 0)
