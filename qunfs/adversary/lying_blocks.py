@@ -32,7 +32,7 @@ KINDS: Final = {
     "none": "acknowledges puts, keeps nothing and serves nothing",
     "silent": "never answers",
     "slow": "takes a tenth of a second for each request",
-    "full": "says that it has no room",
+    "full": "claims that its disk is full",
 }
 _APPENDING: Final = os.O_WRONLY | os.O_APPEND
 """Flags for appending without O_CREAT, so that a cue file that was just removed is not recreated."""
@@ -110,7 +110,11 @@ def main() -> int:
     parser.add_argument("--server", type=int, required=True)
     parser.add_argument("--kind", choices=KINDS, required=True, help="; ".join(map(" ".join, KINDS.items())))
     parser.add_argument(
-        "--while", dest="cue", type=Path, metavar="FILE", help="lie only while FILE exists, and count in its size"
+        "--while",
+        dest="cue",
+        type=Path,
+        metavar="FILE",
+        help="lie only while FILE exists; append a byte to it per put or get",
     )
     given = parser.parse_args()
     cluster = processes.set_to_serve(load(given.directory), given.server)

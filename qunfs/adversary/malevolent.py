@@ -281,7 +281,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     cues.add_argument(
         "--once", type=Path, metavar="FILE", help=f"be honest until FILE exists; for {', '.join(relentless.KINDS)}"
     )
-    cues.add_argument("--while", dest="cue", type=Path, metavar="FILE", help="the same, and honest again without FILE")
+    cues.add_argument(
+        "--while", dest="cue", type=Path, metavar="FILE", help="like --once, but lie only while FILE exists"
+    )
     given = parser.parse_args(arguments)
     cue, lasts = given.once or given.cue, given.cue is None
     if cue is not None and given.kind not in relentless.KINDS:

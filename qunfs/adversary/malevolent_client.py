@@ -126,11 +126,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
         + " ".join(f"{name}: {str(kind.__doc__).rstrip()}" for name, kind in KINDS.items()),
     )
     parser.add_argument("directory", type=Path, metavar="DIR", help="the cluster's directory")
-    parser.add_argument("--client", required=True, metavar="NAME", help="whose keys to use")
+    parser.add_argument("--client", required=True, metavar="NAME", help="the client whose keys to use")
     parser.add_argument("--kind", choices=KINDS, required=True, help="how it attacks")
-    parser.add_argument("--target", type=int, default=FIRST_COUNTER, metavar="ID", help="the counter")
-    parser.add_argument("--rate", type=float, metavar="N", help="rounds a second at most; by default as suits the kind")
-    parser.add_argument("--seconds", type=float, default=10.0, metavar="S", help="when it stops by itself (10)")
+    parser.add_argument(
+        "--target", type=int, default=FIRST_COUNTER, metavar="ID", help="the object id of the counter to attack"
+    )
+    parser.add_argument(
+        "--rate", type=float, metavar="N", help="maximum rounds per second (default: depends on --kind)"
+    )
+    parser.add_argument("--seconds", type=float, default=10.0, metavar="S", help="duration of the attack (default: 10)")
     given = parser.parse_args(arguments)
     rate = KINDS[given.kind].rounds_per_s if given.rate is None else given.rate
     if not 0 < rate <= RATE_MAX or not 0 < given.seconds <= SECONDS_MAX:

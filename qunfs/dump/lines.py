@@ -191,11 +191,11 @@ def parse_line(line: bytes) -> Line:
             found = _parse_header(fields)
         fields.expect_no_more()
     except Refusal as error:
-        raise Broken("a value that no object can have") from error
+        raise Broken("invalid name or attribute value") from error
     except Broken:
         raise
     except (ValueError, TypeError, RecursionError) as error:
-        raise Broken("no line of a dump") from error
+        raise Broken("not a valid dump line") from error
     return found
 
 
@@ -204,7 +204,7 @@ class _Fields:
 
     def __init__(self, fields: object) -> None:
         if type(fields) is not dict:
-            raise Broken("no JSON object")
+            raise Broken("not a JSON object")
         self._fields: dict[str, Any] = fields
 
     def __contains__(self, name: str) -> bool:
@@ -214,23 +214,23 @@ class _Fields:
         """Remove and return a field.  Raise Broken if it has the wrong type, or is missing and has no default."""
         value = self._fields.pop(name, default)
         if value is _REQUIRED:
-            raise Broken(f"no {name}")
+            raise Broken(f"missing field {name!r}")
         if type(value) is not kind:
-            raise Broken(f"{name} is not what it should be")
+            raise Broken(f"invalid value in field {name!r}")
         return value
 
     def matching(self, name: str, pattern: re.Pattern[str]) -> re.Match[str]:
         """Remove a string field and return its match.  Raise Broken if it does not match the pattern."""
         found = pattern.fullmatch(self.take(name, str))
         if found is None:
-            raise Broken(f"{name} is not what it should be")
+            raise Broken(f"invalid value in field {name!r}")
         return found
 
     def id(self, name: str) -> int:
         """Remove and return a field that holds an object id."""
         obj = int(self.matching(name, _ID)[0], 16)
         if not is_valid(obj):
-            raise Broken(f"{name} is no id")
+            raise Broken(f"invalid object id in field {name!r}")
         return obj
 
     def time(self, name: str) -> int:
@@ -253,13 +253,13 @@ def _bytes(value: object) -> bytes:
     if type(value) is dict and value.keys() == {"base64"} and type(value["base64"]) is str:
         return b64decode(value["base64"], validate=True)
     if type(value) is not str:
-        raise Broken("neither a string nor base64")
+        raise Broken("a value is neither a string nor base64")
     return value.encode()
 
 
 def _parse_header(fields: _Fields) -> Header:
     if fields.take("format", str) != FORMAT:
-        raise Broken("another format")
+        raise Broken("unsupported dump format")
     key = bytes.fromhex(fields.matching("key_fingerprint", _FINGERPRINT)[0]) if "key_fingerprint" in fields else None
     made = fields.take("made", str)
     made.encode()  # JSON allows lone surrogates, which could not be printed.
@@ -275,7 +275,7 @@ def _parse_end(fields: _Fields) -> End:
 def _parse_directory(fields: _Fields) -> Directory:
     obj, parent, next_cookie = fields.id("directory"), fields.id("parent"), fields.take("next_cookie", int)
     if not (is_directory(obj) and is_directory(parent) and FIRST_COOKIE <= next_cookie <= COOKIE_MAX):
-        raise Broken("no directory can be so")
+        raise Broken("invalid directory id, parent or cookie")
     return Directory(obj, parent, next_cookie, _parse_item(fields, obj, ftype3.NF3DIR, 2))
 
 
@@ -283,7 +283,7 @@ def _parse_name(fields: _Fields) -> Name:
     where, name, obj = fields.id("in"), parse_name(fields.text("name")), fields.id("id")
     kind, cookie = TYPES.get(fields.take("type", str)), fields.take("cookie", int)
     if kind is None or is_dot(name) or is_directory(obj) != (kind is ftype3.NF3DIR) or not 0 < cookie < COOKIE_MAX:
-        raise Broken("no name can be so")
+        raise Broken("invalid directory entry")
     item = _parse_item(fields, obj, kind, fields.take("links", int)) if "links" in fields else None
     return Name(where, name, cookie, obj, kind, item)
 

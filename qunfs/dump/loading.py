@@ -87,15 +87,15 @@ def verify(lines: Iterable[bytes], key_fingerprint: bytes | None = None) -> End:
         digest.update(before)
         before = line
     if not before:
-        raise LocalError("this file is empty, and so no dump")
+        raise LocalError("this file is empty, so it is not a dump")
     try:
         end = parse_line(before)
     except Broken:
         end = None
     if not isinstance(end, End) or not before.endswith(b"\n"):
-        raise LocalError("this dump has no end: it was cut off, get all of it")
+        raise LocalError("this dump was cut off before its last line: get a complete copy")
     if end.sha256 != digest.hexdigest():
-        raise LocalError("this dump is not as it was written, says its checksum: get another copy")
+        raise LocalError("this dump is damaged (checksum mismatch): get another copy")
     return end
 
 
@@ -104,10 +104,12 @@ def _expect_header(line: bytes) -> Header:
         header = parse_line(line)
     except Broken as error:
         if line.startswith(_COMPRESSION_MAGIC):
-            raise LocalError("this is compressed: unpack it, into qunfs load - DIR for example") from error
-        raise LocalError(f"this is no dump that qunfs can read: {error}") from error
+            raise LocalError(
+                "this file is compressed: decompress it, or pipe it decompressed into qunfs load - DIR"
+            ) from error
+        raise LocalError(f"this is not a dump that qunfs can read: {error}") from error
     if not isinstance(header, Header):
-        raise LocalError("this dump has no beginning: get all of it")
+        raise LocalError("this dump has no header line: get a complete copy")
     return header
 
 
@@ -119,7 +121,7 @@ def _require_key(header: Header, key_fingerprint: bytes | None) -> None:
     if header.key_fingerprint and key_fingerprint and header.key_fingerprint != key_fingerprint:
         raise LocalError(
             "this cluster has another contents key than the dump's files, and could never read them: load into a new "
-            "one that got theirs (qunfs init NEW, qunfs contents enable NEW --key OLD/clients/NAME/contents.key)"
+            "one with their key (qunfs init NEW, qunfs contents enable NEW --key OLD/clients/NAME/contents.key)"
         )
 
 
@@ -189,14 +191,12 @@ class Load:
                     try:
                         end = await self._take(number, line, digest.hexdigest)
                     except Broken as error:
-                        raise LocalError(
-                            f"line {number}: {error}: this is no dump, or not as it was written"
-                        ) from error
+                        raise LocalError(f"line {number}: {error}: this is not a dump, or it is damaged") from error
                     if end is not None:
                         break
                     digest.update(line)
                 if end is None:
-                    raise LocalError(f"the dump ends after line {number}, and not with its last line: get all of it")
+                    raise LocalError(f"the dump ends after line {number}, so it was cut off: get a complete copy")
                 for batch in self._batches:
                     if batch.pieces:
                         await self._send.send(batch)
@@ -207,7 +207,7 @@ class Load:
     async def _take(self, number: int, line: bytes, digest: Callable[[], str]) -> End | None:
         """Process one line.  Return it parsed if it is the dump's last line, and None otherwise."""
         if not line.endswith(b"\n"):
-            raise Broken("it is cut off")
+            raise Broken("the line is cut off")
         if number == 1:
             await self._begin(_expect_header(line))
             return None
@@ -215,7 +215,7 @@ class Load:
         if isinstance(parsed, Directory):
             if self._open is not None:
                 if self._open.line.obj == ROOT:
-                    raise Broken("the root directory is the last one")
+                    raise Broken("a directory follows the root directory, which must be last")
                 await self._finish(self._open)
             self._open = _OpenDirectory(parsed)
             self.directories += 1
@@ -225,15 +225,15 @@ class Load:
             self._expect(parsed, digest())
             return parsed
         else:
-            raise Broken("a second beginning")
+            raise Broken("a second header line")
         return None
 
     def _expect(self, end: End, digest: str) -> None:
         """Raise Broken unless the last line's checksum and counts match, and the root directory came last."""
         if end.sha256 != digest:
-            raise Broken("the checksum of the lines before is another")
+            raise Broken("the checksum does not match the preceding lines")
         if (end.directories, end.files, end.names) != (self.directories, self.files, self.names):
-            raise Broken("it counts other objects than came before")
+            raise Broken("the object counts do not match the preceding lines")
         if self._open is None or self._open.line.obj != ROOT:
             raise Broken("there is no root directory")
 
@@ -245,20 +245,20 @@ class Load:
         except OperationRefused as error:
             if "unknown" not in str(error):
                 raise
-            raise LocalError(f"{error}: they must run the release that this is") from error
+            raise LocalError(f"{error}: the replicas must run the same release as this command") from error
         if status is nfsstat3.NFS3ERR_NOTEMPTY:
             raise LocalError("this cluster has files: load into a new one (qunfs init, qunfs up)")
         if status is nfsstat3.NFS3ERR_EXIST:
             raise LocalError(
-                "another dump has been loaded into this cluster in part: load that again, or use a new one"
+                "another dump is partly loaded into this cluster: load that one again, or use a new cluster"
             )
         if status is not nfsstat3.NFS3_OK:
-            raise LocalError(f"replicas refuse to load anything: {status.name}")
+            raise LocalError(f"the replicas refuse to start the load: {status.name}")
 
     async def _take_name(self, parsed: Name) -> None:
         now = self._open
         if now is None or parsed.where != now.line.obj:
-            raise Broken("a name of another directory than the last")
+            raise Broken("an entry does not belong to the preceding directory")
         now.entries.append((parsed.name, parsed.obj, parsed.type, parsed.cookie))
         now.bytes += len(parsed.name) + _ENTRY_BYTES
         now.subdirectories += parsed.type == ftype3.NF3DIR
@@ -298,7 +298,7 @@ class Load:
             return
         batch = self._batches[obj % self._n]
         if obj in batch.objects:
-            raise Broken("the same object once more")
+            raise Broken("duplicate object")
         if not batch.has_room(len(piece)):
             await self._send.send(batch)
             batch = self._batches[obj % self._n] = _Batch()
@@ -318,9 +318,9 @@ class Load:
         argument = b"\x91" + bytes((_ARRAY_PREFIX + len(pieces),)) + b"".join(pieces)
         status, obj = await self._update("load.put", objects, argument)
         if status is nfsstat3.NFS3ERR_EXIST:
-            raise LocalError(f"object {obj:016x} is there, and is another: load into a new cluster")
+            raise LocalError(f"object {obj:016x} already exists with different data: load into a new cluster")
         if status is nfsstat3.NFS3ERR_STALE:
-            raise LocalError(f"object {obj:016x} has been in this cluster and was removed: load into a new one")
+            raise LocalError(f"object {obj:016x} was in this cluster and was removed: load into a new one")
         if status is not nfsstat3.NFS3_OK:
             raise LocalError(f"replicas refuse object {obj or 0:016x}: {status.name}")
 

@@ -122,7 +122,7 @@ class Reader(Walk):
         for page in self._copy.chosen(_OBJECTS_PER_QUORUM * min(self._n, _MESSAGES_AT_ONCE)):
             changed += await self.compare(page)
             checked += len(page)
-            self._on_progress(f"looking whether anything has changed: {checked} objects")
+            self._on_progress(f"checking for changes: {checked} objects")
         await self.from_root()
         return changed
 

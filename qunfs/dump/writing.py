@@ -66,7 +66,7 @@ class Lines:
     async def give(self) -> Written:
         """Pass each line to ``put``, and return statistics.  Raise LocalError if the root directory is unreadable."""
         if not self._copy.number("SELECT count(*) FROM object WHERE id = ? AND state = 1", ROOT):
-            raise LocalError("there is no root directory that can be read: see what qunfs fsck says")
+            raise LocalError("there is no root directory, or it is unreadable: run qunfs fsck")
         self._copy.plant()
         self._copy.count_links()
         after = ROOT

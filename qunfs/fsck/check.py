@@ -90,7 +90,7 @@ class Check:
         if self.contents is None or not (self.contents / "store").exists():
             report.notes.append("no contents folder to look at")
             return
-        self.on_progress(f"looking at {self.contents}")
+        self.on_progress(f"checking {self.contents}")
         try:
             check = ContentsCheck(self.contents, self.core, self.open_folder)
         except LocalError as error:

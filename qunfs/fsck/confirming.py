@@ -101,7 +101,7 @@ class SecondWalk:
             suspected = {key: fault for key, fault in suspected.items() if fault.obj in before}
             if not suspected:
                 return []
-            self._on_progress(f"walking again for {len(suspected)} suspicions")
+            self._on_progress(f"walking again to confirm {len(suspected)} suspected faults")
             moved = await generation(self._core)
             with Book(self._n) as book:
                 walk = Walk(self._core, book, self._n, self._on_progress)

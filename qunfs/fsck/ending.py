@@ -48,9 +48,9 @@ async def end_removed(core: QueryUpdate, client: int, listing: Listing, on_progr
             for obj, reply in zip(some, answers, strict=True):
                 if reply is not None and reply.ok and reply.result:
                     nursery.start_soon(end, obj)
-        on_progress(f"{start + len(some)} of {len(absent)} removed objects looked at")
+        on_progress(f"{start + len(some)} of {len(absent)} removed objects checked")
     await end_nameless(core, client, absent)
-    await refresh(core, listing.missed, lambda done, of: on_progress(f"telling replicas of removals: {done} of {of}"))
+    await refresh(core, listing.missed, lambda done, of: on_progress(f"sending removals to replicas: {done} of {of}"))
     return ended
 
 

@@ -25,8 +25,8 @@ async def tidy(core: QueryUpdate, listing: Listing, on_progress: Callable[[str],
     untidy: set[int] = set()
     for start in range(0, len(ids), TOGETHER):
         untidy.update(await holding_much(core, ids[start : start + TOGETHER], time.time_ns()))
-        on_progress(f"looking for old receipts and sessions: {min(start + TOGETHER, len(ids))} of {len(ids)}")
-    await refresh(core, untidy, lambda done, of: on_progress(f"dropping old receipts and sessions: {done} of {of}"))
+        on_progress(f"looking for expired request records: {min(start + TOGETHER, len(ids))} of {len(ids)}")
+    await refresh(core, untidy, lambda done, of: on_progress(f"deleting expired request records: {done} of {of}"))
     return len(untidy)
 
 

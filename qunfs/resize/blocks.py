@@ -52,7 +52,7 @@ class _NewHolders(Holders):
 
     def require_enough(self) -> None:
         if len(self.left_out) > self.quorums.t:
-            raise LocalError(f"too few new block servers can take the copy ({self.reasons()})")
+            raise LocalError(f"too few new block servers can store the blocks ({self.reasons()})")
 
 
 class BlockMover:
@@ -163,7 +163,7 @@ class BlockMover:
             if failed == len(new.left_out):
                 break
         if any(len(copies.servers) <= new.quorums.t for copies in found):
-            raise LocalError("the new block servers do not have blocks that they have just taken: see their logs")
+            raise LocalError("the new block servers lack blocks that they have just accepted: see their logs")
         await pace.step()
 
     def _recipients(self, copies: Copies) -> list[int]:
@@ -245,7 +245,10 @@ class BlockMover:
                 for taker in one.takers or [own]:
                     row = Entered(one.name, taker, not one.takers, one.at_ns, one.until_ns)
                     if not await self._new.blocks.carry_row(server, row):
-                        raise OSError(f"no room for snapshot {one.name.hex()[:ID_DIGITS]}: cancel, and drop false ones")
+                        raise OSError(
+                            f"its catalog has no space for snapshot {one.name.hex()[:ID_DIGITS]}: "
+                            "cancel the resize, and drop forged snapshots"
+                        )
 
         await self._new.each(enter, allowed_s=_DISK_S)
         self._new.require_enough()

@@ -71,11 +71,11 @@ class Head(NamedTuple):
     def flaws(self) -> Iterator[str]:
         """Yield a warning for each way in which the snapshot is incomplete."""
         if self.left_out:
-            yield f"{counted(self.left_out, 'name')} left out: replaced all the time, or damaged (see: qunfs fsck)"
+            yield f"{counted(self.left_out, 'name')} left out: constantly replaced, or damaged (see: qunfs fsck)"
         if self.set_aside:
-            yield f"{counted(self.set_aside, 'object')} in /{ASIDE.decode()}: moved all the time, or without a name"
+            yield f"{counted(self.set_aside, 'object')} in /{ASIDE.decode()}: constantly moved, or orphaned"
         if self.local_files:
-            yield f"{counted(self.local_files, 'file')} with local contents, which it lacks; see: qunfs contents push"
+            yield f"{counted(self.local_files, 'file')} with local contents, not included; see: qunfs contents push"
         if self.unprotected_files:
             yield f"{counted(self.unprotected_files, 'file')} with blocks that are lost; see: qunfs contents scrub"
 
@@ -159,9 +159,9 @@ def parse_head_untrusted(plain: bytes) -> Head | None:
 def check_label(label: str) -> None:
     """Raise LocalError if a label is malformed, or could be mistaken for an id, a path or ``latest``."""
     if label.lower() == LATEST or _ID.fullmatch(label):
-        raise LocalError(f"{label!r} would be taken for another snapshot's name; choose another label")
+        raise LocalError(f"{label!r} could be mistaken for a snapshot id or for 'latest'; choose another label")
     if len(label) > _LABEL_MAX or not label.isprintable() or label != label.strip() or label.startswith("/"):
-        raise LocalError(f"a label has up to {_LABEL_MAX} printable characters, and begins with neither / nor a blank")
+        raise LocalError(f"a label has up to {_LABEL_MAX} printable characters, and begins with neither / nor a space")
 
 
 class Catalog:
@@ -234,7 +234,7 @@ class Catalog:
         if doubt := self._doubt(snapshot.listing):
             warn(f"warning: snapshot {snapshot} {doubt}")
         if not snapshot.head.moment:
-            warn(f"warning: snapshot {snapshot} is not crash-consistent, so its files may not fit together")
+            warn(f"warning: snapshot {snapshot} is not crash-consistent, so its files may be from different times")
         if snapshot.head.is_empty and (older := [one for one in found if one < snapshot and not one.head.is_empty]):
             warn(f"warning: snapshot {snapshot} is empty; the last one before it with files is {older[-1]}")
         return snapshot
@@ -270,7 +270,7 @@ class Catalog:
     def _doubt(self, listing: Listing) -> str:
         """Return why a snapshot is too suspect to count as ``latest``, or an empty string."""
         if listing in self.headless:
-            return "has lost its head"
+            return "has lost its head block"
         if self._is_future(listing):
             return "is dated in the future"
         cluster = self._holders.blocks.cluster

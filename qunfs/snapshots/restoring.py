@@ -116,7 +116,7 @@ class Pinned:
             if (now := time.time_ns()) - self._at_ns > self._for_ns:
                 listed = [listing.name for listing in await self._catalog.listings()]
                 if self._snapshot.listing.name not in listed or now > self._snapshot.until_ns:
-                    raise LocalError(f"snapshot {self._snapshot.id} has run out or was dropped; restore another one")
+                    raise LocalError(f"snapshot {self._snapshot.id} has expired or was dropped; restore another one")
                 self._at_ns = now
             return self._at_ns
 
@@ -167,7 +167,7 @@ class Restore:
             await self._live.read(there)
         elif not is_directory(found[-1]) or (not self._is_in_place and len(found) < len(target)):
             raise LocalError(
-                f"{path_text(target[:-1])} is no directory; make it, or choose another --to ({FROM_THE_ROOT})"
+                f"{path_text(target[:-1])} is not a directory; create it, or choose another --to ({FROM_THE_ROOT})"
             )
         await self._find_damaged_files(along[-1], there)
         self._plan(changes(self._old, self._live, target, (along[-1], there), self._links), target, along[-1], there)
@@ -285,11 +285,17 @@ class Restore:
         found = await self._service.lookup(SUPERUSER, place.where, draft)
         owners = (SUPERUSER.uid, self._item(old).attributes.uid)
         if not (found.obj_attributes and is_directory(found.object) and found.obj_attributes.uid in owners):
-            raise LocalError(f"{self._text(place._replace(name=draft))} is not of an earlier restore: remove it")
+            raise LocalError(
+                f"cannot use {self._text(place._replace(name=draft))} as the staging directory: "
+                "it exists, and no restore created it; move it away"
+            )
         await self._live.read(found.object)
         for change in changes(self._old, self._live, (), (old, found.object), self._links):
             if self._is_exact and change.kind == "added" and not any(name.startswith(DRAFT) for name in change.path):
-                raise LocalError(f"{self._text(place._replace(name=draft))} has names that do not belong: remove it")
+                raise LocalError(
+                    f"cannot reuse the staging directory {self._text(place._replace(name=draft))}: "
+                    "it has files that are not in the snapshot; move it away"
+                )
         return found.object
 
     async def _leave(self, old: int, obj: int, place: Place) -> None:
@@ -426,7 +432,7 @@ class Restore:
 
     def _check(self, status: nfsstat3, place: Place) -> None:
         if status is nfsstat3.NFS3ERR_NOSPC:
-            raise LocalError(f"{self._text(place)}: the replicas have no room for it; free some, and run this again")
+            raise LocalError(f"{self._text(place)}: the replicas are out of space; free some, and run this again")
         if status is not _OK:
             raise LocalError(f"{self._text(place)}: {status.name}; stop whatever changes it, and run this again")
 

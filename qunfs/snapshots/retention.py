@@ -28,7 +28,7 @@ async def prolong(survey: Survey, snapshot: Snapshot, keep_s: float) -> tuple[Sn
     done = await pin_snapshots(survey, keeper, [longer])
     (head,) = await holders.read([name])
     if head.sealed is None or name not in [one.name for one in await Catalog(holders, survey.seal).listings()]:
-        raise LocalError(f"snapshot {snapshot} has run out or was dropped meanwhile")
+        raise LocalError(f"snapshot {snapshot} has expired or was dropped meanwhile")
     granted_ns = min(until_ns, now_ns + int(keep_max_s * 1e9))  # keep_max may have been lowered.
     for server in await keeper.enter(name, bytes(head.sealed), granted_ns, range(holders.quorums.n), is_copy=True):
         holders.left_out[server] = "its catalog is full, or it has dropped snapshots meanwhile"
@@ -48,7 +48,7 @@ async def prepare_drop(survey: Survey, going: Container[bytes]) -> tuple[int, ..
     found = await catalog.snapshots()
     done = await pin_snapshots(survey, keeper, [one for one in found if one.listing.name not in going])
     if holders.left_out and (done.damaged_snapshots or catalog.headless):
-        raise LocalError(f"a snapshot lacks blocks that absent servers may have ({holders.reasons()}); start those")
+        raise LocalError(f"a snapshot lacks blocks that absent servers may have ({holders.reasons()}); start them")
     known, window_ns = {one.listing.name for one in found}, holders.blocks.cluster.limits.client_time_window_ns
 
     def began_ns(server: int) -> int:

@@ -54,7 +54,7 @@ class Forged(OSError):
     """The error for a snapshot that contains data that no correct client would write."""
 
     def __init__(self) -> None:
-        super().__init__(errno.EIO, "this snapshot makes no sense, so no correct client took it: use an older one")
+        super().__init__(errno.EIO, "this snapshot is malformed, so no correct client took it: use an older one")
 
 
 class Node(NamedTuple):
@@ -151,7 +151,7 @@ class TableView:
         return ((key[ID_BYTES:], value) for key, value in rows)
 
     def put(self, key: bytes, value: bytes) -> None:  # noqa: ARG002
-        raise OperationRefused("a query writes nothing")
+        raise OperationRefused("a query cannot write")
 
     def delete(self, key: bytes) -> None:
         self.put(key, b"")
@@ -233,7 +233,7 @@ class Frozen:
     def _run(self, call: Call, node: NodeSource) -> bytes:
         method, objects = REGISTRY.find(call.method, call.version), tuple(obj for obj, _ in call.objects)
         if method is None or method.kind is not MethodClass.QUERY:
-            raise OperationRefused(f"{call.method} is no query")
+            raise OperationRefused(f"{call.method} is not a query")
         context = Context(
             objects, msgpack.unpackb(call.argument, use_list=False), call.credentials, 0, protocol=PROTOCOL
         )

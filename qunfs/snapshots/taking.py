@@ -40,7 +40,7 @@ from qunfs.upkeep.shortage import shortage_of
 from qunfs.upkeep.survey import Survey
 
 HOW_TO_FREE: Final = (
-    "add space, or remove files and run gc; what snapshots hold stays until their dates, "
+    "add space, or remove files and run gc; blocks of snapshots stay until those expire, "
     "unless the servers' operators run: qunfs snapshot drop DIR --before TIME, or --since TIME"
 )
 _UNSTORED_BYTES_MAX: Final = 4 << 20
@@ -83,8 +83,8 @@ def why_inconsistent(cluster: Cluster) -> str:
     if cluster.protocol < MIRRORS:
         remedy = "finish the upgrade (qunfs upgrade DIR --finish), or stop all writers and use --still"
     else:
-        remedy = "the replicas did not hold updates for long enough; try again later, or closer to the servers"
-    return f"it is not of one moment, so databases and repositories in it may be broken: {remedy}"
+        remedy = "the replicas did not pause updates for long enough; try again later, or closer to the servers"
+    return f"it is not crash-consistent, so databases and repositories in it may be broken: {remedy}"
 
 
 class Taker:
@@ -231,7 +231,7 @@ class Taker:
             await self._scrub.mend(short)
             if not all(map(self._keeper.is_safe, await self._keeper.pin([one.name for one in short], until_ns))):
                 reasons = "; ".join(left_out_lines(self._scrub.done.troubles()))
-                raise LocalError(f"too few block servers have taken the snapshot ({reasons})")
+                raise LocalError(f"too few block servers have stored the snapshot ({reasons})")
 
     async def _pin_contents(self, until_ns: int) -> None:
         """Pin the blocks of all files.
@@ -263,7 +263,7 @@ class Taker:
         for listing in await Catalog(self._holders, self._survey.seal).listings():
             if listing.name == name:
                 return Snapshot(listing, head)
-        raise LocalError("the snapshot has run out or was dropped as soon as it was taken")
+        raise LocalError("the snapshot expired or was dropped as soon as it was taken")
 
     def _show_progress(self, text: str) -> None:
         self._survey.progress(text, 0, 0)
