@@ -178,7 +178,7 @@ def _text(value: bytes) -> str | dict[str, str]:
 
 
 def parse_line(line: bytes) -> Line:
-    """Parse one line of a dump.  Raise Broken if it is invalid."""
+    """Parse one line of a dump.  Raise ``Broken`` if it is invalid."""
     try:
         fields = _Fields(json.loads(line.decode()))
         if "name" in fields:
@@ -211,7 +211,7 @@ class _Fields:
         return name in self._fields
 
     def take(self, name: str, kind: type, default: Any = _REQUIRED) -> Any:
-        """Remove and return a field.  Raise Broken if it has the wrong type, or is missing and has no default."""
+        """Remove and return a field.  Raise ``Broken`` if it has the wrong type, or is missing and has no default."""
         value = self._fields.pop(name, default)
         if value is _REQUIRED:
             raise Broken(f"missing field {name!r}")
@@ -220,7 +220,7 @@ class _Fields:
         return value
 
     def matching(self, name: str, pattern: re.Pattern[str]) -> re.Match[str]:
-        """Remove a string field and return its match.  Raise Broken if it does not match the pattern."""
+        """Remove a string field and return its match.  Raise ``Broken`` if it does not match the pattern."""
         found = pattern.fullmatch(self.take(name, str))
         if found is None:
             raise Broken(f"invalid value in field {name!r}")
@@ -244,7 +244,7 @@ class _Fields:
         return _bytes(self._fields.pop(name, None))
 
     def expect_no_more(self) -> None:
-        """Raise Broken if an unknown field remains, since ignoring it would lose data."""
+        """Raise ``Broken`` if an unknown field remains, since ignoring it would lose data."""
         if self._fields:
             raise Broken(f"unknown field {next(iter(self._fields))!r}")
 

@@ -229,7 +229,7 @@ class Load:
         return None
 
     def _expect(self, end: End, digest: str) -> None:
-        """Raise Broken unless the last line's checksum and counts match, and the root directory came last."""
+        """Raise ``Broken`` unless the last line's checksum and counts match, and the root directory came last."""
         if end.sha256 != digest:
             raise Broken("the checksum does not match the preceding lines")
         if (end.directories, end.files, end.names) != (self.directories, self.files, self.names):

@@ -66,7 +66,7 @@ class Node(NamedTuple):
 
 
 def parse_node_untrusted(plain: bytes, depth: int) -> Node:
-    """Parse a decrypted table node.  Raise Forged if it is malformed."""
+    """Parse a decrypted table node.  Raise ``Forged`` if it is malformed."""
     try:
         rows = [(key, value) for key, value in msgpack.unpackb(plain)]
     except (ValueError, TypeError):
@@ -159,7 +159,7 @@ class TableView:
     def _below(self, depth: int, name: bytes, bounds: Row, start: bytes, stop: bytes) -> Iterator[Row]:
         """Yield the rows from ``start`` to ``stop`` in a subtree.
 
-        Raise Forged if a node's keys are outside ``bounds``.  So no node is visited twice, and every scan terminates.
+        Raise ``Forged`` if a node's keys are outside ``bounds``.  So no node is visited twice, and every scan ends.
         """
         keys, values, _ = self._node(depth, name)
         if keys[0] < bounds[0] or keys[-1] >= bounds[1]:
