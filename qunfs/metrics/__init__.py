@@ -1,1 +1,8 @@
-"""/metrics for Prometheus (docs/guides/monitoring.md).  Only a process that is asked for it imports any of this."""
+"""Prometheus metrics, served over HTTP at /metrics.  See docs/guides/monitoring.md.
+
+Read ``page.py`` first: it has the HTTP server, and ``Families``, which builds metrics with a common prefix and labels.
+``replica.py``, ``client.py`` and ``upkeep.py`` define the metrics of each kind of process.  ``address.py`` parses the
+``--metrics`` option.
+
+A process imports this package only if metrics are enabled.
+"""

@@ -1,4 +1,4 @@
-"""Where metrics are served, as people write it."""
+"""Parse the address on which metrics are served."""
 
 import re
 from typing import Final
@@ -10,7 +10,10 @@ _PORT_MAX: Final = 65535
 
 
 def parse(text: str, server: int = 0) -> tuple[str, int]:
-    """Host and port of ``[HOST:]PORT``; a ``+`` behind it adds the number of the replica.  Raises LocalError."""
+    """Parse ``[HOST:]PORT`` into a host and a port.  Raise LocalError if it is invalid.
+
+    A trailing ``+`` adds the replica's number ``server`` to the port, unless the port is 0.
+    """
     if match := _ADDRESS.fullmatch(text):
         port = int(match[3])
         if port and match[4]:

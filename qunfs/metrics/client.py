@@ -12,7 +12,7 @@ from qunfs.host.mounts import MountRecord
 from qunfs.metrics import address, page
 
 _STALE_S: Final = 15.0
-"""The record is renewed every second, unless the process hangs."""
+"""Age at which the status record counts as stale.  It is refreshed every second unless the process hangs."""
 _BUCKETS_S: Final = (0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0, 30.0)
 _LOCAL_COUNTERS: Final = {"query": "queries answered here", "update": "updates gathered"}
 _FIGURES: Final[page.Table] = {
@@ -30,7 +30,7 @@ _FIGURES: Final[page.Table] = {
 
 
 class ClientMetrics:
-    """Serves the page from the moment it is made, from the latest record."""
+    """The metrics endpoint of a mount or an NFS server.  It starts when created, and serves the latest status."""
 
     def __init__(self, core: QuClient, record: MountRecord, where: str) -> None:
         self._core = core
@@ -46,14 +46,14 @@ class ClientMetrics:
             core.on_waited = self._observe
 
     def note(self, record: MountRecord) -> None:
-        """Show this from now on."""
+        """Use this status record for all later scrapes."""
         self._record, self._noted = record, time.monotonic()
 
     def _observe(self, kind: str, seconds: float) -> None:
         self._kinds[kind].observe(seconds)
 
     def _durations(self) -> Iterator[Metric]:
-        """Yield the histogram.  Local answers count as instant, because timing each would slow them down."""
+        """Yield the latency histogram.  Locally served operations count as instant, since timing them would be slow."""
         local = {kind: self._record.statistics.get(counter, 0) for kind, counter in _LOCAL_COUNTERS.items()}
         for metric in self._seconds.collect():
             for index, sample in enumerate(metric.samples):
@@ -72,7 +72,8 @@ class ClientMetrics:
         reached = {server: server not in record.unreached for server in servers}
         yield make.by("server", "reaches", "1 if it is connected to the replica.", reached)
         evidence = dict.fromkeys(servers, 0)
-        for suspect in [one for one in record.suspects if one["server"] in servers]:  # A resize may have just ended.
+        # Just after a resize, the record may name servers that the cluster no longer has.
+        for suspect in [one for one in record.suspects if one["server"] in servers]:
             evidence[suspect["server"]] = max(evidence[suspect["server"]], 2 if suspect["proof"] else 1)
         yield make.by("server", "evidence", "Against the server: 0 nothing, 1 suspicion, 2 proof of a lie.", evidence)
         if record.nfs_clients is None:

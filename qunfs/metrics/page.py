@@ -1,4 +1,4 @@
-"""The page /metrics, served by threads beside the program."""
+"""An HTTP server for /metrics that runs in background threads, and a builder for metrics."""
 
 import logging
 import signal
@@ -21,29 +21,29 @@ _CALLERS_MAX: Final = 8
 _CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 Table = Mapping[str, tuple[str, str]]
-"""By the name of a metric: the figure that it shows, and its help."""
+"""Map from metric name to the key of its value in the statistics, and its help text."""
 
 
 class NoFigures(Exception):
-    """The program does not answer; Prometheus is to take it for down."""
+    """The process has no current statistics.  The scrape fails with 503, so that Prometheus marks it as down."""
 
 
 class Families:
-    """Makes metrics that share a prefix and labels.  A name that ends in ``_total`` is a counter."""
+    """A builder of metrics with a common name prefix and labels.  Names that end in ``_total`` are counters."""
 
     def __init__(self, prefix: str, cluster: bytes, **labels: str) -> None:
         self._prefix, self.labels = prefix, {"filesystem": cluster[:4].hex(), **labels}
 
     def one(self, name: str, about: str, value: float) -> Metric:
-        """A single figure."""
+        """Return a metric with a single sample."""
         return self._family(name, about, [({}, value)])
 
     def by(self, label: str, name: str, about: str, values: Mapping[Any, float]) -> Metric:
-        """A figure for each value of a label."""
+        """Return a metric with one sample for each item of ``values``, whose key is the value of ``label``."""
         return self._family(name, about, [({label: str(key)}, value) for key, value in values.items()])
 
     def of(self, table: Table, figures: Figures) -> Iterator[Metric]:
-        """What has not been counted yet is zero, so that its first increase shows."""
+        """Return a metric for each entry of ``table``.  A missing value is zero, so that its first increase shows."""
         return (self.one(name, about, figures.get(key, 0)) for name, (key, about) in table.items())
 
     def _family(self, name: str, about: str, samples: list[tuple[dict[str, str], float]]) -> Metric:
@@ -55,14 +55,15 @@ class Families:
 
 
 def serve(host: str, port: int, collect: Callable[[], Iterable[Metric]]) -> bool:
-    """Serve until the process ends; False, with a warning, when the address cannot be had."""
+    """Serve /metrics in a background thread.  If listening fails, log a warning and return False."""
     try:
         server = _Server(host, port, collect)
     except (OSError, UnicodeError) as error:
         why = getattr(error, "strerror", None) or error
         log.warning("no metrics: cannot listen on %s:%d (%s); restart with another address for them", host, port, why)
         return False
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # they must interrupt the main thread
+    # Block signals in the new thread, because they must interrupt the main thread.
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
         threading.Thread(target=server.serve_forever, args=(None,), name="metrics", daemon=True).start()
     finally:
@@ -72,7 +73,7 @@ def serve(host: str, port: int, collect: Callable[[], Iterable[Metric]]) -> bool
 
 
 class _Server(socketserver.ThreadingTCPServer):
-    """Unlike the server of prometheus-client, it has a limit on threads and hangs up on idle callers."""
+    """The metrics HTTP server.  Unlike prometheus-client's, it limits its threads and closes idle connections."""
 
     allow_reuse_address = daemon_threads = True
 
@@ -101,7 +102,7 @@ class _Server(socketserver.ThreadingTCPServer):
         super().close_request(request)
 
     def handle_error(self, _request: Any, _address: Any) -> None:
-        if not isinstance(sys.exception(), OSError):  # else the caller has gone
+        if not isinstance(sys.exception(), OSError):  # An OSError only means that the client has disconnected.
             log.exception("the page of metrics failed")
 
 
@@ -126,4 +127,4 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(page)
 
     def log_message(self, *_: Any) -> None:
-        """Requests are not logged."""
+        """Suppress the logging of requests."""

@@ -1,4 +1,4 @@
-"""The metrics of a replica and of the block server beside it."""
+"""The metrics of a replica and its block server."""
 
 import time
 from collections.abc import Iterator
@@ -48,7 +48,10 @@ _BLOCKS: Final[page.Table] = {
 
 
 class ReplicaMetrics:
-    """Serves the page from the moment it is made; the block server is to answer on ``blocks``."""
+    """The metrics endpoint of a replica and its block server, which starts when it is created.
+
+    The block server must reply to statistics requests on the channel ``blocks``.
+    """
 
     def __init__(self, cluster: Cluster, server: int, where: str) -> None:
         self._line, self.blocks = Line(), Line()
@@ -59,7 +62,7 @@ class ReplicaMetrics:
         page.serve(*address.parse(where, server), self._collect)
 
     def follow(self, service: "Service") -> None:
-        """Ask this service from now on."""
+        """Take the replica's statistics from ``service`` from now on."""
         self._service = service
         service.add_reader(self._line.far_end.fileno(), partial(answer, self._line.far_end, service.status))
 

@@ -1,4 +1,4 @@
-"""The metrics of gc and scrub."""
+"""The metrics of the upkeep process, which runs maintenance tasks such as gc and scrub."""
 
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -11,7 +11,10 @@ from qunfs.upkeep.schedule import Record
 
 
 def serve(cluster: Cluster, where: str, jobs: Callable[[], Mapping[str, tuple[Record, float, bool]]]) -> None:
-    """``jobs`` gives each one's record, its period, and whether this machine fails to get at it."""
+    """Serve the upkeep metrics at the address ``where``.
+
+    ``jobs`` returns, for each task, its status record, its period in seconds, and whether this machine fails to run it.
+    """
     make = page.Families("qunfs_upkeep", cluster.identity)
 
     def collect() -> Iterator[Metric]:
