@@ -1,4 +1,4 @@
-"""``qunfs bundle``: what another machine needs, in one file."""
+"""``qunfs bundle``: pack cluster.toml and another machine's keys into a tar archive."""
 
 import shlex
 import sys

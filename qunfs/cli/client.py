@@ -1,4 +1,4 @@
-"""``qunfs client``: clients that come, go and get other keys."""
+"""``qunfs client``: list, add and remove clients, rotate their keys and set their quotas."""
 
 import json
 import shlex
@@ -24,14 +24,14 @@ Second = Annotated[str | None, typer.Argument(metavar="NAME", help="Name of the 
 
 
 class Rights(StrEnum):
-    """The rights say what a client may do."""
+    """A client's access rights: read-write or read-only."""
 
     READ_WRITE = "rw"
     READ_ONLY = "ro"
 
 
 class Squash(StrEnum):
-    """Squashing says for whom a client may not act."""
+    """The squash setting of a client.  With ``root`` or ``all``, it may not act as user 0 or with group 0."""
 
     NONE = "none"
     ROOT = "root"
@@ -190,7 +190,7 @@ def rotate(first: First, second: Second = None) -> None:
     directory, name = directory_and(first, second)
     require_newest(directory)
     loaded = changing.rotate_client(directory, name)
-    await_clients(loaded)  # or the replicas would refuse all of them before they know
+    await_clients(loaded)  # Let clients load the new keys first, or the replicas would refuse them.
     _spread(loaded, f"client {name} has other keys", RECONNECT_SECONDS)
 
 
@@ -232,6 +232,7 @@ def _bytes(text: str) -> int:
 
 
 def _spread(loaded: "Cluster", done: str, pause_s: float = 0.0) -> None:
+    """Report the change, reload the local replicas, and wait for the local mounts to use the new cluster.toml."""
     say(f"{done}: {loaded.directory / 'cluster.toml'} is version {loaded.version}")
     tell_others(loaded, take_over(loaded, pause_s=pause_s))
     await_clients(loaded, seconds_min=0.0)

@@ -23,10 +23,10 @@ def refuse_mount(directory: Path) -> None:
         mountpoint, below = mount_of(directory, remedy="")
     except LocalError:
         return
-    if mounts.filesystem_at(mountpoint) != "fuse.qunfs":  # plain "fuse" can be any file system
+    if mounts.filesystem_at(mountpoint) != "fuse.qunfs":  # The plain type "fuse" could be any FUSE file system.
         return
     found = _exists(directory / cluster.FILE_NAME)
-    if found:  # one cluster may store the directory of another
+    if found:  # A cluster's directory may be stored in the mount of another cluster.
         return
     what = "a qunfs mount point" if below == Path("/") else f"inside the qunfs mount {mountpoint}"
     state = ", which does not answer" if found is None else ""
@@ -43,7 +43,9 @@ def _exists(path: Path) -> bool | None:
 
 
 def _advice(mountpoint: Path) -> str:
-    directory = mounts.source_at(mountpoint) or ""  # with show_source, this outlives the mount's process
+    """Return advice that names the mount's cluster directory, if that can be found."""
+    # With -o show_source, the mount table has the directory even after the mount's process has died.
+    directory = mounts.source_at(mountpoint) or ""
     if not os.path.isabs(directory):
         try:
             directory = str(cluster_of(mountpoint)[0].directory)

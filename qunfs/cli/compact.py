@@ -1,4 +1,4 @@
-"""``qunfs compact``: have the replicas give disk space back now."""
+"""``qunfs compact``: make the replicas release unused disk space now."""
 
 import json
 import shlex
@@ -76,6 +76,7 @@ def _tell(loaded: "Cluster", outcome: dict[str, Any]) -> None:
 
 
 def _tell_of_waiting(loaded: "Cluster", outcome: dict[str, Any], left: Sequence[int]) -> None:
+    """Report the removed objects that cannot be replaced by tombstones yet, and why."""
     waiting, after = counted(outcome["objects_waiting"], "removed object"), loaded.times.text_of("bury_after")
     tell(f"still to be buried: up to {waiting} at a replica; each waits for {after} after its removal (bury_after)")
     if outcome["objects_of_earlier_releases"]:

@@ -1,4 +1,7 @@
-"""``qunfs completion``: scripts for bash, zsh and fish.  They hold all they need, so the Tab key starts no Python."""
+"""``qunfs completion``: generate completion scripts for bash, zsh and fish.
+
+The scripts are self-contained, so pressing Tab does not start Python.
+"""
 
 import re
 from collections.abc import Iterator
@@ -12,7 +15,7 @@ from qunfs.cli.outline import Command, outline
 
 
 class Shell(StrEnum):
-    """The shells that there is a script for."""
+    """A shell for which a completion script can be generated."""
 
     BASH = "bash"
     ZSH = "zsh"
@@ -35,7 +38,7 @@ def completion(shell: Annotated[Shell, typer.Argument(metavar="SHELL", help="The
 
 
 def files(top: Command) -> dict[str, str]:
-    """The scripts, by their places below a ``share`` folder."""
+    """Return the completion scripts, keyed by installation path relative to a ``share`` directory."""
     return {
         "bash-completion/completions/qunfs": _bash(top),
         "zsh/site-functions/_qunfs": _zsh(top),
@@ -67,7 +70,7 @@ def _bash(top: Command) -> str:
 
 
 def _bash_cases(command: Command) -> Iterator[tuple[str, list[str]]]:
-    """Patterns and the words to offer; where there are none, bash offers files."""
+    """Yield bash ``case`` patterns, each with its completions.  With an empty list, bash completes file names."""
     path = quote(command.path)
     for option in command.options:
         if option.takes_value:
@@ -150,5 +153,5 @@ def _fish_rules(command: Command) -> Iterator[str]:
 
 
 def _fish_quoted(text: str) -> str:
-    """Unlike other shells, fish knows escapes between single quotes."""
+    """Quote a string for fish, which unlike other shells interprets backslashes within single quotes."""
     return "'" + re.sub(r"['\\]", r"\\\g<0>", text) + "'"

@@ -1,4 +1,4 @@
-"""``qunfs contents``: turn replicated contents on, and look after them."""
+"""``qunfs contents``: enable and maintain the replication of file contents on block servers."""
 
 import math
 import shlex
@@ -215,6 +215,7 @@ def push(
 
 
 def _replicated(directory: Path, client: str | None, changes: bool) -> tuple["Cluster", str]:
+    """Return the cluster and the name of a client with root rights.  Raise LocalError if contents are local."""
     from qunfs import cluster
     from qunfs.cluster.credentials import superuser_of
 

@@ -1,4 +1,4 @@
-"""What gc, scrub and push print."""
+"""Print the results of ``qunfs contents gc``, ``scrub`` and ``push``."""
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
@@ -17,24 +17,24 @@ if TYPE_CHECKING:
 
 
 def print_json(done: "Collected | Scrubbed | Pushed", **more: object) -> None:
-    """Print an outcome as JSON."""
+    """Print the result of a command as JSON, with ``more`` as extra fields."""
     print(json.dumps(asdict(done) | more, indent=2))
 
 
 def print_table(heads: Sequence[str], rows: Iterable[Sequence[int | str]]) -> None:
-    """Print a table of figures and plain texts."""
+    """Print a table whose cells are strings or integers.  Integers get thousands separators."""
     cells = [[cell if isinstance(cell, str) else f"{cell:,}" for cell in row] for row in rows]
     print(*columns(heads, cells, texts=1, needed=len(heads)), sep="\n")
 
 
 def tell_litter(loaded: "Cluster", litter: Mapping[int, int]) -> None:
-    """Print the clients that have littered."""
+    """Print the clients that have left abandoned records on the replicas."""
     for line in litter_lines(loaded, litter):
         print(line)
 
 
 def tell_collected(done: "Collected", grace: str, dry_run: bool) -> None:
-    """Print the outcome of gc."""
+    """Print the result of a garbage collection."""
     deleted = "to be deleted" if dry_run else "deleted"
     rows = [
         (s.server, s.named, s.waiting, size(s.waiting_bytes), s.deleted, size(s.deleted_bytes)) for s in done.servers
@@ -54,7 +54,7 @@ def tell_collected(done: "Collected", grace: str, dry_run: bool) -> None:
 
 
 def tell_scrubbed(done: "Scrubbed") -> None:
-    """Print the outcome of scrub."""
+    """Print the result of a scrub."""
     rows = [(held.server, held.good, held.lacking, held.made) for held in done.servers]
     print_table(("block server", "good copies", "missing or wrong", "made"), rows)
     _tell_troubles(done.troubles())
@@ -72,7 +72,7 @@ def tell_scrubbed(done: "Scrubbed") -> None:
 
 
 def tell_pushed(done: "Pushed", dry_run: bool) -> None:
-    """Print the outcome of push."""
+    """Print how many local files were pushed to the block servers, and which were not."""
     for path, why in done.left.items():
         print(f"{path} stays local: {why}")
     print(f"{counted(done.files, 'file')} with {size(done.bytes)} {'to be pushed' if dry_run else 'pushed'}")

@@ -1,4 +1,4 @@
-"""The part of ``qunfs status`` that only a cluster with replicated contents has."""
+"""The sections of ``qunfs status`` that are shown only for a cluster with replicated contents."""
 
 import shlex
 import time
@@ -16,7 +16,7 @@ from qunfs.upkeep.notices import Notice
 
 
 class ContentsStatus:
-    """The block servers, quotas, upkeep and other machines' mounts of a view, as text and as JSON."""
+    """The status of block servers, quotas, upkeep and other machines' mounts, as text or JSON."""
 
     def __init__(self, loaded: Cluster, client: str | None, view: ClusterView | None = None) -> None:
         self._view = view or collect(loaded, client)
@@ -25,12 +25,12 @@ class ContentsStatus:
         self.mounts, self.scrub, self.pinned, self.upkeep = records.mounts, records.scrub, records.gc, records.upkeep
 
     def suspects(self) -> list[Suspect]:
-        """Return what other machines' mounts and the last scrub hold against servers."""
+        """Return the evidence against servers that other machines' mounts and the last scrub have reported."""
         told = [one for mount in self.mounts for one in hearsay(mount["suspects"], name_of(mount))]
         return told + (hearsay(self.scrub["suspects"], f"scrub ({self.scrub['client']})") if self.scrub else [])
 
     def as_object(self) -> dict[str, Any]:
-        """Return the status as ``--json`` has it."""
+        """Return these sections of the status for ``--json``."""
         contents = {
             "copies": self.copies,
             "servers": self.servers(),
@@ -46,7 +46,7 @@ class ContentsStatus:
         }
 
     def snapshots(self) -> dict[str, Any]:
-        """Return count, newest time and room of the snapshots.  What is not known is None."""
+        """Return the snapshots' count, newest time, disk usage and schedule.  Unknown values are None."""
         listings = self._view.snapshots()
         return {
             "count": None if listings is None else len(listings),
@@ -57,7 +57,7 @@ class ContentsStatus:
         }
 
     def servers(self) -> list[dict[str, Any]]:
-        """Return a row for each block server."""
+        """Return the address, state and disk usage of each block server."""
         rows = []
         for server in self.cluster.servers:
             row = {"server": server.index, "address": f"{server.host}:{server.block_port}", "state": "silent"}
@@ -72,9 +72,9 @@ class ContentsStatus:
         return rows
 
     def use(self, client: Client) -> int:
-        """Estimate how much a client stores, not counting copies.
+        """Estimate how many bytes a client stores, not counting redundant copies.
 
-        The b highest figures are cut down, since they may be lies.
+        Up to b servers may lie, so the b highest reports are capped at the next highest.
         """
         usages = [one.usage for one in self._view.blocks.values() if one.usage]
         told, b = sorted(usage.clients.get(client.index, 0) for usage in usages), self.cluster.b
@@ -112,7 +112,7 @@ class ContentsStatus:
         return f"{counted(told['count'], 'snapshot')}, the newest of {date(int(told['newest']))}; {room}"
 
     def tell_of_mounts(self) -> None:
-        """Print the mounts of other machines."""
+        """Print the last reported status of each mount on another machine."""
         for mount in self.mounts:
             about = (
                 f"qunfs {mount['version']}, since {date(mount['since'])}, {counted(mount['open_files'], 'open file')}"
@@ -124,7 +124,7 @@ class ContentsStatus:
 
 
 def name_of(mount: Notice) -> str:
-    """Return how status names a mount of another machine."""
+    """Return the display name of a mount on another machine: mount point, host and client."""
     return f"{mount['mountpoint']} on {mount['host']} ({mount['client']})"
 
 

@@ -1,4 +1,4 @@
-"""Runs the work of the commands on replicated contents, with a progress bar."""
+"""Run gc, scrub and push for ``qunfs contents``, with progress output."""
 
 import time
 from collections.abc import Awaitable, Callable
@@ -31,8 +31,9 @@ def run(
     work: Callable[[Survey, MetadataService], Awaitable[T]],
     source: Cluster | None = None,
 ) -> T:
-    """Run work on a survey and return its result.  If it fails, say why and end the command."""
-    with working(1, PROGRESS_LINES_EVERY_S, _BAR_AFTER_S) as show:  # a log keeps each line
+    """Connect as ``client``, call ``work`` with a ``Survey``, and return its result.  On failure, report and exit."""
+    # Delay progress for longer when it goes to a log, which keeps every line.
+    with working(1, PROGRESS_LINES_EVERY_S, _BAR_AFTER_S) as show:
 
         async def surveyed(core: QuClient, service: MetadataService) -> T:
             async with surveying(core, client, show, source) as survey:
@@ -44,7 +45,7 @@ def run(
 def run_scrub(
     loaded: Cluster, client: str, wait: float, *, quick: bool, dry_run: bool = False, source: Cluster | None = None
 ) -> scrubbing.Scrubbed:
-    """Like :func:`run`, for a scrub."""
+    """Run a scrub through :func:`run`.  Unless it is a dry run, record the result for ``qunfs status``."""
 
     async def work(survey: Survey, _: MetadataService) -> scrubbing.Scrubbed:
         began = time.time()
@@ -59,7 +60,7 @@ def run_scrub(
 
 
 def run_gc(loaded: Cluster, client: str, wait: float, grace_s: int, dry_run: bool) -> Collected:
-    """Like :func:`run`, for a collection."""
+    """Run a garbage collection through :func:`run`.  Unless it is a dry run, record the result for ``qunfs status``."""
 
     async def work(survey: Survey, _: MetadataService) -> Collected:
         began = time.time()

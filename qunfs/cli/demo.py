@@ -1,4 +1,4 @@
-"""``qunfs demo``: the whole system at work, faults included, on a temporary cluster."""
+"""``qunfs demo``: run PostMark on a temporary cluster while replicas crash and lie."""
 
 import time
 from typing import TYPE_CHECKING, Annotated, Final
@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from qunfs.cli.demo_view import View
 
 STALL_SECONDS_MAX: Final = 120.0
-"""If PostMark and the client's counters stand still for so long, something is wrong and the demonstration ends."""
+"""Timeout after which the demo fails if neither PostMark nor the client's counters have advanced."""
 
 SETTLE_SECONDS: Final = 1.5
-"""The mount publishes its counters once a second."""
+"""Time to wait for the mount's final counters, which it publishes once a second."""
 
 
 def demo(
@@ -75,7 +75,7 @@ def demo(
 
 
 def _check_machine() -> bool:
-    """Return whether FUSE and PostMark are available, and say what is missing if not."""
+    """Return whether FUSE and PostMark are available.  If not, print which is missing."""
     from qunfs.bench.workloads.postmark.postmark import find_program
     from qunfs.host.fuse_checks import require_fuse
 
@@ -96,7 +96,7 @@ def _mount(system: "System", view: "View") -> bool:
     try:
         mount(system)
     except LocalError as error:
-        if "cannot be mounted" not in str(error):  # any other failure is ours, and must not be hidden
+        if "cannot be mounted" not in str(error):  # Any other failure is a problem in qunfs, and must not be hidden.
             raise
         _announce_replay(error)
         return False
@@ -142,7 +142,7 @@ def _run(
 
 
 class _Watch:
-    """This is called with PostMark's progress.  It plays the story, draws, and gives up when nothing moves any more."""
+    """A PostMark progress callback that injects the faults, updates the display and aborts a stalled run."""
 
     def __init__(self, client: "System | Replay", story: "Story", view: "View") -> None:
         self._client, self._story, self._view = client, story, view

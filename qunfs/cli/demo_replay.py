@@ -18,7 +18,7 @@ from qunfs.objects.ids import ROOT
 
 
 class Replay:
-    """One run on names and attributes, without file contents.
+    """A replay of PostMark's metadata operations, without file contents.
 
     The client has its own thread, because the demo's signal handlers raise exceptions, which must not land in trio.
     """
@@ -36,7 +36,7 @@ class Replay:
         return self._statistics
 
     def waiting(self) -> str | None:
-        """Return what overdue operations are waiting for."""
+        """Return a description of what stalled operations are waiting for, or None if there are none."""
         return self._waiting
 
     def run(self, on_progress: Callable[[Progress], None]) -> Result:
@@ -62,6 +62,7 @@ class Replay:
         return result
 
     async def _publish(self, bench: Bench) -> None:
+        """Copy the client's counters periodically for the main thread.  Raise InterruptedError when asked to stop."""
         while not self._stopping:
             self._statistics, self._waiting = dict(bench.core.statistics()), bench.core.waiting()
             await trio.sleep(STEP_SECONDS)

@@ -1,4 +1,4 @@
-"""The faults of the demonstration: crashes half-way through PostMark, then lies, and what came of them."""
+"""Fault injection for ``qunfs demo``: crash replicas halfway through PostMark, then make others lie."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -11,7 +11,7 @@ from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 
 CRASH_TENTH: Final = 6
-"""The sixth tenth of the transactions begins half-way."""
+"""The tenth of PostMark's transactions in which replicas are killed.  The sixth begins halfway."""
 
 RETURN_TENTH: Final = 7
 LIE_TENTH: Final = 8
@@ -22,16 +22,17 @@ LIE: Final = "wrong-answers"
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """Something that was done to the replicas, ``seconds`` after PostMark started."""
+    """A fault or a recovery, which happened ``seconds`` after PostMark started."""
 
     seconds: float
     text: str
 
 
 class Story:
-    """Crashes and lies, one small step each time PostMark's progress is told, so that nothing waits for them.
+    """The demo's sequence of crashes and lies.
 
-    At no time are more than ``b`` replicas faulty: the liars come only when the crashed ones are back.
+    It advances by one short step at each progress report from PostMark, so that it never blocks the caller for long.
+    At most ``b`` replicas are faulty at a time: the lying starts only after the crashed replicas are back.
     """
 
     def __init__(self, system: System, on_event: Callable[[Event], None]) -> None:
@@ -43,24 +44,25 @@ class Story:
         self.crashing = list(range(1, 1 + b))
         self.lying = list(range(1 + b, 1 + 2 * b))
         self.doing = dict.fromkeys(range(system.cluster.n), "correct")
-        """What each replica is at the moment, in a word or two."""
+        """Map from replica number to its current state: "correct", "killed", "starting" or "lying"."""
         self.roles = dict(self.doing)
-        """What each replica was over the whole run."""
+        """Map from replica number to its role during the whole run, for the final table."""
         self.finished = b == 0
 
     def advance(self, progress: Progress) -> None:
-        """PostMark has come this far: do what is due."""
+        """Record PostMark's progress, and perform the next step of fault injection if it is due."""
         self._tenths = progress.tenths if progress.phase is Phase.TRANSACTIONS else self._tenths
         next(self._steps, None)
 
     def complete(self) -> None:
-        """PostMark has ended: finish what was begun, so that every replica can be asked what it did."""
+        """Run the remaining steps after PostMark has ended, so that every replica is up and can report its counters."""
         self._tenths = LIE_TENTH
         while not self.finished:
             next(self._steps, None)
             time.sleep(processes.POLL_SECONDS)
 
     def _play(self) -> Iterator[None]:
+        """Kill replicas, restart them, then restart others as liars.  Yield wherever a wait is needed."""
         cluster = self._system.cluster
         while self._tenths < CRASH_TENTH:
             yield
@@ -89,7 +91,7 @@ class Story:
         self.finished = True
 
     def _started(self, servers: list[int], pids: dict[int, int]) -> Iterator[None]:
-        """Yields until replicas listen.  Raises LocalError when one dies instead."""
+        """Yield until the given replicas listen.  Raise LocalError if one of them exits instead."""
         cluster = self._system.cluster
         for server in servers:
             self._became(server, "starting")

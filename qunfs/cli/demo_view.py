@@ -1,4 +1,4 @@
-"""What the demonstration shows while it runs: a live picture on a terminal, lines elsewhere; tables at the end."""
+"""The output of ``qunfs demo``: live progress (plain lines if not on a terminal), and the final tables."""
 
 import time
 from collections.abc import Mapping, Sequence
@@ -17,7 +17,7 @@ from qunfs.cli.demo_story import Event
 from qunfs.cli.replica_view import FIGURES, figures
 
 ALWAYS_COUNTED: Final = ("operations", "queries", "updates", "repairs")
-"""Counters of the client that are told even when they are zero."""
+"""Client counters that are shown even when they are zero."""
 
 PHASES: Final = (Phase.CREATION, Phase.TRANSACTIONS, Phase.DELETION)
 MARKS: Final = {
@@ -29,7 +29,7 @@ MARKS: Final = {
 
 
 class View:
-    """The live picture; a context manager, so that the terminal is right again however the run ends."""
+    """The demo's live progress display.  As a context manager, it restores the terminal however the run ends."""
 
     def __init__(self, console: Console, transactions: int) -> None:
         self._console, self._transactions = console, transactions
@@ -60,11 +60,11 @@ class View:
             self._live.stop()
 
     def step(self, text: str) -> None:
-        """Show that a step of setting up or taking down is done."""
+        """Print the current setup or teardown step."""
         self._console.print(f"{text} ...")
 
     def event(self, event: Event) -> None:
-        """Show a fault or its end."""
+        """Show a fault or a recovery."""
         line = Text(f"  {_clock(event.seconds)}  {event.text}", style="bold")
         self._events.append(line)
         if not self._console.is_terminal:
@@ -73,7 +73,7 @@ class View:
     def progress(
         self, at: PostmarkProgress, doing: Mapping[int, str], statistics: Mapping[str, float], waiting: str | None
     ) -> None:
-        """Show how far PostMark is, what the replicas do, and what the mount's client has counted."""
+        """Show PostMark's progress, the state of each replica, and the client's counters."""
         self._move(at)
         self._replicas = Text("  replicas     ")
         for server, state in doing.items():
@@ -91,7 +91,7 @@ class View:
             self._plain = plain
 
     def _move(self, at: PostmarkProgress) -> None:
-        """Bring the bars to where PostMark is; those of the phases before it are full and stand still."""
+        """Update the progress bars.  The bars of finished phases are filled and their timers stopped."""
         order = list(Phase)
         for phase, task in self._tasks.items():
             if order.index(phase) < order.index(at.phase):
@@ -113,14 +113,14 @@ class View:
 
 
 def describe(statistics: Mapping[str, float]) -> str:
-    """The client's work in one line."""
+    """Return the client's operation and repair counts as one line."""
     return ", ".join(f"{statistics.get(name, 0):,.0f} {name}" for name in ("operations", "repairs"))
 
 
 def tables(
     result: Result, rows: Sequence[Mapping[str, Any]], roles: Mapping[int, str], statistics: Mapping[str, float]
 ) -> Group:
-    """What happened: PostMark's figures, the client's counters, what each replica did."""
+    """Return the final tables: PostMark's results, the client's counters and each replica's counters."""
     return Group(_postmark_table(result), _client_table(statistics), _replica_table(rows, roles))
 
 

@@ -1,4 +1,4 @@
-"""``qunfs deploy``: write the files that other programs need to run and watch a cluster."""
+"""``qunfs deploy``: generate configuration files for systemd, containers, monitoring and logrotate."""
 
 import re
 from enum import StrEnum
@@ -12,11 +12,11 @@ from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import say
 
 IMAGE: Final = f"qunfs:{__version__.replace('+', '-')}"
-"""A tag may have no plus sign."""
+"""The default container image.  An image tag may not contain a plus sign."""
 
 
 class Kind(StrEnum):
-    """The kind says which program the files are for."""
+    """The system for which ``qunfs deploy`` generates files."""
 
     SYSTEMD = "systemd"
     COMPOSE = "compose"

@@ -1,4 +1,4 @@
-"""``qunfs dump``: the whole namespace as one file."""
+"""``qunfs dump``: write the file system's metadata to a single file."""
 
 import os
 import stat
@@ -104,15 +104,16 @@ def _tell(written: "Written", is_snapshot: bool) -> None:
 
 @contextmanager
 def _output(name: str) -> Iterator[BinaryIO]:
-    """Open the output of a dump.  A file gets its name when the block ends, and is removed if that fails."""
+    """Open the dump's output.  A regular file is written under a temporary name, and renamed only on success."""
     if name == "-":
-        # one of our own: what a pipe no longer takes must not come up again when the process ends
+        # Use a separate file object.  After a broken pipe, data left in sys.stdout would fail again at exit.
         with open(sys.stdout.fileno(), "wb", closefd=False) as file:
             yield file
         return
     path = Path(name).resolve()
     with suppress(FileNotFoundError):
-        if not stat.S_ISREG(path.stat().st_mode):  # a pipe or a device; a directory cannot be opened
+        # Write directly to a pipe or a device.  For a directory, open() fails.
+        if not stat.S_ISREG(path.stat().st_mode):
             with path.open("wb") as file:
                 yield file
             return

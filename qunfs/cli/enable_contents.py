@@ -1,4 +1,4 @@
-"""``qunfs contents enable``: have the servers of an existing cluster keep the bytes of files too."""
+"""``qunfs contents enable``: make an existing cluster store file contents on its servers."""
 
 import shlex
 from pathlib import Path
@@ -53,7 +53,7 @@ def enable(
 
 
 def tell_of_contents(loaded: "Cluster") -> None:
-    """Say what an operator must know of a cluster that has just got replicated contents."""
+    """Print the block servers' ports and a reminder to back up the contents key."""
     ports = ", ".join(map(str, sorted({server.block_port for server in loaded.servers})))
     say(f"contents are replicated; ports of the block servers: {ports}")
     say(f"keep a copy of one {loaded.directory}/clients/*/contents.key: without it nobody can read the files")

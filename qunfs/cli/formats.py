@@ -1,4 +1,4 @@
-"""The formats that this program speaks and stores, by the marks that its code writes; formats.md has them all."""
+"""The wire and storage format versions that ``qunfs --version`` prints.  See docs/reference/formats.md."""
 
 from qunfs.block_server import store as blocks
 from qunfs.blocks import tree
@@ -15,7 +15,7 @@ from qunfs.vfs import journal as mount_journal
 
 
 def formats() -> dict[str, str]:
-    """For each thing, its format."""
+    """Return a map from each kind of data to the format identifier that this release writes."""
     return {
         "wire": _text(handshake.GREETING) + (f" (also speaks {OLDEST})" if OLDEST < PROTOCOL else ""),
         "replica data": f"{_text(versions.FORMAT)} (takes over {_text(migration.RELEASED_FORMAT)})",

@@ -1,4 +1,4 @@
-"""``qunfs fsck``: check the whole namespace, and repair it."""
+"""``qunfs fsck``: check the file system's metadata, and optionally repair it."""
 
 import errno
 import json
@@ -67,7 +67,7 @@ def fsck(
         principal = superuser_of(loaded, client, repair)
         folder = loaded.contents_directory(principal.name) if contents is None else absolute(contents)
         report = finished(_run(loaded, principal.name, folder, repair, wait, show))
-    with working(EXIT_NOT_DONE):  # the exit code of an error that nobody catches would say that all is repaired
+    with working(EXIT_NOT_DONE):  # An uncaught error would exit with 1, which for fsck means "all faults repaired".
         findings.remember(loaded, report.lost_bytes)
         report.notes += [*findings.litter_lines(loaded, report.litter), *findings.lines(report.lost_bytes)]
         if as_json:
@@ -82,7 +82,10 @@ def fsck(
 def _run(
     loaded: "Cluster", name: str, folder: Path, repair: bool, wait: float, on_progress: Callable[[str], None]
 ) -> "Report | None":
-    """Run the check and return its report, or None if it was interrupted.  Raises QunfsError, possibly in a group."""
+    """Run the check and return its report, or None if it was interrupted.
+
+    Raise QunfsError on failure, possibly inside an exception group.
+    """
     from qunfs.admin.session import run_as
     from qunfs.fsck.check import Check
     from qunfs.protocol.client.passes import View
@@ -101,7 +104,7 @@ def _run(
 
 
 def as_object(report: "Report") -> dict[str, Any]:
-    """Return the report as ``--json`` has it."""
+    """Return the report as a dictionary for ``--json``."""
     import dataclasses
 
     from qunfs.admin import findings
@@ -159,5 +162,5 @@ def _tell_replicas(report: "Report") -> None:
         table.add_row(str(state.server), *[f"{figure:,}" for figure in figures], Text(", ".join(state.examples[:2])))
     try:
         console().print(table)
-    except SystemExit:  # with 1, which is how rich meets a closed pipe
+    except SystemExit:  # On a closed pipe, rich exits with 1, which for fsck means "all faults repaired".
         raise BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE), "standard output") from None

@@ -1,4 +1,4 @@
-"""``qunfs handover``: give a contents folder to another cluster."""
+"""``qunfs handover``: transfer ownership of a contents folder to another cluster."""
 
 from pathlib import Path
 from typing import Annotated

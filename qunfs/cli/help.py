@@ -31,7 +31,7 @@ def help(  # noqa: A001 (a command is named after its function)
         if not isinstance(command, TyperGroup):
             context.fail(f"'{context.command_path}' has no subcommands.")
         _, found, _ = command.resolve_command(context, [name])
-        assert found is not None  # an unknown name raises a usage error
+        assert found is not None  # An unknown name has already raised a usage error.
         command = found
         context = command.context_class(command, context, name, **command.context_settings)
     typer.echo(context.get_help())

@@ -1,4 +1,4 @@
-"""``qunfs init``: make a cluster."""
+"""``qunfs init``: create a cluster's configuration and keys."""
 
 import shlex
 from enum import StrEnum
@@ -14,7 +14,7 @@ from qunfs.protocol.model.errors import LocalError
 
 
 class Contents(StrEnum):
-    """Where the bytes of files are kept."""
+    """The place where file contents are stored: on the client that wrote them, or on the block servers."""
 
     LOCAL = "local"
     REPLICATED = "replicated"
@@ -89,12 +89,12 @@ def init(
 
 
 def parse_addresses(text: str) -> list[tuple[str, int]]:
-    """``host:port,host:port``, with IPv6 hosts in brackets.  Raises LocalError naming the wrong one."""
+    """Parse ``host:port,host:port``, with IPv6 hosts in brackets.  Raise LocalError that names an invalid address."""
     return [parse_address("--servers", part, "10.0.0.1:9000,10.0.0.2:9000") for part in text.split(",")]
 
 
 def parse_address(option: str, text: str, example: str = "10.0.0.1:9000") -> tuple[str, int]:
-    """``host:port`` as an option gives it.  Raises LocalError naming the option, with an example, when it is none."""
+    """Parse ``host:port``.  If it is invalid, raise LocalError that names ``option`` and shows ``example``."""
     host, colon, port = text.strip().rpartition(":")
     if not colon or not host or not port.isdecimal():
         raise LocalError(f"{option}: {text.strip()!r} is not HOST:PORT; give for example {example}")

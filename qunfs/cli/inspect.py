@@ -1,4 +1,4 @@
-"""``qunfs inspect``: one object as each replica has it."""
+"""``qunfs inspect``: show each replica's history of one object."""
 
 import json
 import os
@@ -56,7 +56,10 @@ def inspect(
 
 
 def _target(text: str) -> int | bytes:
-    """Logs have ids as 16 hexadecimal digits; as inode numbers they are 1, or have 19 decimal ones."""
+    """Parse an object id, or return the text as a path if it is not a number.
+
+    Logs show ids as 16 hexadecimal digits.  As inode numbers they have 19 decimal digits, except for the root's 1.
+    """
     if re.fullmatch(r"(0x[0-9a-f]+|[0-9a-f]{16})", text.lower()):
         obj = int(text, 16)
     elif re.fullmatch(r"[0-9]{1,30}", text):

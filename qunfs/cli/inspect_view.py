@@ -1,4 +1,4 @@
-"""What histories mean, by the protocol's own rules, and how ``qunfs inspect`` shows that."""
+"""Classify an object's histories by the protocol's rules, and format the result for ``qunfs inspect``."""
 
 from collections.abc import Iterator
 from typing import Any, Final
@@ -19,7 +19,7 @@ _LEGEND: Final = "x holds it, . does not, ? silent; a timestamp is time.client.d
 
 
 def describe(quorums: QuorumSystem, sight: Sight) -> Told:
-    """Return everything that is shown, as ``--json`` has it."""
+    """Analyse the replicas' histories of an object, and return the report in the form that ``--json`` prints."""
     obj, histories = sight.obj, sight.histories
     everything = ObjectHistorySet.of(obj, histories, mask_of(list(histories)))
     proof = proven(quorums, [everything])
@@ -37,7 +37,7 @@ def describe(quorums: QuorumSystem, sight: Sight) -> Told:
 
 
 def _order(quorums: QuorumSystem, obj: int) -> list[int]:
-    """Return the replicas in the order in which a new client asks them."""
+    """Return the replicas in the order in which a new client would contact them about ``obj``."""
     return list(Trust(quorums, lambda: 0).preference(obj).to_ask)
 
 
@@ -52,6 +52,7 @@ def _record(obj: int, record: Candidate, holders: int) -> Told:
 
 
 def _standing(quorums: QuorumSystem, record: Candidate, holders: int, proof: Proof, newest: Candidate | None) -> Told:
+    """Classify a record by the replicas that hold it, and give the reason.  ``holders`` is a bit mask of replicas."""
     held = f"held by {holders.bit_count()} of {quorums.n}"
     if newest is not None and record.lt < newest.src:
         name, reason = "superseded", "a later version is established"
@@ -71,6 +72,7 @@ def _standing(quorums: QuorumSystem, record: Candidate, holders: int, proof: Pro
 
 
 def _state(quorums: QuorumSystem, sight: Sight, server: int, newest: Candidate | None) -> Told:
+    """Return the state of one replica relative to the newest established version, with the reason."""
     history = sight.histories.get(server)
     if history is None:
         state, reason = "silent", sight.silent[server]
@@ -88,7 +90,10 @@ def _state(quorums: QuorumSystem, sight: Sight, server: int, newest: Candidate |
 
 
 def _is_contradicted(quorums: QuorumSystem, sight: Sight, server: int) -> bool:
-    """Whether more replicas than can lie answer otherwise at the same version.  A refusal has no answer."""
+    """Return whether more than b replicas gave a different answer than ``server`` for the same version.
+
+    A replica that refused the query has an empty answer, which is not compared.
+    """
     version, answer = sight.histories[server].head.src, sight.answers[server]
     alike = [other for other, history in sight.histories.items() if history.head.src == version]
     against = [other for other in alike if sight.answers[other] not in (answer, b"")]
@@ -96,7 +101,7 @@ def _is_contradicted(quorums: QuorumSystem, sight: Sight, server: int) -> bool:
 
 
 def _next_step(quorums: QuorumSystem, sight: Sight, proof: Proof) -> Told:
-    """The classification of the first quorum that answers, in the order of preference."""
+    """Return what a client would do next, by classifying the histories of the most preferred quorum that replied."""
     order = [server for server in _order(quorums, sight.obj) if server in sight.histories]
     if lacking := quorums.lacking(mask_of(order)):
         return {"kind": None, "view": [], "reason": f"a quorum needs {lacking} more of the replicas"}
@@ -112,7 +117,7 @@ def _next_step(quorums: QuorumSystem, sight: Sight, proof: Proof) -> Told:
 
 
 def lines(told: Told) -> Iterator[str]:
-    """Yield the lines that are printed without ``--json``."""
+    """Yield the report as lines of text."""
     noun = "object" if told["type"] == "other" else told["type"]
     yield from wrapped(f"{noun} {told['id']}; preferred quorum: {named('replica', told['preferred_quorum'])}")
     yield from ("", *_table(told), *wrapped(_LEGEND), "")
@@ -126,7 +131,7 @@ def lines(told: Told) -> Iterator[str]:
 
 
 def _table(told: Told) -> Iterator[str]:
-    """A row for each record and a column for each replica; in several parts where there are many."""
+    """Yield a table with a row per record and a column per replica, split into parts if it is too wide."""
     records = told["records"]
     rows = [("record", "kind", "builds on", "class")]
     rows += [(one["timestamp"], one["kind"], one["conditioned_on"] or "-", one["class"]) for one in records]

@@ -1,4 +1,4 @@
-"""``qunfs load``: a namespace from a dump."""
+"""``qunfs load``: restore a file system's metadata from a dump."""
 
 import shlex
 import sys

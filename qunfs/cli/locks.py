@@ -1,4 +1,4 @@
-"""``qunfs locks``: who holds locks and who waits for them."""
+"""``qunfs locks``: list the holders and waiters of file locks, or break locks."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""The program ``qunfs``: one module per command, each of which imports what it runs only when it runs."""
+"""The entry point of the ``qunfs`` program: dispatch the command line, and turn errors into exit codes."""
 
 import contextlib
 import logging
@@ -19,17 +19,20 @@ from qunfs.host.task_dump import dump_on_signal
 EXIT_FAILED = 1
 EXIT_USAGE = 2
 EXIT_NOT_CHECKED = 8
-"""fsck fails with this in place of EXIT_FAILED, because its 1 says that all faults are repaired."""
+"""The exit code of a failed fsck.  It replaces EXIT_FAILED, because for fsck 1 means "all faults repaired"."""
 EXIT_INTERRUPTED = 130
 _DIGITS_MAX = 255
-"""No name of a file is longer.  Python refuses to make an int or a float of a number that is much longer."""
+"""Maximum number of consecutive digits in an argument.
+
+No file name is longer, and Python refuses to convert a much longer number to an int or a float.
+"""
 
 
 def run(words: Sequence[str]) -> None:
-    """Run a command line.
+    """Run the command that the arguments ``words`` specify.
 
-    Replicas and mounts are started by other commands, many at a time, and understand what those write by themselves:
-    to load the parser costs more than all else that a replica does to start.
+    Other commands start replicas and mounts as subprocesses, many at a time.  The command lines that they generate are
+    parsed without typer, because importing it takes longer than the rest of a replica's startup.
     """
     _refuse_endless_numbers(words)
     if words[:1] == ["serve"]:
@@ -55,7 +58,9 @@ def run(words: Sequence[str]) -> None:
 
 
 def _refuse_endless_numbers(words: Sequence[str]) -> None:
-    for word in takewhile(lambda word: word != "--" or words[0] != "trace", words):  # the rest is another program's
+    """Exit with a usage error if an argument contains a number that is too long to convert."""
+    # After "trace ... --", the arguments belong to the traced program.
+    for word in takewhile(lambda word: word != "--" or words[0] != "trace", words):
         if any(len(digits) > _DIGITS_MAX for digits in re.findall(r"\d+", word)):
             last_words(f"qunfs: {word[:20]!r}...: a number of more than {_DIGITS_MAX} digits; give a smaller one\n")
             sys.exit(EXIT_USAGE)
@@ -63,11 +68,16 @@ def _refuse_endless_numbers(words: Sequence[str]) -> None:
 
 @contextlib.contextmanager
 def plain_errors(program: str, exit_code: int) -> Iterator[None]:
-    """Turn what qunfs or the system refuses within the block into one line.  Only a bug gives a traceback."""
+    """Report an expected error in the block as one line, and exit with ``exit_code``.
+
+    Expected errors come from qunfs or the operating system.  Only a bug gives a traceback, unless ``QUNFS_TRACEBACK``
+    is set.
+    """
     open_standard_streams()
     accept_any_text()
-    logging.getLogger("qunfs").addHandler(logging.NullHandler())  # only processes that serve have a log
-    logging.getLogger("qunfs.cluster.tables").propagate = False  # so its warnings go to standard error in all of them
+    logging.getLogger("qunfs").addHandler(logging.NullHandler())  # Only daemons write a log.
+    # This logger bypasses the null handler, so that every process prints its warnings to standard error.
+    logging.getLogger("qunfs.cluster.tables").propagate = False
     try:
         try:
             yield
@@ -81,7 +91,7 @@ def plain_errors(program: str, exit_code: int) -> Iterator[None]:
             sys.exit(EXIT_INTERRUPTED)
         if os.environ.get("QUNFS_TRACEBACK") or not all(map(is_expected, errors)):
             raise
-        if not isinstance(errors[0], BrokenPipeError):  # the reader has seen enough
+        if not isinstance(errors[0], BrokenPipeError):  # A broken pipe only means that the reader has stopped reading.
             last_words(f"{program}: {in_words(errors[0])}\n")
         sys.exit(exit_code)
     finally:

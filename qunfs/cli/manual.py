@@ -1,4 +1,4 @@
-"""Manual pages, one for each command, in the language of man(7)."""
+"""Generate a man page for each command, in man(7) format."""
 
 import textwrap
 from typing import Final
@@ -8,15 +8,15 @@ from qunfs.cli import mount_helper, umount_helper
 from qunfs.cli.outline import Command, outline
 
 _SECTIONS: Final = {"Example:": "EXAMPLES", "Exit codes:": "EXIT STATUS"}
-"""Paragraphs of a command's help that begin so get a section of their own."""
+"""Map from the opening words of a help paragraph to the man page section that it goes into."""
 _VERBATIM: Final = "\b\n"
-"""Begins a paragraph whose lines stay as they are."""
+"""Click's marker for a paragraph that must not be rewrapped."""
 _ESCAPES: Final = {"\\": r"\e", "-": r"\-", "'": r"\(aq", "`": r"\(ga", "~": r"\(ti", "^": r"\(ha"}
-"""Without escapes these characters are markup, or come out as look-alikes that a shell does not accept."""
+"""The roff escapes for characters that would be read as markup, or rendered as look-alikes that a shell rejects."""
 
 
 def files(top: Command) -> dict[str, str]:
-    """The pages, by their places below a ``share`` folder."""
+    """Return the man pages, keyed by installation path relative to a ``share`` directory."""
     pages = {f"man/man1/{_title(each.path)}.1": _page(each, 1, each.path.rpartition(" ")[0]) for each in top.walk()}
     helper = _page(outline(mount_helper.app, mount_helper.NAME), 8, "qunfs mount")
     pages["man/man8/umount.fuse.qunfs.8"] = _page(outline(umount_helper.app, umount_helper.NAME), 8, "qunfs umount")
@@ -46,7 +46,7 @@ def _page(command: Command, number: int, parent: str) -> str:
 
 
 def _paragraph(paragraph: str) -> tuple[str, str]:
-    """The section that a paragraph of the help belongs in, and how it is written there."""
+    """Return the man page section for a help paragraph, and the paragraph formatted as roff."""
     text = paragraph.removeprefix(_VERBATIM)
     start = next((start for start in _SECTIONS if text.startswith(start)), "")
     section, text = _SECTIONS.get(start, "DESCRIPTION"), text.removeprefix(start).strip("\n")

@@ -1,4 +1,4 @@
-"""What the commands that change cluster.toml say while the change is spread."""
+"""Helpers for commands that change cluster.toml: reload replicas, wait for mounts, and print the next steps."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -14,13 +14,13 @@ if TYPE_CHECKING:
     from qunfs.cluster import Cluster
 
 NOTICED_SECONDS: Final = 1.5
-"""Within this time clients notice that the file has changed.  Mounts also say so."""
+"""Time within which running clients notice a changed cluster.toml.  Mounts also report the version that they use."""
 RECONNECT_SECONDS: Final = 0.5
-"""A client whose connection a replica has ended gets so long to reconnect, before the next replica ends its own."""
+"""Pause between the reloads of two replicas, so that a client that the first disconnected can reconnect."""
 
 
 def directory_and(first: str, second: str | None) -> tuple[Path, str]:
-    """``DIR NAME``, or ``NAME`` alone in the cluster's directory."""
+    """Return the directory and the name from the arguments ``[DIR] NAME``.  DIR defaults to the current directory."""
     from qunfs.cli.cluster_directory import refuse_mount
 
     directory, name = (Path("."), first) if second is None else (Path(first), second)
@@ -29,7 +29,10 @@ def directory_and(first: str, second: str | None) -> tuple[Path, str]:
 
 
 def tell_others(loaded: "Cluster", running: Sequence[int], last: int | None = None) -> None:
-    """Say who else has to get the file: nobody knows here whether a replica that does not run here runs elsewhere."""
+    """Tell the user to copy cluster.toml to the replicas that are not in ``running``, except for ``last``.
+
+    This machine cannot know whether those replicas are stopped or are running elsewhere.
+    """
     others = [one for one in range(loaded.n) if one not in running and one != last]
     if others:
         say(
@@ -39,7 +42,10 @@ def tell_others(loaded: "Cluster", running: Sequence[int], last: int | None = No
 
 
 def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:
-    """Have the replicas that run on this machine reload the file, and return their numbers.  Raises LocalError."""
+    """Make this machine's running replicas reload cluster.toml, and return their numbers.
+
+    Raise LocalError if one of them fails to reload it.
+    """
     from qunfs.admin import members
 
     with Status() as status:
@@ -51,7 +57,10 @@ def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:
 
 
 def await_clients(loaded: "Cluster", server: int | None = None, *, seconds_min: float = NOTICED_SECONDS) -> None:
-    """Wait for the clients of this machine, and name the mounts that take too long."""
+    """Wait for this machine's mounts to use the new cluster.toml and, if given, to connect to ``server``.
+
+    Print the mounts that do not do so in time.
+    """
     from qunfs.admin import members
 
     for record in members.await_mounts(loaded, server, seconds_min):

@@ -1,4 +1,4 @@
-"""``qunfs mount``: show a cluster's file system at a mount point."""
+"""``qunfs mount``: mount a cluster's file system with FUSE."""
 
 import contextlib
 import os
@@ -93,10 +93,14 @@ def mount(
 
 
 def start(request: "MountRequest", *, keeps_group: bool = False, table_option: str | None = None) -> None:
-    """Start the process that serves the mount and wait for its word.  Raises LocalError with the reason and the log.
+    """Start the mount's daemon, and wait until it reports that the mount works.
 
-    ``keeps_group``: it stays in our process group until the mount works.  While an automounter waits for a mount,
-    the kernel lets only the automounter's group touch the mount point.  ``table_option`` is recorded for mount(8).
+    Raise LocalError with the reason and the log's path if mounting fails.
+
+    With ``keeps_group``, the daemon stays in this process group until the mount works.  While an automounter waits for
+    a mount, the kernel lets only the automounter's process group access the mount point.
+
+    ``table_option`` is the mount option to record in mount(8)'s own table.
     """
     read_end, write_end = os.pipe()
     command = [sys.executable, "-m", "qunfs.cli.main", *request.arguments(), "--report-to", str(write_end)]
@@ -119,7 +123,7 @@ def start(request: "MountRequest", *, keeps_group: bool = False, table_option: s
             child.wait()
             raise
     if reason is None:
-        child.returncode = 0  # it lives on as nobody's child
+        child.returncode = 0  # The daemon outlives this process, so Popen must not track it.
         _register(request, child.pid, table_option)
         return
     child.wait()
@@ -131,10 +135,11 @@ def start(request: "MountRequest", *, keeps_group: bool = False, table_option: s
 
 
 def _register(request: "MountRequest", pid: int, option: str | None) -> None:
-    """Tell mount(8) and systemd about a mount that root has made.
+    """Register a mount that root has made with mount(8) and systemd.
 
-    Without an entry in mount(8)'s own table, umount(8) takes the type from statfs(2), which says "fuse", and misses
-    our helper.  systemd reads that table too: only a _netdev mount can be ordered after the network and the servers.
+    Without an entry in mount(8)'s own table, umount(8) takes the type from statfs(2), which says "fuse", and does not
+    run umount.fuse.qunfs. systemd reads that table too: only a _netdev mount can be ordered after the network and the
+    servers.
     """
     from qunfs.host import mounts, units
 
@@ -143,7 +148,7 @@ def _register(request: "MountRequest", pid: int, option: str | None) -> None:
     if option is not None and os.geteuid() == 0:
         command = ["mount", "--fake", "--internal-only", "--no-canonicalize", "-t", "fuse.qunfs", "-o", option]
         source = mounts.source_at(request.mountpoint) or request.cluster.directory
-        with contextlib.suppress(OSError):  # the mount works all the same
+        with contextlib.suppress(OSError):  # The mount works even without this entry.
             subprocess.run([*command, source, request.mountpoint], capture_output=True, check=False)
     if in_session:
         try:
@@ -153,7 +158,10 @@ def _register(request: "MountRequest", pid: int, option: str | None) -> None:
 
 
 def await_word(reports: IO[str]) -> str | None:
-    """Return None when the mount works, or else the reason.  That is empty if the process has ended without one."""
+    """Show the mount daemon's progress reports until it reports success or failure.
+
+    Return None on success, and otherwise the reason.  The reason is empty if the daemon exited without giving one.
+    """
     with Status() as status:
         for line in reports:
             word, _, text = line.rstrip("\n").partition(" ")

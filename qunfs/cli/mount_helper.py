@@ -1,4 +1,4 @@
-"""``mount.qunfs``: what mount(8) runs for ``-t qunfs`` and for lines of /etc/fstab."""
+"""``mount.qunfs``: the helper that mount(8) runs for ``-t qunfs`` and for /etc/fstab entries."""
 
 import os
 import sys
@@ -20,9 +20,9 @@ NAME: Final = "mount.qunfs"
 EXIT_USAGE: Final = 1
 EXIT_NOT_MOUNTED: Final = 32
 _PARSER_USAGE: Final = 2
-"""The parser's exit code for wrong usage, which is that of mount(8) for a system error."""
+"""Typer's exit code for wrong usage.  It must be translated, because for mount(8) 2 means a system error."""
 _FLAGS: Final = ("client", "contents", "wait")
-"""These mount options become flags of ``qunfs mount``."""
+"""The ``-o`` options that correspond to flags of ``qunfs mount``."""
 
 app: Final = typer.Typer(add_completion=False, rich_markup_mode=None, pretty_exceptions_enable=False)
 
@@ -89,7 +89,7 @@ def helper(
 
 
 def _sorted_out(options: list[str], sloppy: bool) -> tuple[dict[str, str], list[str]]:
-    """The flags and the options that ``qunfs mount`` would be given.  Raises LocalError."""
+    """Split ``-o`` options into the flags and the mount options of ``qunfs mount``.  Raise LocalError if invalid."""
     given = parse_options(options)
     if "remount" in given:
         raise LocalError("-o remount: a mount keeps its options; unmount it and mount it again")
@@ -101,11 +101,14 @@ def _sorted_out(options: list[str], sloppy: bool) -> tuple[dict[str, str], list[
     if sloppy:
         given = {name: value for name, value in given.items() if name in OPTION_TYPES}
     typed_options(given, also=_FLAGS)
-    return flags, [*as_words(given), "show_source"]  # by its source "mount -a" knows what is mounted already
+    return flags, [*as_words(given), "show_source"]  # "mount -a" recognises a mounted file system by its source.
 
 
 def _await_predecessor(request: MountRequest) -> None:
-    """umount(8) may return before the process of a mount has let go of its contents folder."""
+    """Wait for the daemons of earlier, unmounted mounts that used the same contents folder.
+
+    umount(8) may return before the daemon has released that folder.
+    """
     ending = [
         record.pid
         for record in mounts.records(request.cluster)
@@ -124,7 +127,7 @@ def main() -> None:
 
 
 def run_helper(program: typer.Typer, name: str) -> None:
-    """End with the exit codes of mount(8) and umount(8)."""
+    """Run a mount or umount helper, and exit with the codes that mount(8) and umount(8) use."""
     with plain_errors(name, EXIT_NOT_MOUNTED):
         try:
             program(prog_name=name)

@@ -19,7 +19,7 @@ from qunfs.protocol.model.errors import LocalError
 
 
 class Portmapping(StrEnum):
-    """How clients find the server's programs."""
+    """The way in which the NFS server announces its ports: register with rpcbind, or act as the portmapper."""
 
     REGISTER = "register"
     SERVE = "serve"

@@ -14,19 +14,19 @@ from qunfs.protocol.model.errors import LocalError
 
 
 class Durability(StrEnum):
-    """What an acknowledged operation survives."""
+    """The durability of acknowledged operations: ``sync`` survives a power cut, ``async`` only a killed process."""
 
     SYNC = "sync"
     ASYNC = "async"
 
 
 def duration_option(*names: str, unit: str = "s", **settings: Any) -> Any:
-    """Return a ``typer.Option`` that takes a duration.  Its value, its range and a plain number are in ``unit``."""
+    """Return a ``typer.Option`` for a duration.  The result, the limits and input without a suffix are in ``unit``."""
     return _quantity_option(lambda text: parse_duration(text, unit, bare=True), unit, names, settings)
 
 
 def mebibytes_option(*names: str, **settings: Any) -> Any:
-    """Return a ``typer.Option`` that takes a size.  Its value, its range and a plain number are in MiB."""
+    """Return a ``typer.Option`` for a size.  The result, the limits and input without a suffix are in MiB."""
     return _quantity_option(parse_mebibytes, "MiB", names, settings)
 
 
@@ -38,7 +38,7 @@ def _quantity_option(parse: Callable[[str], float], unit: str, names: tuple[str,
             value = parse(str(given))
         except LocalError as error:
             raise typer.BadParameter(str(error)) from None
-        if not least <= value <= most:  # typer shows the range, but leaves the check to a custom parser
+        if not least <= value <= most:  # Typer shows the range, but does not check it for a custom parser.
             limit = f"at least {least:g}" if value < least else f"at most {most:g}"
             raise typer.BadParameter(f"{given!r} is out of range; give {limit}{unit}")
         return value
@@ -47,9 +47,9 @@ def _quantity_option(parse: Callable[[str], float], unit: str, names: tuple[str,
 
 
 def cluster_directory(directory: Path | None) -> Path | None:
-    """Check a parameter that names a cluster's directory.
+    """Validate a cluster directory argument: it must be readable, and must not be a qunfs mount given by mistake.
 
-    Declare it with ``parser=Path``, because typer's own check of a path blocks on a mount that hangs.
+    Declare the argument with ``parser=Path``, because typer's own path check blocks on a hung mount.
     """
     if directory is not None:
         from qunfs.cli.cluster_directory import refuse_mount
@@ -95,7 +95,7 @@ ContentsFolder = Annotated[
 
 
 def finite(seconds: float) -> float:
-    """Refuses "nan" and "inf", which pass for numbers."""
+    """Reject "nan" and "inf" as a number of seconds.  ``float`` accepts both."""
     if not math.isfinite(seconds):
         raise typer.BadParameter("give a number of seconds")
     return seconds
@@ -124,9 +124,9 @@ MetricsAddress = Annotated[
 
 
 def listen_on(address: str | None) -> None:
-    """Set the address to listen on, for this process and those that it starts.
+    """Set the listen address for this process and its children, through the environment.
 
-    Raises typer's error for wrong usage.
+    Raise ``typer.BadParameter`` if it is not an IP address.
     """
     import ipaddress
 

@@ -1,4 +1,4 @@
-"""What ``--help`` says of every command, as plain data: the manual pages and the completions are made from it."""
+"""Extract every command's ``--help`` as plain data, for generating man pages and shell completions."""
 
 import inspect
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ from qunfs.cli.program import program
 
 @dataclass(frozen=True)
 class Parameter:
-    """An option or an argument."""
+    """The help of one command-line option or argument."""
 
     names: list[str]
     heading: str
@@ -27,10 +27,10 @@ class Parameter:
 
 @dataclass(frozen=True)
 class Command:
-    """A command, or a group of them."""
+    """The help of one command or command group."""
 
     path: str
-    """All that is typed to get here: ``qunfs client add``."""
+    """The full command name, such as ``qunfs client add``."""
     usage: str
     text: str
     arguments: list[Parameter]
@@ -47,18 +47,18 @@ class Command:
 
     @property
     def choices(self) -> list[str]:
-        """The fixed words that its arguments may be."""
+        """The values of all positional arguments that have a fixed set of choices."""
         return [choice for argument in self.arguments for choice in argument.choices]
 
     def walk(self) -> Iterator["Command"]:
-        """This one and all below it."""
+        """Yield this command and, recursively, all its subcommands."""
         yield self
         for command in self.commands:
             yield from command.walk()
 
 
 def outline(app: typer.Typer | None = None, name: str = "qunfs") -> Command:
-    """All of ``qunfs`` that is not hidden."""
+    """Return the tree of visible commands of ``app``, which defaults to the ``qunfs`` program."""
     return _command(typer.main.get_command(app or program([])), [name], None)
 
 

@@ -1,4 +1,4 @@
-"""How commands speak: results to standard output, progress and errors to standard error."""
+"""Output helpers for commands.  Results go to standard output, and progress and errors to standard error."""
 
 import sys
 from typing import TYPE_CHECKING, Final
@@ -12,23 +12,23 @@ if TYPE_CHECKING:
 
 
 PLAIN_WIDTH: Final = 132
-"""Columns of tables that go to a file or a pipe, which would otherwise be cut to 80."""
+"""Width of tables that are written to a file or a pipe, where rich would otherwise use 80 columns."""
 
 
 def say(text: str) -> None:
-    """One line about what happens, to standard error."""
+    """Print a message to standard error."""
     print(text, file=sys.stderr, flush=True)
 
 
 def console() -> "Console":
-    """Where tables go: standard output."""
+    """Return a rich console that prints to standard output."""
     from rich.console import Console
 
     return Console(width=None if sys.stdout.isatty() else PLAIN_WIDTH, highlight=False)
 
 
 class Status:
-    """A line on a terminal that is written over; elsewhere one line for each text."""
+    """A progress line on standard error.  A terminal overwrites it in place; elsewhere each update is a new line."""
 
     def __init__(self) -> None:
         self._shown = ""
@@ -41,12 +41,12 @@ class Status:
         self.clear()
 
     def show_on_terminal(self, text: str) -> None:
-        """Show a text only on a terminal, because it is not worth a line in a log."""
+        """Show progress only on a terminal. Use this for updates that are not worth a line in a log."""
         if self.interactive:
             self.show(text)
 
     def show(self, text: str) -> None:
-        """Say how far a command is."""
+        """Show a progress message, unless it is the one already shown."""
         if text == self._shown:
             return
         if self.interactive:
@@ -57,7 +57,7 @@ class Status:
         self._shown = text
 
     def clear(self) -> None:
-        """Remove the line."""
+        """Erase the progress line from the terminal."""
         if self._shown and self.interactive:
             sys.stderr.write("\r\033[K")
             sys.stderr.flush()

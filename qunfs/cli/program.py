@@ -1,4 +1,4 @@
-"""The commands of ``qunfs`` and the parser of its command line."""
+"""The list of ``qunfs`` commands, and the typer application that parses them."""
 
 import sys
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from typer._click import Context, HelpFormatter
 
 GROUPS: Final = ("client", "server", "contents", "snapshot", "bench")
-"""Modules with several commands, which their ``app`` has."""
+"""The commands that have subcommands.  Each one's module defines them in a Typer named ``app``."""
 _TASKS: Final = {
     "Run a cluster": ("init", "up", "down", "serve"),
     "Use the file system": ("mount", "umount", "nfs"),
@@ -27,7 +27,7 @@ _TASKS: Final = {
 }
 """The headings of ``qunfs --help``, and the commands under each."""
 COMMANDS: Final = tuple(name for names in _TASKS.values() for name in names)
-"""Each is a module of this package; if it is no group, the command is a function of the same name in it."""
+"""All top-level commands.  Each is a module here that defines a function of the same name, unless it is in GROUPS."""
 
 
 class _Group(TyperGroup):
@@ -35,7 +35,7 @@ class _Group(TyperGroup):
 
     def format_commands(self, ctx: "Context", formatter: "HelpFormatter") -> None:
         shown = {name: command for name, command in self.commands.items() if not command.hidden}
-        width = max(map(len, shown))  # aligns the summaries across sections
+        width = max(map(len, shown))  # One width aligns the summaries across sections.
         sections = _TASKS if ctx.parent is None else {"Commands": tuple(shown)}
         for heading, names in sections.items():
             rows = [(name.ljust(width), shown[name].get_short_help_str(sys.maxsize)) for name in names if name in shown]
@@ -48,7 +48,7 @@ def _version(wanted: bool) -> None:
     if wanted:
         from qunfs.cli.formats import formats
 
-        # in one piece, for a reader that goes away after the first line
+        # Write everything at once, in case the reader closes the pipe after the first line.
         lines = [f"qunfs {qunfs.__version__}", *(f"{what} format: {mark}" for what, mark in formats().items())]
         sys.stdout.write("\n".join(lines) + "\n")
         raise typer.Exit
@@ -75,9 +75,9 @@ def top(
 
 
 def program(words: Sequence[str]) -> typer.Typer:
-    """Return the parser for a command line.
+    """Return the typer application for the arguments ``words``.
 
-    It has only the command that the line begins with, or all if the line names none.
+    To start quickly, it imports only the command that the first argument names.  If that is no command, it imports all.
     """
     app = typer.Typer(
         name="qunfs",

@@ -1,4 +1,4 @@
-"""What the commands that may take long show meanwhile, and when they fail."""
+"""Progress output and error reporting for long-running commands."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -23,13 +23,13 @@ PROGRESS_EVERY_S: Final = 1.0
 
 
 PROGRESS_LINES_EVERY_S: Final = 10.0
-"""Where progress cannot be written over, a new line comes at this interval."""
+"""Interval between progress lines when standard error is not a terminal."""
 
 T = TypeVar("T")
 
 
 def rarely(progress: Status, after_s: float = PROGRESS_AFTER_S) -> Callable[[str], None]:
-    """Return a function that shows progress only now and then, and not at all for short work."""
+    """Return a rate-limited progress callback, which shows nothing during the first ``after_s`` seconds."""
     next_at = time.monotonic() + after_s
     every = PROGRESS_EVERY_S if progress.interactive else PROGRESS_LINES_EVERY_S
 
@@ -47,9 +47,9 @@ def rarely(progress: Status, after_s: float = PROGRESS_AFTER_S) -> Callable[[str
 def working(
     failed: int, line_after_s: float = PROGRESS_AFTER_S, bar_after_s: float = PROGRESS_AFTER_S
 ) -> Iterator[Callable[[str], None]]:
-    """Provide a function that shows progress.
+    """Yield a rate-limited progress callback, and handle any error in the block.
 
-    If the block fails in any way, say why and end the command with ``failed``.
+    On an error, print the reason and exit with the code ``failed``, or with 130 after Ctrl-C.
     """
     try:
         with Status() as line:
@@ -59,7 +59,7 @@ def working(
 
 
 def not_done(error: BaseException, failed: int) -> int:
-    """Say why a command has not finished, and return its exit code.  That is ``failed`` unless it was interrupted."""
+    """Print why a command failed, and return its exit code: 130 if it was interrupted, and otherwise ``failed``."""
     import sqlite3
     import traceback
 

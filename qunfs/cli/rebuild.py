@@ -1,4 +1,4 @@
-"""``qunfs rebuild``: rebuild a server's data from the others, and wait for that."""
+"""``qunfs rebuild``: rebuild a server's data from the other servers, and wait until it is ready."""
 
 import shlex
 from typing import TYPE_CHECKING, Annotated
@@ -57,7 +57,7 @@ def rebuild(
     from qunfs.host import processes
 
     loaded = taken.checked(cluster.load(directory))
-    loaded.server_directory(server)  # refuses a number that the cluster does not have
+    loaded.server_directory(server)  # This raises LocalError for an unknown server number.
     name = superuser_of(loaded, client, True).name
     if from_nothing and (aside := discard(loaded, server, force)):
         say(f"what server {server} had stored is in {shlex.quote(str(aside))}; remove that when it is ready again")
@@ -85,7 +85,10 @@ def rebuild(
 
 
 def _fill_blocks(loaded: "Cluster", server: int, client: str, wait: float) -> None:
-    """Servers do not fetch blocks from each other: only a client can tell which are in use.  Raises LocalError."""
+    """Copy the missing blocks to a rebuilt server with a quick scrub.  Raise LocalError if some may still be missing.
+
+    Servers do not fetch blocks from each other, because only a client can tell which blocks are in use.
+    """
     from qunfs.admin.rebuild import require_may_fill
     from qunfs.cli.contents_reports import tell_scrubbed
     from qunfs.cli.contents_work import run_scrub

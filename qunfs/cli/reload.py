@@ -1,4 +1,4 @@
-"""``qunfs reload``: have replicas reload a changed cluster.toml."""
+"""``qunfs reload``: make this machine's replicas reload a changed cluster.toml."""
 
 from typing import TYPE_CHECKING, Annotated
 
@@ -49,12 +49,14 @@ def reload(
     if is_overruled:
         say(f"{loaded.directory / cluster.FILE_NAME} is version {loaded.version} now: bring it to all other machines")
     running = take_over(loaded)
-    taken.remember(loaded)  # only now: a file that replicas refuse must not bar the way back
+    # Record the version only now.  If the replicas refuse the file, going back to the old one must remain possible.
+    taken.remember(loaded)
     if not running and not is_overruled:
         raise LocalError(f"{loaded.directory}: no replica runs on this machine; those that start read the file anyway")
 
 
 def _is_in_line(loaded: "Cluster") -> bool:
+    """Return whether this machine accepts the cluster.toml: it is neither older than the last one nor a fork."""
     from qunfs.cluster import taken
 
     try:

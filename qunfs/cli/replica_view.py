@@ -1,4 +1,4 @@
-"""How ``status``, ``top`` and ``compact`` show replicas."""
+"""Format the state of replicas for ``qunfs status``, ``top`` and ``compact``."""
 
 import re
 import time
@@ -21,21 +21,21 @@ FIGURES: Final = {
     "repairs": ("barrier", "copy", "adopted"),
     "object syncs": ("syncs",),
 }
-"""What a replica's counters add up to, since it started."""
+"""Map from column heading to the replica counters that are summed for that column."""
 
 ROOM: Final = dict(zip(("live objects", "removed", "tombstones", "in use", "on disk"), HELD, strict=True))
-"""What a replica holds: the heading, and the key in its status."""
+"""Map from the heading of each storage column to its key in a replica's status."""
 
 
 def headline(status: ClusterStatus) -> str:
-    """Return a line that says how many replicas answer, and whether that is enough."""
+    """Return a line that says how many replicas respond, and whether operations can proceed."""
     n, waiting = status.cluster.n, what_is_missing(status)
     answer = f"{len(status.replicas)} of {counted(n, 'replica')} answer{'s' if n == 1 else ''}"
     return f"{answer}; operations " + (f"wait: {waiting}" if waiting else "run")
 
 
 def room_cells(row: Mapping[str, Any]) -> list[str]:
-    """Return the cells for the columns of ROOM, with dashes for what a replica does not say."""
+    """Return a replica's object counts and disk usage as table cells, with a dash for each missing value."""
     return [
         "-" if key not in row else size(int(row[key])) if key.startswith("bytes") else f"{int(row[key]):,}"
         for key in ROOM.values()
@@ -43,14 +43,14 @@ def room_cells(row: Mapping[str, Any]) -> list[str]:
 
 
 def figures(row: Mapping[str, Any]) -> dict[str, str]:
-    """What a replica did since it started, by name; dashes when it does not answer."""
+    """Return a replica's formatted operation counts since its start, by column, or dashes if it is not running."""
     if row["state"] != "running":
         return dict.fromkeys(FIGURES, "-")
     return {name: f"{sum(row.get(key, 0) for key in keys):,}" for name, keys in FIGURES.items()}
 
 
 def problem_lines(found: Sequence[Problem]) -> Iterator[str]:
-    """Yield a line with code and remedy for each problem.  Servers with the same problem share one."""
+    """Yield a line with the code and remedy of each problem.  Servers with the same problem share a line."""
     alike: dict[tuple[str, str, str], list[int]] = {}
     for one in found:
         of_server = re.fullmatch(r"(replica|block server) (\d+)(: .*)", str(one))
@@ -61,7 +61,7 @@ def problem_lines(found: Sequence[Problem]) -> Iterator[str]:
 
 
 def accusations(found: Sequence[Suspect]) -> Iterator[str]:
-    """Yield the suspects in lines that fit the screen."""
+    """Yield the evidence against suspected replicas, as lines that fit the screen."""
     for suspect in found:
         verdict = "proof of a lie" if suspect["proof"] else "under suspicion"
         first, last = _clock(suspect["first"]), _clock(suspect["last"])
@@ -71,7 +71,7 @@ def accusations(found: Sequence[Suspect]) -> Iterator[str]:
 
 
 def table(found: Sequence[Suspect]) -> "Table":
-    """Return the suspects as a wide table."""
+    """Return the evidence against suspected replicas as a wide table."""
     from rich.table import Table
     from rich.text import Text
 
@@ -84,6 +84,6 @@ def table(found: Sequence[Suspect]) -> "Table":
 
 
 def _clock(seconds: float) -> str:
-    """A time of today, or the date and the time."""
+    """Format a timestamp as the time of day, with the date if it is not today."""
     then, now = time.localtime(seconds), time.localtime()
     return time.strftime("%H:%M:%S" if then[:3] == now[:3] else "%Y-%m-%d %H:%M", then)

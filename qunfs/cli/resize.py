@@ -1,4 +1,4 @@
-"""``qunfs resize``: move a cluster that is in use to another fault level, or to other servers."""
+"""``qunfs resize``: change how many faults a running cluster tolerates, or move it to other servers."""
 
 import os
 import shlex
@@ -113,7 +113,7 @@ def resize(
 
 
 def _quorums(base: "Cluster", b: int | None, t: int | None, addresses: Addresses) -> "QuorumSystem":
-    """Return the quorums that the options ask for.  What they leave open is as in ``base``."""
+    """Return the quorum system that the options request, taking defaults from ``base``."""
     from qunfs.protocol.model.quorum import threshold
 
     if b is None and t is None and (addresses is None or len(addresses) == base.n):
@@ -123,12 +123,14 @@ def _quorums(base: "Cluster", b: int | None, t: int | None, addresses: Addresses
 
 
 def _is_so(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> bool:
+    """Return whether the cluster already has the requested fault tolerance and, if given, the addresses."""
     if addresses is None:
         return (cluster.b, cluster.t) == (quorums.b, quorums.t)
     return cluster.quorums == quorums and list(addresses) == [(one.host, one.port) for one in cluster.servers]
 
 
 def _require_same(loaded: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> None:
+    """Raise LocalError if the options request something other than the resize that is in progress."""
     from qunfs.health.view import level_of
 
     if not _is_so(new := loaded.sets()[-1], quorums, addresses):
@@ -136,7 +138,7 @@ def _require_same(loaded: "Cluster", quorums: "QuorumSystem", addresses: Address
 
 
 def _tell_of_none(loaded: "Cluster") -> None:
-    """Say that nothing is to be done.  A command that was killed at its very end has left its keys."""
+    """Report that no resize is needed, and remove the keys left by a resize that was killed just before it exited."""
     from qunfs.cluster import FILE_NAME, changing
     from qunfs.health.view import level_of
 
@@ -149,7 +151,7 @@ def _tell_of_none(loaded: "Cluster") -> None:
 
 
 def _checked_status(loaded: "Cluster", client: str | None, drop_registers: bool) -> "ClusterStatus":
-    """Return the status, unless something speaks against beginning."""
+    """Return the cluster's status.  Raise LocalError if a precondition for starting a resize is not met."""
     from qunfs.admin.members import require_newest_of
     from qunfs.admin.resize import require_no_registers
     from qunfs.base.words import ways_out
@@ -171,7 +173,7 @@ def _checked_status(loaded: "Cluster", client: str | None, drop_registers: bool)
 
 
 def _tell_plan(loaded: "Cluster", quorums: "QuorumSystem", status: "ClusterStatus", client: str | None) -> int:
-    """Say what will change, and return the bytes that all new servers need together."""
+    """Print the planned change, and return the estimated bytes that all new servers need in total."""
     from statistics import median_low
 
     from qunfs.base.words import counted
@@ -197,12 +199,16 @@ def _tell_plan(loaded: "Cluster", quorums: "QuorumSystem", status: "ClusterStatu
 
 
 def _has_other_disks(loaded: "Cluster") -> bool:
-    """Return whether this machine's servers keep data elsewhere, so that new ones would fill the wrong disk."""
+    """Return whether any server's data is behind a symlink or a mount point.
+
+    New servers would then fill the wrong disk.
+    """
     kinds = (loaded.server_directory, loaded.data_directory, loaded.blocks_directory)
     return any(kind(server).is_symlink() or kind(server).is_mount() for server in range(loaded.n) for kind in kinds)
 
 
 def _run(run: "Resizing", loaded: "Cluster", line: Status) -> "Cluster":
+    """Run the resize and return the resulting cluster.  If it stops early, print how to continue, and exit."""
     from qunfs.admin.resize import Waiting
     from qunfs.base.exception_groups import main_error
     from qunfs.cli.progress import not_done
@@ -223,6 +229,7 @@ def _run(run: "Resizing", loaded: "Cluster", line: Status) -> "Cluster":
 
 
 def _tell_end(before: "Cluster", ended: "Cluster", run: "Resizing") -> None:
+    """Print the result of a finished or cancelled resize and the remaining steps, and move servers to their units."""
     from qunfs.cluster import FILE_NAME
     from qunfs.health.view import level_of
     from qunfs.host import units
@@ -253,14 +260,14 @@ def _tell_end(before: "Cluster", ended: "Cluster", run: "Resizing") -> None:
 
 
 def _restart_under_usual_units(ended: "Cluster", client: str | None) -> None:
-    """Restart the new servers in turn, so that they get the unit names and metrics ports of the old ones."""
+    """Restart the new servers one at a time, so that they get the old ones' systemd unit names and metrics ports."""
     from qunfs.admin.servers import running_here
     from qunfs.admin.upgrade import Roll
 
     where = shlex.quote(str(ended.directory))
     later = f"to move the new servers to their usual units, run as root: qunfs upgrade {where} --restart"
     running = running_here(ended)
-    if os.geteuid() != 0 or len(running) < ended.n:  # servers elsewhere first need the last cluster.toml
+    if os.geteuid() != 0 or len(running) < ended.n:  # Servers on other machines need the final cluster.toml first.
         if running:
             say(later)
         return
@@ -271,5 +278,5 @@ def _restart_under_usual_units(ended: "Cluster", client: str | None) -> None:
             for server in running:
                 roll.await_others(server)
                 roll.restart(server)
-    except LocalError as error:  # the resize itself is done
+    except LocalError as error:  # Only warn, because the resize itself has succeeded.
         say(f"warning: {error.__cause__ or error}\n{later}")

@@ -1,4 +1,4 @@
-"""Tables and sentences that fit a terminal of 80 columns, for the commands that show a cluster's state."""
+"""Fit tables and messages to the terminal's width, or to 80 columns if the output is not a terminal."""
 
 import re
 import shutil
@@ -23,19 +23,19 @@ def width() -> int:
 
 
 def wrapped(text: str, indent: str = "") -> list[str]:
-    """Break a text between words, into lines that fit the screen."""
+    """Wrap a text at word boundaries, into lines that fit the screen."""
     return textwrap.wrap(
         plain(text), width(), initial_indent=indent, subsequent_indent=indent or _GAP, break_on_hyphens=False
     )
 
 
 def tell(sentence: str) -> None:
-    """Print a sentence, broken between its clauses where it can be, so that grep finds each."""
+    """Print a message to standard output, wrapped between clauses where possible, so that grep can find each clause."""
     lines: list[str] = []
     for clause in _CLAUSE.findall(plain(sentence)):
         if lines and len(lines[-1] + clause) <= width():
             lines[-1] += clause
-        elif clause.startswith(" qunfs "):  # a command is to be copied
+        elif clause.startswith(" qunfs "):  # Keep a suggested command on one line, so that it can be copied.
             lines.append(_GAP + clause.lstrip())
         else:
             lines += wrapped(clause.lstrip(), _GAP) if lines else wrapped(clause)
@@ -43,9 +43,9 @@ def tell(sentence: str) -> None:
 
 
 def tell_whole(sentence: str) -> None:
-    """Print a sentence as :func:`tell` does on a terminal.
+    """Print a message, wrapped by :func:`tell` only on a terminal.
 
-    Elsewhere it stays one line, because scripts look for it.
+    In a file or a pipe it stays on one line, because scripts search for it.
     """
     if sys.stdout.isatty():
         tell(sentence)
@@ -54,9 +54,9 @@ def tell_whole(sentence: str) -> None:
 
 
 def columns(heads: Sequence[str], rows: Iterable[Sequence[object]], texts: int, needed: int) -> list[str]:
-    """The lines of a table whose first ``texts`` columns are set to the left.
+    """Return the lines of a table.  The first ``texts`` columns are left-aligned, and the others right-aligned.
 
-    To fit, it loses columns from the right down to ``needed``, and then the middle of its longest cells.
+    If the table is too wide, drop columns from the right until ``needed`` remain, then shorten the longest cells.
     """
     cells = [list(heads), *(["-" if cell is None else plain(str(cell)) for cell in row] for row in rows)]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
@@ -70,6 +70,7 @@ def columns(heads: Sequence[str], rows: Iterable[Sequence[object]], texts: int, 
 
 
 def _set(cell: str, size: int, left: bool) -> str:
+    """Pad a cell to ``size`` characters.  If it is too long, replace its middle with ``~``."""
     if len(cell) > size:
         return f"{cell[: (size - 1) // 2]}~{cell[-(size // 2) :]}"
     return cell.ljust(size) if left else cell.rjust(size)

@@ -1,4 +1,4 @@
-"""``qunfs snapshot``: take snapshots that no client can destroy, and get files back from them."""
+"""``qunfs snapshot``: manage snapshots, which no client can delete, and restore files from them."""
 
 import re
 import shlex
@@ -355,6 +355,7 @@ def _before_s(text: str | None) -> float | None:
 
 
 def _parsed(parse: Callable[[str], T], text: str | None, hint: str) -> T | None:
+    """Parse an optional argument, and turn a LocalError into a usage error for the parameter ``hint``."""
     try:
         return None if text is None else parse(text)
     except LocalError as error:

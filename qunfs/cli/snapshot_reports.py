@@ -1,4 +1,4 @@
-"""This module prints what the commands on snapshots have found."""
+"""Print the results of the ``qunfs snapshot`` commands."""
 
 import json
 import os
@@ -28,7 +28,7 @@ _COUNTS: Final = ("directories", "files", "size", "left_out", "set_aside", "loca
 
 
 def as_object(loaded: Cluster, snapshot: Snapshot) -> dict[str, Any]:
-    """Return a snapshot as ``--json`` has it.  Times are seconds since the epoch."""
+    """Return a snapshot's description for ``--json``.  Times are seconds since the epoch."""
     head, listing = snapshot.head, snapshot.listing
     times = {"time": listing.at_ns / 1e9, "until": snapshot.until_ns / 1e9, "began": head.began_ns / 1e9}
     about = {"label": head.label, "clients": takers_of(loaded, listing.takers), "moment": head.moment}
@@ -36,13 +36,13 @@ def as_object(loaded: Cluster, snapshot: Snapshot) -> dict[str, Any]:
 
 
 def takers_of(loaded: Cluster, takers: Sequence[int]) -> list[str]:
-    """Return the names of clients.  One that was removed has only its number."""
+    """Return the names of the clients with the indexes ``takers``.  A removed client is shown as ``#INDEX``."""
     names = {client.index: client.name for client in loaded.clients}
     return [names.get(index, f"#{index}") for index in takers]
 
 
 def tell_taken(loaded: Cluster, taken: Taken, as_json: bool) -> None:
-    """Print a new snapshot."""
+    """Print the result of ``snapshot take``, with any warnings."""
     snapshot, head = taken.snapshot, taken.snapshot.head
     for line in (*left_out_lines(taken.left_out), *head.flaws(), *(f"  {path}" for path in taken.unprotected)):
         say(line)
@@ -75,20 +75,20 @@ def tell_listed(loaded: Cluster, found: Sequence[Snapshot], before_s: float | No
             (one.id, *times, ",".join(takers_of(loaded, one.listing.takers)) or "?", f"{one.head.files:,}", label)
         )
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for row in rows:  # Nothing is cut to fit, since ids, times and labels are to be copied.
+    for row in rows:  # Do not truncate cells, because users copy ids, times and labels.
         print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
     _tell_other_times(snapshots)
 
 
 def _tell_other_times(snapshots: Sequence[Snapshot]) -> None:
-    """Name the snapshots that may be older than they are listed, because servers were replaced."""
+    """Warn about snapshots whose own timestamp is earlier than the listed one, as happens after replacing servers."""
     for one in snapshots:
         if one.claimed_ns < one.listing.at_ns - _LATE_NS * bool(one.listing.takers or one.until_ns > one.head.until_ns):
             tell(f"{one.id} says that it is from {moment_text(one.claimed_ns)}; the servers cannot vouch for that")
 
 
 def tell_changes(first: Snapshot, second: Snapshot | None, changes: Iterable[Change], as_json: bool) -> None:
-    """Print changes as they come, so that their number costs no memory."""
+    """Print the differences one by one as they are found, so that memory use does not grow with their number."""
     counts: Counter[str] = Counter()
     if as_json:
         print(json.dumps({"snapshot": first.id, "against": second and second.id})[:-1] + ', "changes": [', end="")
@@ -107,7 +107,7 @@ def tell_changes(first: Snapshot, second: Snapshot | None, changes: Iterable[Cha
 
 
 def warn_of_mixing(plan: Plan) -> None:
-    """Name what a merge brings back and what it leaves, beginning with the names nearest the top."""
+    """Warn that a merging restore mixes old and new files, and list the affected paths, shallowest first."""
     say("\r\033[K" * sys.stderr.isatty() + _MIXES)  # Erase the progress line.
     for action, paths in plan.names.items():
         for path in sorted(paths, key=lambda path: path.rstrip("/").count("/"))[:_REASONS_SHOWN]:
@@ -143,7 +143,7 @@ def tell_restored(snapshot: Snapshot, done: Restored, is_in_place: bool, dry_run
 
 
 def tell_schedule(loaded: Cluster, as_json: bool) -> None:
-    """Print the schedule."""
+    """Print the snapshot schedule and the maximum retention time."""
     rules, keep_max_s = loaded.snapshots.schedule, loaded.times.keep_max_s
     if as_json:
         print(json.dumps({"schedule": [rule._asdict() for rule in rules], "keep_max_s": keep_max_s}, indent=2))
@@ -156,13 +156,13 @@ def tell_schedule(loaded: Cluster, as_json: bool) -> None:
 
 
 def tell_prolonged(loaded: Cluster, snapshot: Snapshot, as_json: bool) -> None:
-    """Print a snapshot's new date."""
+    """Print a snapshot's new expiry date."""
     text = f"snapshot {snapshot}: kept until {moment_text(snapshot.until_ns)}"
     print(json.dumps(as_object(loaded, snapshot), indent=2) if as_json else text)
 
 
 def tell_dropping(going: Sequence[Snapshot] | None, time_s: int, oldest: bool, dry_run: bool, as_json: bool) -> None:
-    """Print the snapshots that a drop ends."""
+    """Print the snapshots that ``snapshot drop`` would delete.  ``going`` is None if they could not be listed."""
     if as_json:
         ids = None if going is None else [one.id for one in going]
         since, before = (0, time_s) if oldest else (time_s, None)

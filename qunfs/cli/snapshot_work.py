@@ -1,4 +1,4 @@
-"""This module runs the work of the commands on snapshots, with progress."""
+"""Run the operations behind the ``qunfs snapshot`` commands, with progress output."""
 
 import sys
 from collections.abc import Awaitable, Callable
@@ -39,7 +39,7 @@ Show = Callable[[str], None]
 
 
 class Wanted(NamedTuple):
-    """The user has asked for a path in a snapshot."""
+    """A user's choice of a snapshot (by id, label or "latest", optionally before a time) and of a path in it."""
 
     name: str
     before_s: float | None
@@ -47,7 +47,7 @@ class Wanted(NamedTuple):
 
 
 class How(NamedTuple):
-    """The options of a restore."""
+    """The options of ``qunfs snapshot restore``."""
 
     to: str | None
     overwrite: bool
@@ -57,7 +57,7 @@ class How(NamedTuple):
 
 
 def take(loaded: Cluster, client: str, wait: float, keep_s: float, label: str, still_s: float | None) -> Taken:
-    """Take a snapshot.  Like all functions here, it says why and ends the command if it fails."""
+    """Take a snapshot.  On failure, print the reason and exit."""
     with working(1) as show:
 
         async def work(core: QuClient, _: MetadataService) -> Taken:
@@ -74,7 +74,7 @@ def snapshots(loaded: Cluster, client: str, wait: float) -> list[Snapshot]:
 
 
 def prolong(loaded: Cluster, client: str, wait: float, wanted: Wanted, keep_s: float) -> tuple[Snapshot, bool]:
-    """Prolong a snapshot.  Return it, and whether it is damaged."""
+    """Extend a snapshot's expiry date.  Return the snapshot, and whether it has lost blocks."""
 
     async def work(survey: Survey) -> tuple[Snapshot, bool]:
         found = await _snapshots_in(catalog := Catalog(survey.holders, survey.seal))
@@ -84,12 +84,14 @@ def prolong(loaded: Cluster, client: str, wait: float, wanted: Wanted, keep_s: f
 
 
 def prepare_drop(loaded: Cluster, client: str | None, wait: float, going: list[Snapshot]) -> tuple[int, ...]:
-    """Retain all other snapshots, and return the servers' clocks for the order."""
+    """Protect the snapshots that are not being dropped, and return the block servers' clocks for the drop order."""
     work = partial(retention.prepare_drop, going={one.listing.name for one in going})
     return _without_replicas(loaded, snapshot_client(loaded, client, changes=True), wait, work)
 
 
 def _without_replicas(loaded: Cluster, client: str, wait: float, work: Callable[[Survey], Awaitable[T]]) -> T:
+    """Run ``work`` with connections to the block servers only, and report the servers that were skipped."""
+
     async def run() -> tuple[T, list[str]]:
         unconnected = QuClient(loaded, client, REGISTRY)
         async with surveying(unconnected, client, show) as survey, impatient(survey.holders.blocks, wait):
@@ -103,7 +105,10 @@ def _without_replicas(loaded: Cluster, client: str, wait: float, work: Callable[
 
 
 def to_drop(loaded: Cluster, client: str | None, wait: float, time_s: float, oldest: bool) -> list[Snapshot] | None:
-    """Return the snapshots before or since a time.  A drop since a time needs no client's keys, and then gets None."""
+    """Return the snapshots before ``time_s`` if ``oldest`` is set, and otherwise those since then.
+
+    Dropping the newest snapshots needs no client keys, so in that case return None if they cannot be listed.
+    """
     try:
         found = trio.run(_with_catalog, loaded, snapshot_client(loaded, client), wait, _snapshots_in)
     except* LocalError as errors:
@@ -116,7 +121,10 @@ def to_drop(loaded: Cluster, client: str | None, wait: float, time_s: float, old
 
 
 def diff(loaded: Cluster, client: str, wait: float, wanted: Wanted, against: str | None, as_json: bool) -> None:
-    """Print what has changed.  Two snapshots are compared without replicas."""
+    """Print the differences between a snapshot and the live files, or the snapshot ``against``.
+
+    Comparing two snapshots needs no replicas.
+    """
 
     async def compare(live: QueryUpdate | None, catalog: Catalog) -> bool:
         found = await _snapshots_in(catalog)
@@ -144,7 +152,7 @@ def diff(loaded: Cluster, client: str, wait: float, wanted: Wanted, against: str
 
 
 def restore(loaded: Cluster, client: str, wait: float, wanted: Wanted, how: How) -> tuple[Snapshot, Restored]:
-    """Restore a path."""
+    """Restore a path from a snapshot.  Return the snapshot that was used, and the result."""
 
     async def approve(plan: Plan) -> bool:
         if plan.mixes and not how.dry_run:
@@ -180,7 +188,7 @@ def restore(loaded: Cluster, client: str, wait: float, wanted: Wanted, how: How)
 
 
 def dump(loaded: Cluster, client: str, wait: float, name: str, file: BinaryIO, show: Show) -> Written:
-    """Write a snapshot as a dump.  Raises what stops it."""
+    """Write a snapshot's metadata to ``file`` in dump format.  Errors propagate to the caller."""
 
     async def work(catalog: Catalog) -> Written:
         snapshot = catalog.select(await _snapshots_in(catalog), name, None, say)
@@ -193,7 +201,7 @@ def dump(loaded: Cluster, client: str, wait: float, name: str, file: BinaryIO, s
 
 
 async def _snapshots_in(catalog: Catalog) -> list[Snapshot]:
-    """Return the snapshots that can be opened, and name the others."""
+    """Return the snapshots that can be opened, and print a message about each lost one."""
     found = await catalog.snapshots()
     for lost in catalog.headless:
         say(f"snapshot {lost} is lost: no block server has served its head")
@@ -206,7 +214,7 @@ async def _with_catalog(loaded: Cluster, client: str, wait: float, work: Callabl
 
 
 async def _read(tree: Tree, path: Path) -> int | None:
-    """Read what a path leads to, and return that object."""
+    """Load the subtree at ``path`` into ``tree``, and return its object id, or None if the path does not exist."""
     along = await follow(tree.core, path)
     if len(along) <= len(path):
         return None
@@ -215,7 +223,10 @@ async def _read(tree: Tree, path: Path) -> int | None:
 
 
 async def _where_else(catalog: Catalog, older: list[Snapshot], path: Path) -> str:
-    """Name the newest older snapshot that has a path.  The latest one may be from after the removal."""
+    """Return a hint that names the newest of the ``older`` snapshots that contains ``path``.
+
+    The snapshot that the user chose may have been taken after the path was removed.
+    """
     for snapshot in reversed(older):
         try:
             if len(await follow(catalog.open(snapshot), path)) > len(path):

@@ -1,4 +1,4 @@
-"""``qunfs status``: what each replica and mount does."""
+"""``qunfs status``: show the state of replicas and mounts."""
 
 from typing import Annotated
 

@@ -1,4 +1,4 @@
-"""What ``qunfs status`` prints."""
+"""Collect and print the output of ``qunfs status``."""
 
 import dataclasses
 import json
@@ -48,12 +48,12 @@ from qunfs.protocol.model.quorum import mask_of
 
 
 def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: bool) -> int:
-    """Print what ``--check`` finds, and return the exit code."""
+    """Run the health check of ``status --check``, print its result, and return the exit code."""
     found: list[Problem] = []
     try:
         view = collect(cluster.load(directory), client, seconds, probe=True)
         found, (health, summary, lines) = problems(view), verdict(view)
-    except Exception as error:  # Even a bug must not exit with 1, which says that the cluster works.
+    except Exception as error:  # Even a bug must not exit with 1, which means "degraded, but working".
         if not is_expected(error):
             traceback.print_exception(error)
         health, summary, lines = Health.UNKNOWN, in_words(error), ()
@@ -61,7 +61,7 @@ def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: b
     told = json.dumps(result | {"problem_details": [one.as_object() for one in found]}, indent=2)
     try:
         print(told if as_json else "\n".join(map(plain, [f"{health.name}: {summary}", *lines])), flush=True)
-    except OSError:  # a closed pipe must not change the exit code, now or when the program ends
+    except OSError:  # A closed pipe must not change the exit code, now or in the flush at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
     return health.value
 
@@ -158,7 +158,7 @@ def _tell_of_mounts(loaded: Cluster, records: Sequence[MountRecord], waiting: st
 
 
 def _doing(loaded: Cluster, record: MountRecord, waiting: str | None) -> str:
-    """Return the words that say what a mount does."""
+    """Return a short phrase for a mount's state, such as "works"."""
     if _is_detached(record):
         ends = "is detached and ends when the last program has left it"
         return f"{ends}; waits:" if record.waiting else ends
@@ -175,7 +175,7 @@ def _doing(loaded: Cluster, record: MountRecord, waiting: str | None) -> str:
 
 
 def _is_detached(record: MountRecord) -> bool:
-    """Whether a mount has left its mount point and serves those that still work in it."""
+    """Return whether a FUSE mount was lazily unmounted, and only serves programs that still use it."""
     return record.nfs_clients is None and mounts.filesystem_at(Path(record.mountpoint)) not in mounts.OURS
 
 

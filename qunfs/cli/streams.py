@@ -1,4 +1,4 @@
-"""Standard streams as they come: closed, full, or in an encoding that lacks characters."""
+"""Cope with standard streams that are closed, cannot be written, or cannot encode some characters."""
 
 import codecs
 import contextlib
@@ -11,9 +11,9 @@ _ANY_TEXT: Final = "qunfs-any-text"
 
 
 def open_standard_streams() -> None:
-    """Open any of the three standard streams that the caller has closed.
+    """Open /dev/null for each standard stream that was closed when the process started.
 
-    Otherwise the next pipe would be taken for it.
+    Otherwise the next file or pipe to be opened would get that stream's descriptor.
     """
     for number, name, mode in ((0, "stdin", "r"), (1, "stdout", "w"), (2, "stderr", "w")):
         if getattr(sys, name) is None:
@@ -22,19 +22,19 @@ def open_standard_streams() -> None:
                 os.dup2(null, number)
                 os.close(null)
             os.set_inheritable(number, True)
-            setattr(sys, name, open(number, mode, closefd=False))  # noqa: SIM115 - as long as the process lives
+            setattr(sys, name, open(number, mode, closefd=False))  # noqa: SIM115 - open until the process exits
 
 
 def accept_any_text() -> None:
-    """Have standard output write an escape for what its encoding lacks, as standard error does."""
+    """Make standard output escape characters that it cannot encode, as standard error does."""
     codecs.register_error(_ANY_TEXT, _as_bytes_or_escaped)
     if isinstance(sys.stdout, io.TextIOWrapper):
-        is_wide = len("a".encode(sys.stdout.encoding)) > 1  # single bytes have no place in UTF-16
+        is_wide = len("a".encode(sys.stdout.encoding)) > 1  # Raw bytes would corrupt UTF-16 output.
         sys.stdout.reconfigure(errors="backslashreplace" if is_wide else _ANY_TEXT)
 
 
 def _as_bytes_or_escaped(error: UnicodeError) -> tuple[str | bytes, int]:
-    """The bytes of a path go out as they came in."""
+    """Handle an encoding error: restore a path's undecodable bytes unchanged, and escape any other character."""
     try:
         return codecs.lookup_error("surrogateescape")(error)
     except UnicodeError:
@@ -42,12 +42,12 @@ def _as_bytes_or_escaped(error: UnicodeError) -> tuple[str | bytes, int]:
 
 
 def flush_output() -> None:
-    """Write what is left.  Raises OSError, and drops it then."""
+    """Flush standard output.  If that fails, discard the buffered output and raise OSError."""
     _flush(sys.stdout, "standard output")
 
 
 def last_words(text: str = "") -> None:
-    """Write to standard error and flush both streams.  Errors are ignored, so that the exit code stays."""
+    """Write a final message to standard error and flush both streams.  Ignore errors, to preserve the exit code."""
     with contextlib.suppress(OSError):
         flush_output()
     with contextlib.suppress(OSError):
@@ -59,7 +59,8 @@ def last_words(text: str = "") -> None:
 def _flush(stream: TextIO, name: str) -> None:
     try:
         stream.flush()
-    except OSError as error:  # Python would try again at its end, complain, and end with 120
+    # Redirect to /dev/null, or Python would retry the flush at exit, print an error and exit with 120.
+    except OSError as error:
         os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
         error.filename = name
         raise

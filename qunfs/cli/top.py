@@ -1,4 +1,4 @@
-"""``qunfs top``: what replicas and mounts do, live."""
+"""``qunfs top``: show the activity of replicas and mounts live."""
 
 from typing import Annotated
 

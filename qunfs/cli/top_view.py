@@ -1,4 +1,4 @@
-"""The pictures of ``qunfs top``: the differences between two looks at the counters."""
+"""The display of ``qunfs top``, which computes rates from successive samples of the counters."""
 
 import contextlib
 import itertools
@@ -30,9 +30,12 @@ from qunfs.host import mounts
 from qunfs.scan.replica_status import ReplicaStatus
 
 _COLLECT_EVERY_S: Final = 15.0
-"""The interval of queries to block servers and registers.  Their new connections would distort every picture."""
+"""Interval between polls of block servers and registers.
+
+A poll opens new connections, which would distort the rates if it happened at every refresh.
+"""
 _Rates = Mapping[str, tuple[Sequence[str], float]]
-"""By column: the counters that it adds up, and its unit."""
+"""Map from column heading to the counters that it sums, and the divisor that gives its unit."""
 _OF_REPLICAS: Final[_Rates] = {
     **{name.removeprefix("object "): (keys, 1) for name, keys in FIGURES.items()},
     "cpu%": (["cpu_s"], 0.01),
@@ -50,6 +53,8 @@ _OF_MOUNTS: Final[_Rates] = {
 
 
 class _Look(NamedTuple):
+    """One sample of the counters of all replicas and local mounts."""
+
     at: float
     status: ClusterStatus
     records: dict[int, mounts.MountRecord]
@@ -57,17 +62,17 @@ class _Look(NamedTuple):
 
 
 async def watch(core: QuClient, delay_s: float, iterations: int | None) -> None:
-    """Show so many pictures, or go on until q is pressed."""
+    """Print the tables ``iterations`` times or, if that is None, until the user quits."""
     console = Console()
     if iterations or not sys.stdout.isatty() or console.is_dumb_terminal:
         await _show(core, delay_s, iterations, lambda picture: print(picture, end="\n\n", flush=True))
         return
     while (number := await _take_the_screen(core, console, delay_s)) is not None:
-        signal.raise_signal(number)  # with the terminal as it was; after Ctrl-Z and fg it goes on here
+        signal.raise_signal(number)  # The terminal is restored by now.  After Ctrl-Z and fg, the loop continues here.
 
 
 async def _take_the_screen(core: QuClient, console: Console, delay_s: float) -> int | None:
-    """Show pictures until q is pressed or a signal comes.  Return that signal, if any."""
+    """Run the full-screen display until q is pressed or a signal arrives.  Return the signal, if any."""
     with (
         trio.open_signal_receiver(signal.SIGTERM, signal.SIGTSTP) as signals,
         _single_keys(),
@@ -93,6 +98,7 @@ def _draw(console: Console, update: Callable[[Text], None], picture: str) -> Non
 
 @contextlib.contextmanager
 def _single_keys() -> Iterator[None]:
+    """Put the terminal into cbreak mode for the block, so that keys are read without waiting for Enter."""
     if not os.isatty(0):
         yield
         return
@@ -101,7 +107,7 @@ def _single_keys() -> Iterator[None]:
         tty.setcbreak(0, termios.TCSANOW)
         yield
     finally:
-        with contextlib.suppress(termios.error):  # the terminal is gone
+        with contextlib.suppress(termios.error):  # The terminal may have been closed.
             termios.tcsetattr(0, termios.TCSANOW, before)
 
 
@@ -161,7 +167,7 @@ def _replica(server: int, before: ClusterStatus, now: ClusterStatus, seconds: fl
 
 
 def _mount(pid: int, before: _Look, now: _Look) -> list[Any]:
-    """A mount publishes its counters at its own pace, so they have their own times."""
+    """Return a mount's table row.  Rates use the times when the mount published its counters, not the poll times."""
     old, new = before.records.get(pid), now.records[pid]
     seconds = max(RECORD_SECONDS, now.recorded_at[pid] - before.recorded_at.get(pid, 0))
     return [new.mountpoint, *_rates(_OF_MOUNTS, old.statistics if old else None, new.statistics, seconds)]

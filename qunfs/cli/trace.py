@@ -1,4 +1,4 @@
-"""``qunfs trace``: the operations that a program causes."""
+"""``qunfs trace``: show the queries and updates that a program causes in a mount."""
 
 import sys
 from pathlib import Path

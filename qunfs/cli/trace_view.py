@@ -1,4 +1,4 @@
-"""The tracer's side of ``qunfs trace``: run the command, and print what the mount tells meanwhile."""
+"""The client side of ``qunfs trace``: run the command, and print the events that the mount's daemon sends."""
 
 import contextlib
 import json
@@ -24,12 +24,15 @@ from qunfs.protocol.model.errors import LocalError
 
 _GREETING_S: Final = 30.0
 _AFTERMATH_S: Final = 0.2
-"""The kernel closes a program's files, and a mount sends what it has gathered, a moment after the program's end."""
+"""Time to keep tracing after the program exits, while its files are closed and the mount sends queued updates."""
 _LINE: Final = "{:<10.10} {:<6} {:<15} {:<8} {:>7} {:<5} {}"
 
 
 def run(mountpoint: Path, command: Sequence[str], output: Path | None, *, everyone: bool, only_totals: bool) -> int:
-    """Run and trace a command, and return its exit code as a shell would give it.  Raises LocalError."""
+    """Run and trace a command, and return its exit code as a shell would.
+
+    Raise LocalError if the mount does not respond or the output cannot be written.
+    """
     with (
         _connect(mountpoint, 0 if everyone else os.getpid()) as mount,
         mount.makefile() as told,
@@ -40,7 +43,8 @@ def run(mountpoint: Path, command: Sequence[str], output: Path | None, *, everyo
         except OSError as error:
             say(f"qunfs: {plain(command[0])}: {error.strerror}")
             return 127 if isinstance(error, FileNotFoundError) else 126
-        signal.signal(signal.SIGINT, lambda *_: None if child.returncode is None else sys.exit(130))  # it gets its own
+        # Ignore Ctrl-C while the child runs, because the child receives the signal too.
+        signal.signal(signal.SIGINT, lambda *_: None if child.returncode is None else sys.exit(130))
         signal.signal(signal.SIGTERM, lambda *_: child.terminate() if child.returncode is None else sys.exit(143))
         waiter = threading.Thread(target=_hang_up_after, args=(child, mount), daemon=True)
         waiter.start()
@@ -53,7 +57,7 @@ def run(mountpoint: Path, command: Sequence[str], output: Path | None, *, everyo
 
 
 def _connect(mountpoint: Path, ancestor: int) -> socket.socket:
-    """Returns when the mount has begun to trace."""
+    """Connect to the trace socket of the mount's daemon, and return the socket once tracing has started."""
     for pid in mounts.daemons_of(mountpoint):
         mount = socket.socket(socket.AF_UNIX)
         with contextlib.suppress(OSError):
@@ -80,6 +84,7 @@ def _opened(output: Path | None) -> Iterator[TextIO]:
 
 
 def _hang_up_after(child: subprocess.Popen[bytes], mount: socket.socket) -> None:
+    """Wait for the traced program to exit, then end the trace by shutting down the socket's sending side."""
     child.wait()
     time.sleep(_AFTERMATH_S)
     with contextlib.suppress(OSError):

@@ -1,4 +1,4 @@
-"""``qunfs umount``: end a mount."""
+"""``qunfs umount``: unmount the file system, and wait for its daemon to exit."""
 
 from pathlib import Path
 from typing import Annotated

@@ -1,4 +1,4 @@
-"""``umount.fuse.qunfs``: has umount(8), and with it systemd, wait until a mount has sent its last changes."""
+"""``umount.fuse.qunfs``: a helper that makes umount(8), and so systemd, wait for a mount to send its last changes."""
 
 import os
 import subprocess
@@ -14,9 +14,9 @@ from qunfs.host import mounts, processes
 
 NAME: Final = "umount.fuse.qunfs"
 _PATIENCE_S: Final = 20.0
-"""This is longer than a mount tries to send.
+"""Time to wait for the mount's daemon to exit.  It is longer than the daemon keeps trying to send updates.
 
-A mount that is still there then serves a bind mount or another mount namespace.
+A daemon that still runs after that is serving a bind mount or another mount namespace.
 """
 
 app: Final = typer.Typer(add_completion=False, rich_markup_mode=None, pretty_exceptions_enable=False)
@@ -52,7 +52,7 @@ def helper(
 
 
 def _detach(mountpoint: Path, flags: list[str]) -> None:
-    """Root goes through umount(8) again, which knows all flags and keeps its own table of options."""
+    """Detach the mount.  As root, call umount(8) without helpers, since it knows all flags and has its own table."""
     command = ["umount", "--internal-only", "--no-canonicalize", *flags, str(mountpoint)]
     if os.geteuid() != 0:
         mounts.detach(mountpoint, lazy="-l" in flags)

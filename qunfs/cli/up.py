@@ -1,4 +1,4 @@
-"""``qunfs up``: start the replicas that do not run."""
+"""``qunfs up``: start this machine's replicas that are not running."""
 
 import shlex
 from collections.abc import Sequence
@@ -70,7 +70,7 @@ def _up(
     metrics: str | None,
     keeps_up: bool,
 ) -> None:
-    """Start this machine's replicas of one set.  With ``keeps_up`` it starts upkeep too."""
+    """Start this machine's replicas of one server set (a resize has two).  With ``keeps_up``, also start upkeep."""
     from qunfs.admin.servers import has_lost_data, of_this_machine, start, start_upkeep
     from qunfs.daemons.listening import loopback_warnings
     from qunfs.host import processes
@@ -104,7 +104,8 @@ def _up(
             )
             break
     older = _tell_of_older_files(loaded, running)
-    if not loaded.is_new_set and (running or len(here) < loaded.n):  # those just started have this machine's clock
+    # Replicas that were just started here share this machine's clock, so only others need a clock check.
+    if not loaded.is_new_set and (running or len(here) < loaded.n):
         from qunfs.health.asking import clocks_of
 
         for line in clocks_of(loaded):
@@ -126,7 +127,7 @@ def _await_blocks(loaded: "Cluster", servers: Sequence[int]) -> None:
 
 
 def _tell_of_older_files(loaded: "Cluster", running: Sequence[int]) -> list[int]:
-    """Say and return which replicas have not been told that cluster.toml has changed since they started."""
+    """Report and return the running replicas that still use an older cluster.toml."""
     from qunfs.host import processes, reloading
 
     pids = {server: processes.replica_pid(loaded, server) or 0 for server in running}
@@ -138,7 +139,7 @@ def _tell_of_older_files(loaded: "Cluster", running: Sequence[int]) -> list[int]
 
 
 def _tell_of_others(loaded: "Cluster", others: Sequence[int]) -> None:
-    """Say which replicas are not this machine's, and how that is known."""
+    """Report the replicas that were not started because their keys are not on this machine."""
     if others:
         say(
             f"not started: {named('replica', others)}, whose keys are not in {loaded.directory / 'servers'}; "
@@ -148,6 +149,9 @@ def _tell_of_others(loaded: "Cluster", others: Sequence[int]) -> None:
 
 
 def _runs_with(arguments: list[str], durability: Durability) -> bool:
-    """Whether a running replica was started with a durability; one that has just ended has no arguments."""
+    """Return whether a replica's command line selects ``durability``.
+
+    Return True for an empty command line, which means that the replica has just exited.
+    """
     given = [after for word, after in pairwise(arguments) if word == "--durability"]
     return not arguments or (given or [Durability.SYNC.value])[-1] == durability.value

@@ -1,4 +1,4 @@
-"""``qunfs upgrade``: bring a cluster to another release while it works."""
+"""``qunfs upgrade``: perform a rolling upgrade of a running cluster."""
 
 import json
 import shlex
@@ -65,7 +65,7 @@ def upgrade(
         raise typer.BadParameter("--server goes with --restart or --wait, and --force with --restart or --finish")
     loaded = taken.checked(cluster.load(directory))
     for number in server or ():
-        loaded.server_directory(number)  # this refuses a number that the cluster does not have
+        loaded.server_directory(number)  # This raises LocalError for an unknown server number.
     with Status() as line:
 
         def warn(text: str) -> None:
