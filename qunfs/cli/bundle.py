@@ -41,22 +41,21 @@ def bundle(
 
     Exit codes: 0 packed, 1 not packed (one line says why), 2 wrong usage.
     """
-    from qunfs import cluster
-    from qunfs.cluster import bundling
+    from qunfs.cluster import bundling, load
 
     who = [f"server {server}" for server in servers or ()] + [f"client {name}" for name in clients or ()]
     who += [f"new server {server}" for server in new_servers or ()]
     if not who:
         raise typer.BadParameter("name who is on that machine: --server I, --client NAME or both")
-    loaded = cluster.load(directory)
-    packed = bundling.bundle(loaded, servers or (), clients or (), new_servers or ())
+    cluster = load(directory)
+    packed = bundling.bundle(cluster, servers or (), clients or (), new_servers or ())
     if output == Path("-"):
         if sys.stdout.isatty():
             raise LocalError("the archive is not for a terminal; give a file with --output")
         sys.stdout.buffer.write(packed)
         return
-    path = output or Path("-".join([loaded.directory.name, *who]).replace(" ", "-") + ".tar")
+    path = output or Path("-".join([cluster.directory.name, *who]).replace(" ", "-") + ".tar")
     bundling.write(path, packed)
-    name, there = shlex.quote(path.name), shlex.quote(loaded.directory.name)
-    say(f"{path}: cluster.toml, version {loaded.version}, with the keys of {', '.join(who)}; keep it secret")
+    name, there = shlex.quote(path.name), shlex.quote(cluster.directory.name)
+    say(f"{path}: cluster.toml, version {cluster.version}, with the keys of {', '.join(who)}; keep it secret")
     say(f"there: mkdir -p {there} && tar -xf {name} -C {there}; if replicas run there already: qunfs reload {there}")

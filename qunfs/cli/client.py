@@ -80,14 +80,13 @@ def list_clients(
     """
     from rich.table import Table
 
-    from qunfs import cluster
-    from qunfs.cluster import taken
+    from qunfs.cluster import FILE_NAME, load, taken
     from qunfs.cluster.model import ID_MAX
 
-    loaded = taken.checked(cluster.load(directory))
-    rows = [_row(loaded, client) for client in loaded.clients]
+    cluster = taken.checked(load(directory))
+    rows = [_row(cluster, client) for client in cluster.clients]
     if as_json:
-        print(json.dumps({"file_version": loaded.version, "clients": rows}, indent=2))
+        print(json.dumps({"file_version": cluster.version, "clients": rows}, indent=2))
         return
     table = Table(box=None, pad_edge=False)
     for heading in ("client", "index", "rights", "squash", "uids", "gids", "quota", "keys here"):
@@ -97,13 +96,13 @@ def list_clients(
         limit = "none" if row["quota_bytes"] is None else f"{row['quota_bytes']:,}"
         here = "yes" if row["keys_here"] else "no"
         table.add_row(row["name"], str(row["index"]), row["rights"], row["squash"], *ranges, limit, here)
-    print(f"{loaded.directory / cluster.FILE_NAME} is version {loaded.version}")
+    print(f"{cluster.directory / FILE_NAME} is version {cluster.version}")
     console().print(table)
 
 
-def _row(loaded: "Cluster", client: "Client") -> dict[str, Any]:
+def _row(cluster: "Cluster", client: "Client") -> dict[str, Any]:
     try:
-        has_keys = bool(loaded.client_tls(client.name))
+        has_keys = bool(cluster.client_tls(client.name))
     except (LocalError, OSError):
         has_keys = False
     fields = ("name", "index", "rights", "squash", "uids", "gids", "quota_bytes")
@@ -135,10 +134,14 @@ def add(
 
     directory, name = directory_and(first, second)
     allowed = {"rights": rights.value, "squash": squash.value}
-    ranges = {field: _range(f"--{field}", text) for field, text in (("uids", uids), ("gids", gids)) if text is not None}
+    ranges = {
+        field: _parse_id_range(f"--{field}", text)
+        for field, text in (("uids", uids), ("gids", gids))
+        if text is not None
+    }
     require_newest(directory)
-    loaded = changing.add_client(directory, name, **allowed, **ranges)
-    _spread(loaded, f"client {name} is added")
+    cluster = changing.add_client(directory, name, **allowed, **ranges)
+    _apply_change(cluster, f"client {name} is added")
     where = shlex.quote(str(directory))
     say(f"next: qunfs mount {where} M --client {name}; for another machine: qunfs bundle {where} --client {name}")
 
@@ -162,9 +165,9 @@ def remove(first: First, second: Second = None) -> None:
 
     directory, name = directory_and(first, second)
     require_newest(directory)
-    loaded = changing.remove_client(directory, name)
-    _spread(loaded, f"client {name} is removed")
-    for record in mounts.records(loaded):
+    cluster = changing.remove_client(directory, name)
+    _apply_change(cluster, f"client {name} is removed")
+    for record in mounts.records(cluster):
         if record.client == name:
             end = f"qunfs umount -z {shlex.quote(record.mountpoint)}"
             if record.nfs_clients is not None:
@@ -189,9 +192,9 @@ def rotate(first: First, second: Second = None) -> None:
 
     directory, name = directory_and(first, second)
     require_newest(directory)
-    loaded = changing.rotate_client(directory, name)
-    await_clients(loaded)  # Let clients load the new keys first, or the replicas would refuse them.
-    _spread(loaded, f"client {name} has other keys", RECONNECT_SECONDS)
+    cluster = changing.rotate_client(directory, name)
+    await_clients(cluster)  # Let clients load the new keys first, or the replicas would refuse them.
+    _apply_change(cluster, f"client {name} has other keys", RECONNECT_SECONDS)
 
 
 @app.command()
@@ -216,13 +219,13 @@ def quota(
     from qunfs.cluster import changing
 
     directory, name = directory_and(first, second)
-    limit = None if size.strip().lower() == "none" else _bytes(size)
+    limit = None if size.strip().lower() == "none" else _parse_quota(size)
     require_newest(directory)
-    loaded = changing.set_quota(directory, name, limit)
-    _spread(loaded, f"client {name} may store {'any amount' if limit is None else f'{limit:,} bytes'}")
+    cluster = changing.set_quota(directory, name, limit)
+    _apply_change(cluster, f"client {name} may store {'any amount' if limit is None else f'{limit:,} bytes'}")
 
 
-def _bytes(text: str) -> int:
+def _parse_quota(text: str) -> int:
     from qunfs.cluster.file import BYTES_MAX
 
     try:
@@ -231,14 +234,14 @@ def _bytes(text: str) -> int:
         raise LocalError(f"--size: {error}, or give none") from None
 
 
-def _spread(loaded: "Cluster", done: str, pause_s: float = 0.0) -> None:
+def _apply_change(cluster: "Cluster", done: str, pause_s: float = 0.0) -> None:
     """Report the change, reload the local replicas, and wait for the local mounts to use the new cluster.toml."""
-    say(f"{done}: {loaded.directory / 'cluster.toml'} is version {loaded.version}")
-    tell_others(loaded, take_over(loaded, pause_s=pause_s))
-    await_clients(loaded, seconds_min=0.0)
+    say(f"{done}: {cluster.directory / 'cluster.toml'} is version {cluster.version}")
+    tell_others(cluster, take_over(cluster, pause_s=pause_s))
+    await_clients(cluster, seconds_min=0.0)
 
 
-def _range(option: str, text: str) -> tuple[int, int]:
+def _parse_id_range(option: str, text: str) -> tuple[int, int]:
     from qunfs.cluster.model import ID_MAX
 
     low, dash, high = text.partition("-")

@@ -42,24 +42,24 @@ def compact(
     Exit codes: 0 done, 4 done but for some replicas, 1 failed (one line says why), 2 wrong usage, 130 interrupted
     (a replica finishes the step that it has begun).
     """
-    from qunfs import cluster
     from qunfs.admin.compact import compact_all
     from qunfs.admin.session import run_as
+    from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
 
-    loaded = cluster.load(directory)
-    name = superuser_of(loaded, client, changes=True).name
+    cluster = load(directory)
+    name = superuser_of(cluster, client, changes=True).name
     with working(1) as show:
-        outcome = finished(run_as(loaded, name, wait, show, lambda core, _: compact_all(core, wait, show)))
+        outcome = finished(run_as(cluster, name, wait, show, lambda core, _: compact_all(core, wait, show)))
     if as_json:
         print(json.dumps(outcome, indent=2))
     else:
-        _tell(loaded, outcome)
+        _print_outcome(cluster, outcome)
     if any(row["left"] for row in outcome["replicas"]):
         raise typer.Exit(EXIT_LEFT)
 
 
-def _tell(loaded: "Cluster", outcome: dict[str, Any]) -> None:
+def _print_outcome(cluster: "Cluster", outcome: dict[str, Any]) -> None:
     from qunfs.cli.replica_view import ROOM, room_cells
 
     rows = outcome["replicas"]
@@ -70,14 +70,14 @@ def _tell(loaded: "Cluster", outcome: dict[str, Any]) -> None:
     for row in left:
         tell(f"replica {row['server']} {row['left']}")
     if outcome["objects_waiting"]:
-        _tell_of_waiting(loaded, outcome, [row["server"] for row in left])
-    if loaded.replicates_contents:
-        tell(f"blocks are not counted here; to free theirs: qunfs contents gc {shlex.quote(str(loaded.directory))}")
+        _print_pending_tombstones(cluster, outcome, [row["server"] for row in left])
+    if cluster.replicates_contents:
+        tell(f"blocks are not counted here; to free theirs: qunfs contents gc {shlex.quote(str(cluster.directory))}")
 
 
-def _tell_of_waiting(loaded: "Cluster", outcome: dict[str, Any], left: Sequence[int]) -> None:
+def _print_pending_tombstones(cluster: "Cluster", outcome: dict[str, Any], left: Sequence[int]) -> None:
     """Report the removed objects that cannot be replaced by tombstones yet, and why."""
-    waiting, after = counted(outcome["objects_waiting"], "removed object"), loaded.times.text_of("bury_after")
+    waiting, after = counted(outcome["objects_waiting"], "removed object"), cluster.times.text_of("bury_after")
     tell(f"still to be buried: up to {waiting} at a replica; each waits for {after} after its removal (bury_after)")
     if outcome["objects_of_earlier_releases"]:
         tell("for those that an earlier release has removed, that time has begun now")

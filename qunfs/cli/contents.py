@@ -77,18 +77,18 @@ def gc(
     from qunfs.cli import contents_reports as reports
     from qunfs.cli.contents_work import run_gc
 
-    if _seconds(grace) < SAFE_GRACE_S and not nobody_writes:
+    if _parse_grace(grace) < SAFE_GRACE_S and not nobody_writes:
         why = "below 1h, files that are being written can be lost: stop all writers and add --nobody-writes"
         raise typer.BadParameter(why, param_hint="--grace")
-    loaded, name = _replicated(directory, client, changes=True)
+    cluster, name = _load_replicated(directory, client, changes=True)
     if (source := context.get_parameter_source("grace")) and source.name == "DEFAULT":
-        grace = loaded.times.changed().get("gc_grace", grace)
-    seconds = _seconds(grace)
-    done = run_gc(loaded, name, wait, seconds, dry_run)
+        grace = cluster.times.changed().get("gc_grace", grace)
+    seconds = _parse_grace(grace)
+    done = run_gc(cluster, name, wait, seconds, dry_run)
     if as_json:
-        reports.print_json(done, dry_run=dry_run, grace_s=seconds, litter=litter_objects(loaded, done.litter))
+        reports.print_json(done, dry_run=dry_run, grace_s=seconds, litter=litter_objects(cluster, done.litter))
     else:
-        reports.tell_litter(loaded, done.litter)
+        reports.tell_litter(cluster, done.litter)
         reports.tell_collected(done, grace, dry_run)
     if done.left_out:
         raise typer.Exit(EXIT_LEFT)
@@ -126,23 +126,23 @@ def scrub(
     Exit codes: 0 all blocks have their copies now, 4 some have not or a server needs attention, 1 failed (one line
     says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs import cluster
     from qunfs.admin.findings import litter_objects
     from qunfs.cli import contents_reports as reports
     from qunfs.cli.contents_work import run_scrub
+    from qunfs.cluster import load
 
-    loaded, name = _replicated(directory, client, changes=not dry_run)
-    old = None if source is None else cluster.load(source)
-    if old is not None and old.key_fingerprint != loaded.key_fingerprint:
+    cluster, name = _load_replicated(directory, client, changes=not dry_run)
+    old = None if source is None else load(source)
+    if old is not None and old.key_fingerprint != cluster.key_fingerprint:
         raise LocalError(
             f"{source} has another contents key: load into a cluster that got its key (docs/guides/backup.md)"
         )
-    done = run_scrub(loaded, name, wait, quick=quick, dry_run=dry_run, source=old)
+    done = run_scrub(cluster, name, wait, quick=quick, dry_run=dry_run, source=old)
     if as_json:
         lost = [path for _, path in done.lost]
-        reports.print_json(done, dry_run=dry_run, lost=lost, litter=litter_objects(loaded, done.litter))
+        reports.print_json(done, dry_run=dry_run, lost=lost, litter=litter_objects(cluster, done.litter))
     else:
-        reports.tell_litter(loaded, done.litter)
+        reports.tell_litter(cluster, done.litter)
         reports.tell_scrubbed(done)
     if done.undone():
         raise typer.Exit(EXIT_LEFT)
@@ -161,12 +161,12 @@ def serve(directory: ClusterDirectory) -> None:
 
     Exit codes: 0 stopped on request, 1 could not start (one line says why), 2 wrong usage.
     """
-    from qunfs import cluster
     from qunfs.admin.contents import require_replicated
     from qunfs.block_server.supervisor import serve_alone
+    from qunfs.cluster import load
 
-    require_replicated(loaded := cluster.load(directory))
-    serve_alone(loaded)
+    require_replicated(cluster := load(directory))
+    serve_alone(cluster)
 
 
 @app.command()
@@ -198,14 +198,14 @@ def push(
     from qunfs.cli.contents_work import run
     from qunfs.upkeep import pushing
 
-    loaded, name = _replicated(directory, client, changes=not dry_run)
-    folder = contents or loaded.contents_directory(name)
+    cluster, name = _load_replicated(directory, client, changes=not dry_run)
+    folder = contents or cluster.contents_directory(name)
 
     async def work(survey: "Survey", service: "MetadataService") -> pushing.Pushed:
         async with impatient(survey.holders.blocks, wait):
             return await pushing.push(survey, service, Vault(survey.holders.blocks, survey.seal), folder, dry_run)
 
-    done = run(loaded, name, wait, work)
+    done = run(cluster, name, wait, work)
     if as_json:
         reports.print_json(done, dry_run=dry_run)
     else:
@@ -214,18 +214,18 @@ def push(
         raise typer.Exit(EXIT_LEFT)
 
 
-def _replicated(directory: Path, client: str | None, changes: bool) -> tuple["Cluster", str]:
+def _load_replicated(directory: Path, client: str | None, changes: bool) -> tuple["Cluster", str]:
     """Return the cluster and the name of a client with root rights.  Raise LocalError if contents are local."""
-    from qunfs import cluster
+    from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
 
-    loaded = cluster.load(directory)
-    if not loaded.replicates_contents:
+    cluster = load(directory)
+    if not cluster.replicates_contents:
         raise LocalError(f"this cluster's contents are local; see: qunfs contents enable {shlex.quote(str(directory))}")
-    return loaded, superuser_of(loaded, client, changes).name
+    return cluster, superuser_of(cluster, client, changes).name
 
 
-def _seconds(text: str) -> int:
+def _parse_grace(text: str) -> int:
     try:
         return min(_GRACE_MAX_S, math.ceil(parse_duration(text)))
     except LocalError as error:

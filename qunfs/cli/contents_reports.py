@@ -27,9 +27,9 @@ def print_table(heads: Sequence[str], rows: Iterable[Sequence[int | str]]) -> No
     print(*columns(heads, cells, texts=1, needed=len(heads)), sep="\n")
 
 
-def tell_litter(loaded: "Cluster", litter: Mapping[int, int]) -> None:
+def tell_litter(cluster: "Cluster", litter: Mapping[int, int]) -> None:
     """Print the clients that have left abandoned records on the replicas."""
-    for line in litter_lines(loaded, litter):
+    for line in litter_lines(cluster, litter):
         print(line)
 
 
@@ -40,7 +40,7 @@ def tell_collected(done: "Collected", grace: str, dry_run: bool) -> None:
         (s.server, s.named, s.waiting, size(s.waiting_bytes), s.deleted, size(s.deleted_bytes)) for s in done.servers
     ]
     print_table(("block server", "in use", "garbage kept", "size", deleted, "size"), rows)
-    _tell_troubles(done.left_out)
+    _print_skipped_servers(done.left_out)
     if done.damaged_files:
         print(f"{counted(done.damaged_files, 'file')} cannot be read in full: qunfs contents scrub says which")
     freed = size(sum(swept.deleted_bytes for swept in done.servers))
@@ -57,7 +57,7 @@ def tell_scrubbed(done: "Scrubbed") -> None:
     """Print the result of a scrub."""
     rows = [(held.server, held.good, held.lacking, held.made) for held in done.servers]
     print_table(("block server", "good copies", "missing or wrong", "made"), rows)
-    _tell_troubles(done.troubles())
+    _print_skipped_servers(done.troubles())
     for _, path in done.lost:
         print(f"{path}: cannot be read in full; restore it or remove it")
     for name in done.damaged_snapshots:
@@ -80,6 +80,6 @@ def tell_pushed(done: "Pushed", dry_run: bool) -> None:
         print(f"other contents folders have {counted(done.elsewhere, 'file')}: push each of those too")
 
 
-def _tell_troubles(troubles: Mapping[int, str]) -> None:
+def _print_skipped_servers(troubles: Mapping[int, str]) -> None:
     for server, why in sorted(troubles.items()):
         print(f"block server {server} was left out: {why}")

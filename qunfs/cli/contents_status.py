@@ -26,8 +26,8 @@ class ContentsStatus:
 
     def suspects(self) -> list[Suspect]:
         """Return the evidence against servers that other machines' mounts and the last scrub have reported."""
-        told = [one for mount in self.mounts for one in hearsay(mount["suspects"], name_of(mount))]
-        return told + (hearsay(self.scrub["suspects"], f"scrub ({self.scrub['client']})") if self.scrub else [])
+        reported = [entry for mount in self.mounts for entry in hearsay(mount["suspects"], name_of(mount))]
+        return reported + (hearsay(self.scrub["suspects"], f"scrub ({self.scrub['client']})") if self.scrub else [])
 
     def as_object(self) -> dict[str, Any]:
         """Return these sections of the status for ``--json``."""
@@ -61,13 +61,13 @@ class ContentsStatus:
         rows = []
         for server in self.cluster.servers:
             row = {"server": server.index, "address": f"{server.host}:{server.block_port}", "state": "silent"}
-            one = self._view.blocks[server.index]
-            if one.is_up:
-                row["state"] = "full" if one.is_full else "running"
+            entry = self._view.blocks[server.index]
+            if entry.is_up:
+                row["state"] = "full" if entry.is_full else "running"
             else:
-                row |= {"cause": cause_of(one.reason), "reason": one.reason}
-            if usage := one.usage:
-                row |= {"blocks": usage.blocks, "bytes": usage.bytes, "free": usage.free, "losses": one.losses}
+                row |= {"cause": cause_of(entry.reason), "reason": entry.reason}
+            if usage := entry.usage:
+                row |= {"blocks": usage.blocks, "bytes": usage.bytes, "free": usage.free, "losses": entry.losses}
             rows.append(row)
         return rows
 
@@ -76,20 +76,22 @@ class ContentsStatus:
 
         Up to b servers may lie, so the b highest reports are capped at the next highest.
         """
-        usages = [one.usage for one in self._view.blocks.values() if one.usage]
-        told, b = sorted(usage.clients.get(client.index, 0) for usage in usages), self.cluster.b
-        if len(told) <= b:
+        usages = [entry.usage for entry in self._view.blocks.values() if entry.usage]
+        reported, b = sorted(usage.clients.get(client.index, 0) for usage in usages), self.cluster.b
+        if len(reported) <= b:
             return 0
-        return sum(min(one, told[-1 - b]) for one in told) * self.cluster.n // len(told) // self.copies
+        return sum(min(entry, reported[-1 - b]) for entry in reported) * self.cluster.n // len(reported) // self.copies
 
     def tell_of_blocks(self) -> None:
         """Print the block servers, quotas and upkeep."""
         rows, where = self.servers(), shlex.quote(str(self.cluster.directory))
         heads = ("block server", "address", "state", "blocks", "used", "free")
         print("", *columns(heads, map(_cells, rows), texts=3, needed=6), sep="\n")
-        taking = sum(row["state"] == "running" for row in rows)
-        stuck = "" if taking >= self.copies else ", so nothing can be written"
-        tell(f"{taking} of {counted(len(rows), 'block server')} can take blocks; each block needs {self.copies}{stuck}")
+        writable = sum(row["state"] == "running" for row in rows)
+        stuck = "" if writable >= self.copies else ", so nothing can be written"
+        tell(
+            f"{writable} of {counted(len(rows), 'block server')} can take blocks; each block needs {self.copies}{stuck}"
+        )
         for client in self.cluster.clients:
             quota = "" if client.quota_bytes is None else f" of its quota of {size(client.quota_bytes)}"
             if (use := self.use(client)) or quota:
@@ -101,15 +103,15 @@ class ContentsStatus:
         tell(self._snapshots_line(where))
 
     def _snapshots_line(self, where: str) -> str:
-        told = self.snapshots()
-        if told["count"] is None:
+        reported = self.snapshots()
+        if reported["count"] is None:
             return "the snapshots are unknown: too few block servers answer"
-        if not told["count"]:
+        if not reported["count"]:
             return f"no snapshots; to get files back one day, see: qunfs snapshot schedule {where}"
-        room = "the next gc will tell how much room only they hold"
-        if told["bytes"] is not None:
-            room = f"only they held {size(told['bytes'])} at the gc of {date(told['bytes_at'])}"
-        return f"{counted(told['count'], 'snapshot')}, the newest of {date(int(told['newest']))}; {room}"
+        held = "the next gc will tell how much room only they hold"
+        if reported["bytes"] is not None:
+            held = f"only they held {size(reported['bytes'])} at the gc of {date(reported['bytes_at'])}"
+        return f"{counted(reported['count'], 'snapshot')}, the newest of {date(int(reported['newest']))}; {held}"
 
     def tell_of_mounts(self) -> None:
         """Print the last reported status of each mount on another machine."""

@@ -59,16 +59,16 @@ def run_scrub(
     return run(loaded, client, wait, work, source)
 
 
-def run_gc(loaded: Cluster, client: str, wait: float, grace_s: int, dry_run: bool) -> Collected:
+def run_gc(cluster: Cluster, client: str, wait: float, grace_s: int, dry_run: bool) -> Collected:
     """Run a garbage collection through :func:`run`.  Unless it is a dry run, record the result for ``qunfs status``."""
 
     async def work(survey: Survey, _: MetadataService) -> Collected:
         began = time.time()
         done = await collect(survey, grace_s * 10**9, dry_run)
         if not dry_run:
-            await post_collected(loaded, client, done)
+            await post_collected(cluster, client, done)
         if not (dry_run or done.undone()):
-            await note_success(loaded, client, "gc", began)
+            await note_success(cluster, client, "gc", began)
         return done
 
-    return run(loaded, client, wait, work)
+    return run(cluster, client, wait, work)

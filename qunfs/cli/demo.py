@@ -122,7 +122,7 @@ def _run(
 
     client = replay or system
     story = Story(system, view.event)
-    watch = _Watch(client, story, view)
+    watch = _ProgressWatcher(client, story, view)
     with view:
         if replay:
             result = replay.run(watch)
@@ -141,13 +141,13 @@ def _run(
         console().print("the run was too short for all its faults; give more --transactions to see PostMark meet them")
 
 
-class _Watch:
+class _ProgressWatcher:
     """A PostMark progress callback that injects the faults, updates the display and aborts a stalled run."""
 
     def __init__(self, client: "System | Replay", story: "Story", view: "View") -> None:
         self._client, self._story, self._view = client, story, view
         self._last: object = None
-        self._moved = time.monotonic()
+        self._advanced_at = time.monotonic()
 
     def __call__(self, progress: "Progress") -> None:
         self._story.advance(progress)
@@ -155,6 +155,6 @@ class _Watch:
         self._view.progress(progress, self._story.doing, statistics, waiting)
         state = (progress.phase, progress.tenths, progress.share, statistics.get("operations"))
         if state != self._last:
-            self._last, self._moved = state, time.monotonic()
-        elif time.monotonic() - self._moved > STALL_SECONDS_MAX:
+            self._last, self._advanced_at = state, time.monotonic()
+        elif time.monotonic() - self._advanced_at > STALL_SECONDS_MAX:
             raise LocalError(f"nothing has moved for {STALL_SECONDS_MAX:.0f} s: {waiting or 'the reason is unknown'}")

@@ -68,15 +68,15 @@ class Story:
             yield
         for server in self.crashing:
             processes.kill(cluster, server)
-            self._became(server, "killed")
-        self._tell(f"{_name(self.crashing)} killed with SIGKILL; PostMark goes on")
+            self._set_state(server, "killed")
+        self._emit_event(f"{_name(self.crashing)} killed with SIGKILL; PostMark goes on")
         while self._tenths < RETURN_TENTH:
             yield
         began = time.monotonic()
-        yield from self._started(self.crashing, {s: self._system.launch(s) for s in self.crashing})
+        yield from self._await_listening(self.crashing, {s: self._system.launch(s) for s in self.crashing})
         for server in self.crashing:
-            self._became(server, "correct", "killed, then back")
-        self._tell(f"{_name(self.crashing)} back after {time.monotonic() - began:.1f} s")
+            self._set_state(server, "correct", "killed, then back")
+        self._emit_event(f"{_name(self.crashing)} back after {time.monotonic() - began:.1f} s")
         while self._tenths < LIE_TENTH:
             yield
         for server in self.lying:
@@ -84,29 +84,29 @@ class Story:
         while any(processes.replica_pid(cluster, server) is not None for server in self.lying):
             yield
         launched = {s: self._system.launch(s, module=LIAR_MODULE, arguments=("--kind", LIE)) for s in self.lying}
-        yield from self._started(self.lying, launched)
+        yield from self._await_listening(self.lying, launched)
         for server in self.lying:
-            self._became(server, "lying", f"lied ({LIE})")
-        self._tell(f"{_name(self.lying)} lying from now on ({LIE}); PostMark goes on")
+            self._set_state(server, "lying", f"lied ({LIE})")
+        self._emit_event(f"{_name(self.lying)} lying from now on ({LIE}); PostMark goes on")
         self.finished = True
 
-    def _started(self, servers: list[int], pids: dict[int, int]) -> Iterator[None]:
+    def _await_listening(self, servers: list[int], pids: dict[int, int]) -> Iterator[None]:
         """Yield until the given replicas listen.  Raise LocalError if one of them exits instead."""
         cluster = self._system.cluster
         for server in servers:
-            self._became(server, "starting")
+            self._set_state(server, "starting")
             while not processes.listens(pids[server], cluster.servers[server].port):
                 if not processes.arguments_of(pids[server]):
                     reason = processes.tail_of(processes.server_log(cluster, server))
                     raise LocalError(f"server {server} did not start: {reason}")
                 yield
 
-    def _became(self, server: int, doing: str, role: str | None = None) -> None:
+    def _set_state(self, server: int, doing: str, role: str | None = None) -> None:
         self.doing[server] = doing
         if role is not None:
             self.roles[server] = role
 
-    def _tell(self, text: str) -> None:
+    def _emit_event(self, text: str) -> None:
         self._on_event(Event(time.monotonic() - self._start, text))
 
 

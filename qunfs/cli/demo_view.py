@@ -44,7 +44,7 @@ class View:
         self._tasks = {phase: self._bars.add_task(phase, total=1.0, start=False, note="") for phase in PHASES}
         self._events: list[Text] = []
         self._replicas, self._client = Text(), Text()
-        self._live = Live(self._picture(), console=console, refresh_per_second=5, transient=False)
+        self._live = Live(self._render(), console=console, refresh_per_second=5, transient=False)
         self._plain = ""
         self._phase = Phase.START
 
@@ -74,7 +74,7 @@ class View:
         self, at: PostmarkProgress, doing: Mapping[int, str], statistics: Mapping[str, float], waiting: str | None
     ) -> None:
         """Show PostMark's progress, the state of each replica, and the client's counters."""
-        self._move(at)
+        self._update_bars(at)
         self._replicas = Text("  replicas     ")
         for server, state in doing.items():
             mark, colour = MARKS[state]
@@ -83,14 +83,14 @@ class View:
         if waiting:
             self._client = Text(f"  operations wait: {waiting}", style="red")
         if self._console.is_terminal:
-            self._live.update(self._picture())
+            self._live.update(self._render())
             return
         plain = f"  PostMark: {at.phase}" + (f", {at.tenths} of 10" if at.phase is Phase.TRANSACTIONS else "")
         if plain != self._plain and at.phase in PHASES:
             self._console.print(plain)
             self._plain = plain
 
-    def _move(self, at: PostmarkProgress) -> None:
+    def _update_bars(self, at: PostmarkProgress) -> None:
         """Update the progress bars.  The bars of finished phases are filled and their timers stopped."""
         order = list(Phase)
         for phase, task in self._tasks.items():
@@ -108,7 +108,7 @@ class View:
             note = f"{at.share * self._transactions / at.seconds:,.0f}/s"
         self._bars.update(task, completed=at.share or 0.0, note=note)
 
-    def _picture(self) -> Group:
+    def _render(self) -> Group:
         return Group(self._bars, self._replicas, self._client, *self._events)
 
 

@@ -54,7 +54,7 @@ def deploy(
 
     Exit codes: 0 written, 1 not written (one line says why), 2 wrong usage.
     """
-    from qunfs import cluster
+    from qunfs.cluster import load
     from qunfs.deploy import containers, machine, templates, watching
     from qunfs.host import units
 
@@ -62,21 +62,21 @@ def deploy(
         raise typer.BadParameter("--name goes only with systemd")
     if name is not None and not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}", name):
         raise typer.BadParameter("--name takes 1 to 64 letters, digits, '_' or '-', with a letter or digit first")
-    loaded = cluster.load(directory)
+    cluster = load(directory)
     match kind:
         case Kind.SYSTEMD:
-            made = machine.systemd(loaded, client, machine.unit_prefix(loaded, name, output, force, say))
+            made = machine.systemd(cluster, client, machine.unit_prefix(cluster, name, output, force, say))
         case Kind.COMPOSE:
-            made = containers.compose(loaded, image, client)
+            made = containers.compose(cluster, image, client)
         case Kind.KUBERNETES:
-            made = containers.kubernetes(loaded, image, client)
+            made = containers.kubernetes(cluster, image, client)
         case Kind.MONITORING:
-            made = watching.monitoring(loaded)
+            made = watching.monitoring(cluster)
         case Kind.LOGROTATE:
-            made = machine.logrotate(loaded)
+            made = machine.logrotate(cluster)
     templates.write(made.files, output, force)
     if kind is Kind.SYSTEMD and output.resolve() == units.FOLDER:
-        units.refresh_drop_ins(loaded)
+        units.refresh_drop_ins(cluster)
     say(f"{output}: {', '.join(made.files)}\nnext:")
     for step in made.steps:
         say(f"  {step}")

@@ -22,16 +22,16 @@ def down(directory: ClusterDirectory) -> None:
 
     Exit codes: 0 none runs any more, 1 one could not be stopped, 2 wrong usage.
     """
-    from qunfs import cluster
     from qunfs.admin.servers import stop_upkeep
+    from qunfs.cluster import load
     from qunfs.host import mounts, units
 
-    loaded = cluster.load(directory)
-    stop_upkeep(loaded)
-    stopped = units.stop(loaded, range(loaded.n))
-    for new in loaded.sets()[1:]:
+    cluster = load(directory)
+    stop_upkeep(cluster)
+    stopped = units.stop(cluster, range(cluster.n))
+    for new in cluster.sets()[1:]:
         say(f"{counted(len(units.stop(new, range(new.n))), 'new replica')} stopped")
     killed = [str(server) for server, needed_kill in stopped.items() if needed_kill]
     say(f"{counted(len(stopped), 'replica')} stopped" + (f"; SIGKILL needed for {', '.join(killed)}" if killed else ""))
-    for record in mounts.records(loaded):
+    for record in mounts.records(cluster):
         say(f"{record.is_still}; its operations wait until: qunfs up {shlex.quote(str(directory))}")

@@ -55,40 +55,44 @@ def dump(
     Exit codes: 0 written; 4 written, but something was left out, set aside or set right;
     1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs import cluster
     from qunfs.admin.contents import snapshot_client
     from qunfs.admin.findings import litter_lines
     from qunfs.admin.session import run_as
     from qunfs.cli import snapshot_work
+    from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
     from qunfs.protocol.client.passes import View
 
     with working(EXIT_FAILED) as on_progress:
-        loaded = cluster.load(directory)
-        name = superuser_of(loaded, client, changes=False).name if snapshot is None else snapshot_client(loaded, client)
+        cluster = load(directory)
+        name = (
+            superuser_of(cluster, client, changes=False).name if snapshot is None else snapshot_client(cluster, client)
+        )
         with _output(file) as out:
 
             async def work(core: "QuClient", _: "MetadataService") -> "Written":
                 from qunfs.dump.taking import Dump
                 from qunfs.scan.census import may_have_own_objects
 
-                if await may_have_own_objects(core, loaded.quorums):
+                if await may_have_own_objects(core, cluster.quorums):
                     say("warning: a dump leaves out the objects of your own types")
-                taking = Dump(core, core, loaded.quorums, on_progress, still, loaded.key_fingerprint, loaded.protocol)
+                taking = Dump(
+                    core, core, cluster.quorums, on_progress, still, cluster.key_fingerprint, cluster.protocol
+                )
                 return await taking.write(out)
 
             if snapshot is None:
-                written = finished(run_as(loaded, name, wait, on_progress, work, View.START))
+                written = finished(run_as(cluster, name, wait, on_progress, work, View.START))
             else:
-                written = snapshot_work.dump(loaded, name, wait, snapshot, out, on_progress)
-    for line in litter_lines(loaded, written.litter):
+                written = snapshot_work.dump(cluster, name, wait, snapshot, out, on_progress)
+    for line in litter_lines(cluster, written.litter):
         say(line)
-    _tell(written, snapshot is not None)
+    _print_summary(written, snapshot is not None)
     if written.left_out or written.mended or written.set_aside:
         raise typer.Exit(EXIT_UNSOUND)
 
 
-def _tell(written: "Written", is_snapshot: bool) -> None:
+def _print_summary(written: "Written", is_snapshot: bool) -> None:
     from qunfs.dump.copy import ASIDE
 
     directories = "1 directory" if written.directories == 1 else f"{written.directories} directories"

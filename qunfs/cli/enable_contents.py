@@ -38,16 +38,16 @@ def enable(
     from qunfs.host import mounts
 
     require_newest(directory)
-    loaded = changing.enable_contents(directory, key)
+    cluster = changing.enable_contents(directory, key)
     where = shlex.quote(str(directory))
-    tell_of_contents(loaded)
-    running = take_over(loaded)
-    require_running(loaded, running)
-    if running and (hindrance := start_upkeep(loaded)):
+    tell_of_contents(cluster)
+    running = take_over(cluster)
+    require_running(cluster, running)
+    if running and (hindrance := start_upkeep(cluster)):
         say(hindrance)
-    tell_others(loaded, running)
+    tell_others(cluster, running)
     say(f"clients on other machines need the key and the new cluster.toml: qunfs bundle {where} --client NAME")
-    for record in mounts.records(loaded):
+    for record in mounts.records(cluster):
         say(f"{record.is_still}; it goes on as it began until you stop it and start it again")
     say(f"next: restart all mounts and NFS servers; for files that were written before: qunfs contents push {where}")
 

@@ -57,21 +57,21 @@ def fsck(
     Exit codes: 0 no faults, 1 faults found and all of them repaired, 4 faults are left, 8 not checked to the end
     (one line says why, or a traceback), 2 wrong usage, 130 interrupted (what was repaired by then stays repaired).
     """
-    from qunfs import cluster
     from qunfs.admin import findings
     from qunfs.base.paths import absolute
+    from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
 
     with working(EXIT_NOT_DONE) as show:
-        loaded = cluster.load(directory)
-        principal = superuser_of(loaded, client, repair)
-        folder = loaded.contents_directory(principal.name) if contents is None else absolute(contents)
-        report = finished(_run(loaded, principal.name, folder, repair, wait, show))
+        cluster = load(directory)
+        principal = superuser_of(cluster, client, repair)
+        folder = cluster.contents_directory(principal.name) if contents is None else absolute(contents)
+        report = finished(_run(cluster, principal.name, folder, repair, wait, show))
     with working(EXIT_NOT_DONE):  # An uncaught error would exit with 1, which for fsck means "all faults repaired".
-        findings.remember(loaded, report.lost_bytes)
-        report.notes += [*findings.litter_lines(loaded, report.litter), *findings.lines(report.lost_bytes)]
+        findings.remember(cluster, report.lost_bytes)
+        report.notes += [*findings.litter_lines(cluster, report.litter), *findings.lines(report.lost_bytes)]
         if as_json:
-            print(json.dumps(as_object(report) | {"litter": findings.litter_objects(loaded, report.litter)}, indent=2))
+            print(json.dumps(as_object(report) | {"litter": findings.litter_objects(cluster, report.litter)}, indent=2))
         else:
             _tell(report)
         flush_output()
@@ -80,7 +80,7 @@ def fsck(
 
 
 def _run(
-    loaded: "Cluster", name: str, folder: Path, repair: bool, wait: float, on_progress: Callable[[str], None]
+    cluster: "Cluster", name: str, folder: Path, repair: bool, wait: float, on_progress: Callable[[str], None]
 ) -> "Report | None":
     """Run the check and return its report, or None if it was interrupted.
 
@@ -92,15 +92,15 @@ def _run(
     from qunfs.vfs.belonging import open_folder
 
     async def check(core: "QuClient", service: "MetadataService") -> "Report":
-        opening = partial(open_folder, loaded)
-        report = await Check(core, core, loaded.quorums, service, folder, repair, on_progress, opening).run()
-        if loaded.replicates_contents:
+        opening = partial(open_folder, cluster)
+        report = await Check(core, core, cluster.quorums, service, folder, repair, on_progress, opening).run()
+        if cluster.replicates_contents:
             from qunfs.admin.contents import check_copies
 
             await check_copies(core, name, repair, on_progress, report)
         return report
 
-    return run_as(loaded, name, wait, on_progress, check, View.START)
+    return run_as(cluster, name, wait, on_progress, check, View.START)
 
 
 def as_object(report: "Report") -> dict[str, Any]:
@@ -141,7 +141,7 @@ def _tell(report: "Report") -> None:
     for note in report.notes:
         print(f"note: {note}")
     if any(state.behind or state.ahead for state in report.replicas):
-        _tell_replicas(report)
+        _print_replicas(report)
     counted = f"{report.directories} directories, {report.files} other objects, {report.entries} names"
     repaired = len(report.faults) - report.left
     found = f"{repaired} of {len(report.faults)} faults repaired, {report.left} left" if report.faults else "no faults"
@@ -150,7 +150,7 @@ def _tell(report: "Report") -> None:
     print(f"{counted}: {found}")
 
 
-def _tell_replicas(report: "Report") -> None:
+def _print_replicas(report: "Report") -> None:
     from rich.table import Table
     from rich.text import Text
 

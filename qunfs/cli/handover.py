@@ -25,9 +25,9 @@ def handover(
 
     Exit codes: 0 handed over, 1 not handed over (one line says why), 2 wrong usage.
     """
-    from qunfs import cluster
     from qunfs.admin.mounts import hand_over
+    from qunfs.cluster import load
 
-    loaded = cluster.load(directory)
-    folder = hand_over(folder, loaded)
-    say(f"{folder} belongs to {loaded.directory} now, and no other cluster can use it")
+    cluster = load(directory)
+    folder = hand_over(folder, cluster)
+    say(f"{folder} belongs to {cluster.directory} now, and no other cluster can use it")

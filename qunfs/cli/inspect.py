@@ -35,24 +35,24 @@ def inspect(
 
     Exit codes: 0 shown, 1 not found or no replica answers (one line says why), 2 wrong usage.
     """
-    from qunfs import cluster
     from qunfs.admin.inspect import look_at
     from qunfs.admin.mounts import cluster_of, mount_of
     from qunfs.cli.cluster_directory import refuse_mount
     from qunfs.cli.inspect_view import describe, lines
+    from qunfs.cluster import load
     from qunfs.health.asking import with_client
 
     target: int | bytes
     if what is None:
         mountpoint, below = mount_of(where, "without a mount: qunfs inspect DIR /PATH, or: qunfs inspect DIR ID")
-        loaded, its_client = cluster_of(mountpoint)
-        target, client = os.fsencode(below), client or its_client
+        cluster, mount_client = cluster_of(mountpoint)
+        target, client = os.fsencode(below), client or mount_client
     else:
         refuse_mount(where)
-        target, loaded = _target(what), cluster.load(where)
-    sight = with_client(loaded, client, lambda core: look_at(core, loaded.client(client), target))
-    told = describe(loaded.quorums, sight)
-    print(json.dumps(told, indent=2) if as_json else "\n".join(lines(told)))
+        target, cluster = _target(what), load(where)
+    sight = with_client(cluster, client, lambda core: look_at(core, cluster.client(client), target))
+    report = describe(cluster.quorums, sight)
+    print(json.dumps(report, indent=2) if as_json else "\n".join(lines(report)))
 
 
 def _target(text: str) -> int | bytes:

@@ -29,7 +29,9 @@ def describe(quorums: QuorumSystem, sight: Sight) -> Told:
         "id": f"{obj:016x}",
         "type": "other" if not is_valid(obj) else "directory" if is_directory(obj) else "file",
         "preferred_quorum": servers_of(next(quorums.views_within(_order(quorums, obj), 1))),
-        "records": [_record(obj, one, held) | _standing(quorums, one, held, proof, newest) for one, held in records],
+        "records": [
+            _record(obj, one, held) | _classify_record(quorums, one, held, proof, newest) for one, held in records
+        ],
         "replicas": [{"server": server, **_state(quorums, sight, server, newest)} for server in range(quorums.n)],
         "established": None if newest is None else str(newest.src),
         "next": _next_step(quorums, sight, proof),
@@ -51,7 +53,9 @@ def _record(obj: int, record: Candidate, holders: int) -> Told:
     }
 
 
-def _standing(quorums: QuorumSystem, record: Candidate, holders: int, proof: Proof, newest: Candidate | None) -> Told:
+def _classify_record(
+    quorums: QuorumSystem, record: Candidate, holders: int, proof: Proof, newest: Candidate | None
+) -> Told:
     """Classify a record by the replicas that hold it, and give the reason.  ``holders`` is a bit mask of replicas."""
     held = f"held by {holders.bit_count()} of {quorums.n}"
     if newest is not None and record.lt < newest.src:
@@ -137,12 +141,12 @@ def _table(told: Told) -> Iterator[str]:
     rows += [(one["timestamp"], one["kind"], one["conditioned_on"] or "-", one["class"]) for one in records]
     sizes = [max(map(len, column)) for column in zip(*rows, strict=True)]
     head, *fronts = ["  ".join(map(str.ljust, row, sizes)) for row in rows]
-    at_once = max(1, (width() - len(head)) // 3)
-    for first in range(0, len(told["replicas"]), at_once):
-        some = told["replicas"][first : first + at_once]
-        yield head + "".join(f"{replica['server']:3}" for replica in some)
+    columns_per_part = max(1, (width() - len(head)) // 3)
+    for first in range(0, len(told["replicas"]), columns_per_part):
+        replicas = told["replicas"][first : first + columns_per_part]
+        yield head + "".join(f"{replica['server']:3}" for replica in replicas)
         for front, record in zip(fronts, records, strict=True):
-            yield front + "".join(f"  {_mark(record, replica)}" for replica in some)
+            yield front + "".join(f"  {_mark(record, replica)}" for replica in replicas)
 
 
 def _mark(record: Told, replica: Told) -> str:

@@ -38,32 +38,32 @@ def load(
 
     Exit codes: 0 loaded, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs import cluster
     from qunfs.admin.session import run_as
+    from qunfs.cluster import load as load_cluster
     from qunfs.cluster.credentials import superuser_of
     from qunfs.dump.loading import Load, lines_of, verify
 
     with working(EXIT_FAILED) as on_progress:
-        loaded = cluster.load(directory)
-        name = superuser_of(loaded, client, changes=True).name
+        cluster = load_cluster(directory)
+        name = superuser_of(cluster, client, changes=True).name
         with open(sys.stdin.fileno() if file == "-" else file, "rb", closefd=file != "-") as source:
             of = ""
             if source.seekable():
                 start = source.tell()
-                of = f" of {verify(lines_of(source), loaded.key_fingerprint).names}"
+                of = f" of {verify(lines_of(source), cluster.key_fingerprint).names}"
                 source.seek(start)
 
             async def work(core: "QuClient", _: "MetadataService") -> Load:
-                loading = Load(core, loaded.n, on_progress, of, loaded.key_fingerprint)
+                loading = Load(core, cluster.n, on_progress, of, cluster.key_fingerprint)
                 await loading.run(source)
                 return loading
 
-            end = finished(run_as(loaded, name, wait, on_progress, work))
+            end = finished(run_as(cluster, name, wait, on_progress, work))
     directories = "1 directory" if end.directories == 1 else f"{end.directories} directories"
     say(f"{directories}, {counted(end.files, 'other object')}, {counted(end.names, 'name')}")
     if end.replicated:
         where = shlex.quote(str(directory))
-        if not loaded.replicates_contents:
+        if not cluster.replicates_contents:
             say(
                 f"replicated contents need their key: qunfs contents enable {where} --key OLD/clients/NAME/contents.key"
             )

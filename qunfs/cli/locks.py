@@ -33,31 +33,31 @@ def locks(
 
     Exit codes: 0 done, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs import cluster
     from qunfs.admin.locks import Locks
     from qunfs.admin.session import run_as
+    from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
     from qunfs.driver.client import QuClient
     from qunfs.locks.claims import Claims
     from qunfs.nfs.service import MetadataService
 
-    loaded = cluster.load(directory)
-    principal = superuser_of(loaded, client, changes=True)
-    names = {one.index: one.name for one in loaded.clients}
+    cluster = load(directory)
+    principal = superuser_of(cluster, client, changes=True)
+    names = {one.index: one.name for one in cluster.clients}
 
     async def work(core: QuClient, service: MetadataService) -> list[dict[str, Any]]:
         found = Locks(service, Claims(core, principal.index), names, show)
         return await (found.break_all if breaks else found.below)(os.fsencode(path))
 
     with working(1) as show:
-        rows = finished(run_as(loaded, principal.name, wait, show, work))
+        rows = finished(run_as(cluster, principal.name, wait, show, work))
     if as_json:
         print(json.dumps({"broken" if breaks else "locks": rows}, indent=2))
     else:
-        _tell(rows, breaks)
+        _print_locks(rows, breaks)
 
 
-def _tell(rows: list[dict[str, Any]], are_broken: bool) -> None:
+def _print_locks(rows: list[dict[str, Any]], are_broken: bool) -> None:
     if not rows:
         tell("nothing is locked")
     files: dict[str, dict[str, list[tuple[object, ...]]]] = {}

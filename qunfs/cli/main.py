@@ -34,7 +34,7 @@ def run(words: Sequence[str]) -> None:
     Other commands start replicas and mounts as subprocesses, many at a time.  The command lines that they generate are
     parsed without typer, because importing it takes longer than the rest of a replica's startup.
     """
-    _refuse_endless_numbers(words)
+    _refuse_huge_numbers(words)
     if words[:1] == ["serve"]:
         from qunfs.cli.cluster_directory import refuse_mount
         from qunfs.daemons import serve_process
@@ -57,7 +57,7 @@ def run(words: Sequence[str]) -> None:
     program(words)(words, prog_name="qunfs")
 
 
-def _refuse_endless_numbers(words: Sequence[str]) -> None:
+def _refuse_huge_numbers(words: Sequence[str]) -> None:
     """Exit with a usage error if an argument contains a number that is too long to convert."""
     # After "trace ... --", the arguments belong to the traced program.
     for word in takewhile(lambda word: word != "--" or words[0] != "trace", words):

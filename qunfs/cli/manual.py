@@ -52,7 +52,7 @@ def _paragraph(paragraph: str) -> tuple[str, str]:
     section, text = _SECTIONS.get(start, "DESCRIPTION"), text.removeprefix(start).strip("\n")
     if paragraph.startswith(_VERBATIM):
         return section, "\n".join([".EX", *map(_escaped, textwrap.dedent(text).splitlines()), ".EE"])
-    return section, _flowing(text)
+    return section, _single_line(text)
 
 
 def _title(path: str) -> str:
@@ -64,14 +64,14 @@ def _reference(path: str) -> str:
 
 
 def _item(heading: str, text: str) -> str:
-    return f".TP\n{heading}\n{_flowing(text)}"
+    return f".TP\n{heading}\n{_single_line(text)}"
 
 
 def _bold(text: str) -> str:
     return rf"\fB{_escaped(text)}\fR"
 
 
-def _flowing(text: str) -> str:
+def _single_line(text: str) -> str:
     return _escaped(" ".join(text.split()))
 
 

@@ -70,7 +70,7 @@ def helper(
     Exit codes: 0 mounted, 1 wrong usage, 32 not mounted (one line says why).
     """
     try:
-        flags, given = _sorted_out(options or [], sloppy)
+        flags, given = _split_options(options or [], sloppy)
         wait = seconds_of("wait", flags["wait"], least=1) if "wait" in flags else WAIT_SECONDS
     except LocalError as error:
         say(f"{NAME}: {error}")
@@ -88,7 +88,7 @@ def helper(
         start(request, keeps_group=True, table_option="_netdev" if is_netdev else "x-qunfs")
 
 
-def _sorted_out(options: list[str], sloppy: bool) -> tuple[dict[str, str], list[str]]:
+def _split_options(options: list[str], sloppy: bool) -> tuple[dict[str, str], list[str]]:
     """Split ``-o`` options into the flags and the mount options of ``qunfs mount``.  Raise LocalError if invalid."""
     given = parse_options(options)
     if "remount" in given:

@@ -76,8 +76,8 @@ def nfs(
 
     Exit codes: 0 stopped by a signal, 1 could not serve (one line says why), 2 wrong usage.
     """
-    from qunfs import cluster
     from qunfs.base.paths import absolute
+    from qunfs.cluster import load
     from qunfs.daemons.nfs_process import NfsRequest, serve
     from qunfs.nfsd.exports import DEFAULT, Export, Exports, default_exports, parse_line, read_file
     from qunfs.nfsd.server import parse_listen
@@ -93,7 +93,7 @@ def nfs(
 
     def with_file(given: list[Export]) -> Exports:
         every = Exports(given + (read_file(exports) if exports else []))
-        return every if snapshot is None and loaded.client(client).rights == "rw" else every.read_only()
+        return every if snapshot is None and cluster.client(client).rights == "rw" else every.read_only()
 
     try:
         host, port = parse_listen(listen)
@@ -102,8 +102,10 @@ def nfs(
         raise typer.BadParameter(str(error)) from error
     if snapshot is not None and (metrics or contents or standby):
         raise typer.BadParameter("--snapshot goes with none of --metrics, --contents and --standby; leave those out")
-    loaded = cluster.load(directory)
-    name = loaded.client(client).name
-    folder = loaded.contents_directory(name) if contents is None else absolute(contents)
+    cluster = load(directory)
+    name = cluster.client(client).name
+    folder = cluster.contents_directory(name) if contents is None else absolute(contents)
     how = (standby, not nodeleg, portmapper, grace, metrics, snapshot)
-    serve(NfsRequest(loaded, name, folder, wait, host, port, with_file(given), *how, lambda: with_file(from_options())))
+    serve(
+        NfsRequest(cluster, name, folder, wait, host, port, with_file(given), *how, lambda: with_file(from_options()))
+    )

@@ -47,44 +47,43 @@ def rebuild(
 
     Exit codes: 0 it is ready, 1 it is not (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs import cluster
     from qunfs.admin.findings import litter_lines
     from qunfs.admin.rebuild import await_ready, discard
     from qunfs.admin.servers import start
     from qunfs.admin.session import run_as
-    from qunfs.cluster import taken
+    from qunfs.cluster import load, taken
     from qunfs.cluster.credentials import superuser_of
     from qunfs.host import processes
 
-    loaded = taken.checked(cluster.load(directory))
-    loaded.server_directory(server)  # This raises LocalError for an unknown server number.
-    name = superuser_of(loaded, client, True).name
-    if from_nothing and (aside := discard(loaded, server, force)):
+    cluster = taken.checked(load(directory))
+    cluster.server_directory(server)  # This raises LocalError for an unknown server number.
+    name = superuser_of(cluster, client, True).name
+    if from_nothing and (aside := discard(cluster, server, force)):
         say(f"what server {server} had stored is in {shlex.quote(str(aside))}; remove that when it is ready again")
-        if (aside / loaded.registers_directory(server).name).exists():
+        if (aside / cluster.registers_directory(server).name).exists():
             say("its registers are not rebuilt: it counts as faulty for each until that is written again")
-    if processes.replica_pid(loaded, server) is None and loaded.is_here(server):
-        start(loaded, [server], ["--durability", durability.value], lambda _: None, say)
-    if loaded.is_here(server) and not loaded.client_directory(name).is_dir():
+    if processes.replica_pid(cluster, server) is None and cluster.is_here(server):
+        start(cluster, [server], ["--durability", durability.value], lambda _: None, say)
+    if cluster.is_here(server) and not cluster.client_directory(name).is_dir():
         say(
             f"server {server} runs, and rebuilds what it lacks; to see how far it is, run where a client's keys are: "
             f"qunfs rebuild {shlex.quote(str(directory))} --server {server}"
         )
-        if loaded.replicates_contents:
+        if cluster.replicates_contents:
             say("do run that: only a client can give the server its blocks again")
         return
     with Status() as line:
         show = rarely(line)
-        done = run_as(loaded, name, wait, show, lambda core, _: await_ready(core, loaded.quorums, server, show))
-    learnt, litter = finished(done)
-    for text in litter_lines(loaded, litter):
+        done = run_as(cluster, name, wait, show, lambda core, _: await_ready(core, cluster.quorums, server, show))
+    rebuilt, litter = finished(done)
+    for text in litter_lines(cluster, litter):
         say(text)
-    say(f"server {server} is ready" + (f": {learnt:,} objects were rebuilt" if learnt else ""))
-    if loaded.replicates_contents:
-        _fill_blocks(loaded, server, name, wait)
+    say(f"server {server} is ready" + (f": {rebuilt:,} objects were rebuilt" if rebuilt else ""))
+    if cluster.replicates_contents:
+        _fill_blocks(cluster, server, name, wait)
 
 
-def _fill_blocks(loaded: "Cluster", server: int, client: str, wait: float) -> None:
+def _fill_blocks(cluster: "Cluster", server: int, client: str, wait: float) -> None:
     """Copy the missing blocks to a rebuilt server with a quick scrub.  Raise LocalError if some may still be missing.
 
     Servers do not fetch blocks from each other, because only a client can tell which blocks are in use.
@@ -93,8 +92,8 @@ def _fill_blocks(loaded: "Cluster", server: int, client: str, wait: float) -> No
     from qunfs.cli.contents_reports import tell_scrubbed
     from qunfs.cli.contents_work import run_scrub
 
-    require_may_fill(loaded, server, client)
-    done = run_scrub(loaded, client, wait, quick=True)
+    require_may_fill(cluster, server, client)
+    done = run_scrub(cluster, client, wait, quick=True)
     tell_scrubbed(done)
     if why := done.troubles().get(server):
         raise LocalError(f"server {server} may still lack blocks ({why}); see to that, then run this again")

@@ -33,33 +33,32 @@ def reload(
 
     Exit codes: 0 all that run have reloaded it, 1 one has not (one line says why) or none runs, 2 wrong usage.
     """
-    from qunfs import cluster
     from qunfs.cli.members import take_over
-    from qunfs.cluster import changing, comparing, taken
+    from qunfs.cluster import FILE_NAME, changing, comparing, load, taken
 
-    loaded = cluster.load(directory)
-    before = list(taken.others(loaded).values())
-    is_overruled = force and not _is_in_line(loaded)
-    loaded = changing.overrule(directory) if is_overruled else taken.checked(loaded)
-    for version, changes in dict.fromkeys((old.version, tuple(comparing.changes(old, loaded))) for old in before):
+    cluster = load(directory)
+    before = list(taken.others(cluster).values())
+    is_overruled = force and not _is_accepted(cluster)
+    cluster = changing.overrule(directory) if is_overruled else taken.checked(cluster)
+    for version, changes in dict.fromkeys((old.version, tuple(comparing.changes(old, cluster))) for old in before):
         if changes:
             say("\n  ".join((f"against version {version}, this file", *changes)))
-    for warning in loaded.times.warnings():
+    for warning in cluster.times.warnings():
         say(warning)
     if is_overruled:
-        say(f"{loaded.directory / cluster.FILE_NAME} is version {loaded.version} now: bring it to all other machines")
-    running = take_over(loaded)
+        say(f"{cluster.directory / FILE_NAME} is version {cluster.version} now: bring it to all other machines")
+    running = take_over(cluster)
     # Record the version only now.  If the replicas refuse the file, going back to the old one must remain possible.
-    taken.remember(loaded)
+    taken.remember(cluster)
     if not running and not is_overruled:
-        raise LocalError(f"{loaded.directory}: no replica runs on this machine; those that start read the file anyway")
+        raise LocalError(f"{cluster.directory}: no replica runs on this machine; those that start read the file anyway")
 
 
-def _is_in_line(loaded: "Cluster") -> bool:
+def _is_accepted(cluster: "Cluster") -> bool:
     """Return whether this machine accepts the cluster.toml: it is neither older than the last one nor a fork."""
     from qunfs.cluster import taken
 
     try:
-        return bool(taken.checked(loaded))
+        return bool(taken.checked(cluster))
     except LocalError:
         return False

@@ -68,48 +68,53 @@ def resize(
     Exit codes: 0 done, 1 not done (one line says why), 2 wrong usage, 3 it waits for the steps that it has named,
     130 interrupted.
     """
-    from qunfs import cluster
     from qunfs.admin.resize import Resizing, in_charge
     from qunfs.cli.progress import rarely
-    from qunfs.cluster import resizing, taken
+    from qunfs.cluster import load, resizing, taken
 
-    is_stated = (malevolent, faulty, servers) != (None, None, None)
-    if cancel and (is_stated or dry_run):
+    has_target = (malevolent, faulty, servers) != (None, None, None)
+    if cancel and (has_target or dry_run):
         raise typer.BadParameter("--cancel goes with no other option")
     addresses = None if servers is None else parse_addresses(servers)
-    loaded = taken.checked(cluster.load(directory))
-    quorums = _quorums(loaded.sets()[-1], malevolent, faulty, addresses)
-    if loaded.resize is not None:
-        _require_same(loaded, quorums, addresses)
-    elif _is_so(loaded, quorums, addresses):
-        _tell_of_none(loaded)
+    cluster = taken.checked(load(directory))
+    quorums = _quorums(cluster.sets()[-1], malevolent, faulty, addresses)
+    if cluster.resize is not None:
+        _require_same(cluster, quorums, addresses)
+    elif _matches(cluster, quorums, addresses):
+        _report_no_resize(cluster)
         return
     else:
-        resizing.addresses_for(loaded, quorums, addresses)
-        room = _tell_plan(loaded, quorums, _checked_status(loaded, client, drop_registers), client)
-        has_other_disks = _has_other_disks(loaded)
-        if addresses is None and not (has_other_disks or force) and room > shutil.disk_usage(loaded.directory).free:
-            raise LocalError(f"nothing changed: {loaded.directory} has less room than that; free some, or give --force")
+        resizing.addresses_for(cluster, quorums, addresses)
+        needed_bytes = _print_plan(cluster, quorums, _checked_status(cluster, client, drop_registers), client)
+        has_other_disks = _has_other_disks(cluster)
+        if (
+            addresses is None
+            and not (has_other_disks or force)
+            and needed_bytes > shutil.disk_usage(cluster.directory).free
+        ):
+            raise LocalError(
+                f"nothing changed: {cluster.directory} has less room than that; free some, or give --force"
+            )
         if not dry_run:
-            loaded = resizing.begin(loaded.directory, quorums, addresses)
+            cluster = resizing.begin(cluster.directory, quorums, addresses)
             if has_other_disks:
-                folders = loaded.sets()[-1].server_directory(0)
+                folders = cluster.sets()[-1].server_directory(0)
                 say(f"the old servers have their data on other disks; give the new ones theirs, as in {folders}/blocks")
-                say(f"then run: qunfs resize {shlex.quote(str(loaded.directory))}")
+                say(f"then run: qunfs resize {shlex.quote(str(cluster.directory))}")
                 raise typer.Exit(EXIT_WAITING)
     if dry_run:
         say("nothing has changed, since this is a dry run")
         return
-    with in_charge(loaded) as loaded, Status() as line:
+    with in_charge(cluster) as cluster, Status() as line:
 
         def step(text: str) -> None:
             line.clear()
             say(text)
 
-        run = Resizing(loaded, rarely(line), step)
+        run = Resizing(cluster, rarely(line), step)
         run.force, run.drop_registers, run.skip_check, run.client = force, drop_registers, skip_check, client
-        ended = run.cancel() if cancel else _run(run, loaded, line)
-    _tell_end(loaded, ended, run)
+        ended = run.cancel() if cancel else _run(run, cluster, line)
+    _report_end(cluster, ended, run)
 
 
 def _quorums(base: "Cluster", b: int | None, t: int | None, addresses: Addresses) -> "QuorumSystem":
@@ -122,35 +127,35 @@ def _quorums(base: "Cluster", b: int | None, t: int | None, addresses: Addresses
     return threshold(base.b if b is None else b, t, None if addresses is None else len(addresses))
 
 
-def _is_so(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> bool:
+def _matches(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> bool:
     """Return whether the cluster already has the requested fault tolerance and, if given, the addresses."""
     if addresses is None:
         return (cluster.b, cluster.t) == (quorums.b, quorums.t)
     return cluster.quorums == quorums and list(addresses) == [(one.host, one.port) for one in cluster.servers]
 
 
-def _require_same(loaded: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> None:
+def _require_same(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> None:
     """Raise LocalError if the options request something other than the resize that is in progress."""
     from qunfs.health.view import level_of
 
-    if not _is_so(new := loaded.sets()[-1], quorums, addresses):
+    if not _matches(new := cluster.sets()[-1], quorums, addresses):
         raise LocalError(f"another resize is under way, to {level_of(new)}; give no options to finish it, or --cancel")
 
 
-def _tell_of_none(loaded: "Cluster") -> None:
+def _report_no_resize(cluster: "Cluster") -> None:
     """Report that no resize is needed, and remove the keys left by a resize that was killed just before it exited."""
     from qunfs.cluster import FILE_NAME, changing
     from qunfs.health.view import level_of
 
-    with changing.locked(loaded.directory) as now:
+    with changing.locked(cluster.directory) as now:
         if now.resize is None and (now.resize_directory / "seal").is_dir():
             shutil.rmtree(now.resize_directory, ignore_errors=True)
             say(f"the last resize has ended: bring {now.directory / FILE_NAME} to all machines that lack it")
             say(f"other servers then stop, and only folders named like servers/{now.label(0)} are still needed")
-    say(f"no resize is under way, and the cluster has {level_of(loaded)}; -b, -t or --servers give it another level")
+    say(f"no resize is under way, and the cluster has {level_of(cluster)}; -b, -t or --servers give it another level")
 
 
-def _checked_status(loaded: "Cluster", client: str | None, drop_registers: bool) -> "ClusterStatus":
+def _checked_status(cluster: "Cluster", client: str | None, drop_registers: bool) -> "ClusterStatus":
     """Return the cluster's status.  Raise LocalError if a precondition for starting a resize is not met."""
     from qunfs.admin.members import require_newest_of
     from qunfs.admin.resize import require_no_registers
@@ -160,19 +165,19 @@ def _checked_status(loaded: "Cluster", client: str | None, drop_registers: bool)
     from qunfs.health.asking import cluster_status
     from qunfs.health.replicas import what_is_missing
 
-    if loaded.replicates_contents:
-        any_key(loaded)
-        superuser_of(loaded, client, changes=True)
-    status = cluster_status(loaded, client)
+    if cluster.replicates_contents:
+        any_key(cluster)
+        superuser_of(cluster, client, changes=True)
+    status = cluster_status(cluster, client)
     if missing := what_is_missing(status):
-        raise LocalError(f"nothing changed: operations wait {missing}; {ways_out(loaded.directory)}")
+        raise LocalError(f"nothing changed: operations wait {missing}; {ways_out(cluster.directory)}")
     require_newest_of(status)
     if not drop_registers:
         require_no_registers(status)
     return status
 
 
-def _tell_plan(loaded: "Cluster", quorums: "QuorumSystem", status: "ClusterStatus", client: str | None) -> int:
+def _print_plan(cluster: "Cluster", quorums: "QuorumSystem", status: "ClusterStatus", client: str | None) -> int:
     """Print the planned change, and return the estimated bytes that all new servers need in total."""
     from statistics import median_low
 
@@ -181,39 +186,43 @@ def _tell_plan(loaded: "Cluster", quorums: "QuorumSystem", status: "ClusterStatu
     from qunfs.health.collect import block_servers
     from qunfs.health.view import level_of
 
-    def usual(name: str) -> int:
+    def median_count(name: str) -> int:
         return int(median_low(one.count(name) for one in status.replicas.values()))
 
-    objects = usual("live_objects") + usual("dead_objects") + usual("tombstones")
-    room = usual("bytes_used") * loaded.n // loaded.quorums.q  # Each new server gets all objects, not only its share.
-    say(f"from {level_of(loaded)} to b={quorums.b}, t={quorums.t} ({counted(quorums.n, 'new server')})")
-    needs = f"about {size(room)} for {objects:,} objects"
-    if loaded.replicates_contents:
-        stores = block_servers(loaded, loaded.client_tls(client)).values()
+    objects = median_count("live_objects") + median_count("dead_objects") + median_count("tombstones")
+    needed_bytes = (
+        median_count("bytes_used") * cluster.n // cluster.quorums.q
+    )  # Each new server gets all objects, not only its share.
+    say(f"from {level_of(cluster)} to b={quorums.b}, t={quorums.t} ({counted(quorums.n, 'new server')})")
+    needs = f"about {size(needed_bytes)} for {objects:,} objects"
+    if cluster.replicates_contents:
+        stores = block_servers(cluster, cluster.client_tls(client)).values()
         held = median_low(one.usage.bytes if one.usage else 0 for one in stores)
-        share = held * loaded.n * copies(quorums) // (copies(loaded.quorums) * quorums.n)
-        needs, room = f"{needs} and {size(share)} for blocks", room + share
-    say(f"each new server needs {needs}; that is {size(room * quorums.n)} in all, beside what the old ones keep")
+        share = held * cluster.n * copies(quorums) // (copies(cluster.quorums) * quorums.n)
+        needs, needed_bytes = f"{needs} and {size(share)} for blocks", needed_bytes + share
+    say(
+        f"each new server needs {needs}; that is {size(needed_bytes * quorums.n)} in all, beside what the old ones keep"
+    )
     say("mounts work during the copy, at less speed; then they wait once, for a few seconds or longer if very busy")
-    return room * quorums.n
+    return needed_bytes * quorums.n
 
 
-def _has_other_disks(loaded: "Cluster") -> bool:
+def _has_other_disks(cluster: "Cluster") -> bool:
     """Return whether any server's data is behind a symlink or a mount point.
 
     New servers would then fill the wrong disk.
     """
-    kinds = (loaded.server_directory, loaded.data_directory, loaded.blocks_directory)
-    return any(kind(server).is_symlink() or kind(server).is_mount() for server in range(loaded.n) for kind in kinds)
+    kinds = (cluster.server_directory, cluster.data_directory, cluster.blocks_directory)
+    return any(kind(server).is_symlink() or kind(server).is_mount() for server in range(cluster.n) for kind in kinds)
 
 
-def _run(run: "Resizing", loaded: "Cluster", line: Status) -> "Cluster":
+def _run(run: "Resizing", cluster: "Cluster", line: Status) -> "Cluster":
     """Run the resize and return the resulting cluster.  If it stops early, print how to continue, and exit."""
     from qunfs.admin.resize import Waiting
     from qunfs.base.exception_groups import main_error
     from qunfs.cli.progress import not_done
 
-    again = f"qunfs resize {shlex.quote(str(loaded.directory))}"
+    again = f"qunfs resize {shlex.quote(str(cluster.directory))}"
     try:
         return run.run()
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
@@ -228,7 +237,7 @@ def _run(run: "Resizing", loaded: "Cluster", line: Status) -> "Cluster":
         raise typer.Exit(code) from error
 
 
-def _tell_end(before: "Cluster", ended: "Cluster", run: "Resizing") -> None:
+def _report_end(before: "Cluster", ended: "Cluster", run: "Resizing") -> None:
     """Print the result of a finished or cancelled resize and the remaining steps, and move servers to their units."""
     from qunfs.cluster import FILE_NAME
     from qunfs.health.view import level_of

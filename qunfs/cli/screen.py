@@ -60,16 +60,16 @@ def columns(heads: Sequence[str], rows: Iterable[Sequence[object]], texts: int, 
     """
     cells = [list(heads), *(["-" if cell is None else plain(str(cell)) for cell in row] for row in rows)]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    room = width() + len(_GAP)
-    while sum(widths) + len(_GAP) * len(widths) > room and max(widths) > 2:
+    available = width() + len(_GAP)
+    while sum(widths) + len(_GAP) * len(widths) > available and max(widths) > 2:
         if len(widths) > needed:
             widths.pop()
         else:
             widths[widths.index(max(widths))] -= 1
-    return [_GAP.join(_set(row[at], size, at < texts) for at, size in enumerate(widths)).rstrip() for row in cells]
+    return [_GAP.join(_fit_cell(row[at], size, at < texts) for at, size in enumerate(widths)).rstrip() for row in cells]
 
 
-def _set(cell: str, size: int, left: bool) -> str:
+def _fit_cell(cell: str, size: int, left: bool) -> str:
     """Pad a cell to ``size`` characters.  If it is too long, replace its middle with ``~``."""
     if len(cell) > size:
         return f"{cell[: (size - 1) // 2]}~{cell[-(size // 2) :]}"

@@ -73,17 +73,17 @@ def take(
     Exit codes: 0 taken, 4 taken but incomplete (also see --still), 1 not taken (one line says why), 2 wrong usage,
     130 interrupted.
     """
-    from qunfs import cluster
     from qunfs.admin.contents import snapshot_client
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cli import snapshot_work as work
+    from qunfs.cluster import load
     from qunfs.snapshots.catalog import check_label
 
     _parsed(check_label, label, "--label")
-    keep_s, loaded = _parsed(parse_period, keep, "--keep"), cluster.load(directory)
-    name, keep_s = snapshot_client(loaded, client, changes=True), keep_s or min(KEEP_S, loaded.times.keep_max_s)
-    taken = work.take(loaded, name, wait, keep_s, label, STILL_S if still else None)
-    reports.tell_taken(loaded, taken, as_json)
+    keep_s, cluster = _parsed(parse_period, keep, "--keep"), load(directory)
+    name, keep_s = snapshot_client(cluster, client, changes=True), keep_s or min(KEEP_S, cluster.times.keep_max_s)
+    taken = work.take(cluster, name, wait, keep_s, label, STILL_S if still else None)
+    reports.tell_taken(cluster, taken, as_json)
     if any(taken.snapshot.head.flaws()) or (still and not taken.snapshot.head.moment):
         raise typer.Exit(EXIT_INCOMPLETE)
 
@@ -107,14 +107,14 @@ def list_(
 
     Exit codes: 0 listed, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs import cluster
     from qunfs.admin.contents import snapshot_client
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cli import snapshot_work as work
+    from qunfs.cluster import load
 
-    before_s, loaded = _before_s(before), cluster.load(directory)
-    found = work.snapshots(loaded, snapshot_client(loaded, client), wait)
-    reports.tell_listed(loaded, found, before_s, as_json)
+    before_s, cluster = _before_s(before), load(directory)
+    found = work.snapshots(cluster, snapshot_client(cluster, client), wait)
+    reports.tell_listed(cluster, found, before_s, as_json)
 
 
 @app.command()
@@ -142,17 +142,17 @@ def diff(
 
     Exit codes: 0 compared, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs import cluster
     from qunfs.admin.contents import snapshot_client
     from qunfs.cli import snapshot_work as work
+    from qunfs.cluster import load
     from qunfs.snapshots.trees import parse_path
 
     if path is None:
         name, path = ("latest", name) if name.startswith("/") else (name, "/")
     _parsed(parse_path, path, "PATH")
     wanted = work.Wanted(name, _before_s(before), path)
-    loaded = cluster.load(directory)
-    work.diff(loaded, snapshot_client(loaded, client), wait, wanted, against, as_json)
+    cluster = load(directory)
+    work.diff(cluster, snapshot_client(cluster, client), wait, wanted, against, as_json)
 
 
 @app.command()
@@ -186,10 +186,10 @@ def restore(
     Exit codes: 0 restored, 4 some names were left as they are or cannot be read, 1 failed (one line says why),
     2 wrong usage, 130 interrupted.
     """
-    from qunfs import cluster
     from qunfs.admin.contents import snapshot_client
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cli import snapshot_work as work
+    from qunfs.cluster import load
     from qunfs.snapshots.trees import parse_path
 
     if path is None and before is None:
@@ -202,8 +202,8 @@ def restore(
     if exact and overwrite:
         raise typer.BadParameter("--exact replaces everything and --overwrite merges; give only one")
     _parsed(parse_path, to, "--to")
-    how, loaded = work.How(to, overwrite, exact, dry_run, not (yes or as_json)), cluster.load(directory)
-    snapshot, done = work.restore(loaded, snapshot_client(loaded, client, changes=not dry_run), wait, wanted, how)
+    how, cluster = work.How(to, overwrite, exact, dry_run, not (yes or as_json)), load(directory)
+    snapshot, done = work.restore(cluster, snapshot_client(cluster, client, changes=not dry_run), wait, wanted, how)
     reports.tell_restored(snapshot, done, to is None, dry_run, as_json)
     if done.reasons:
         raise typer.Exit(EXIT_INCOMPLETE)
@@ -232,30 +232,29 @@ def schedule(
 
     Exit codes: 0 done, 1 not done, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
-    from qunfs import cluster
     from qunfs.admin.contents import require_replicated
     from qunfs.admin.members import require_newest
     from qunfs.admin.servers import start_upkeep
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cli.members import take_over, tell_others
-    from qunfs.cluster import changing
+    from qunfs.cluster import changing, load
     from qunfs.cluster.snapshots import parse_schedule, split_rules
 
     words = " ".join(rules or ())
     given = _parsed(
         lambda text: () if text.lower() == "off" else parse_schedule(split_rules(text)), words or None, "RULES"
     )
-    keep_max_s, loaded = _parsed(parse_period, keep_max, "--keep-max"), cluster.load(directory)
-    require_replicated(loaded)
+    keep_max_s, cluster = _parsed(parse_period, keep_max, "--keep-max"), load(directory)
+    require_replicated(cluster)
     if given is not None or keep_max_s:
         require_newest(directory)
-        loaded = changing.set_schedule(directory, given, keep_max_s)
-        tell_others(loaded, running := take_over(loaded))
-        if given and running and (hindrance := start_upkeep(loaded)):
+        cluster = changing.set_schedule(directory, given, keep_max_s)
+        tell_others(cluster, running := take_over(cluster))
+        if given and running and (hindrance := start_upkeep(cluster)):
             say(hindrance)
         elif given and not running:
             say("the machine that runs upkeep needs the new cluster.toml too")
-    reports.tell_schedule(loaded, as_json)
+    reports.tell_schedule(cluster, as_json)
 
 
 @app.command()
@@ -278,15 +277,15 @@ def prolong(
 
     Exit codes: 0 prolonged, 4 prolonged but damaged, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs import cluster
     from qunfs.admin.contents import snapshot_client
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cli import snapshot_work as work
+    from qunfs.cluster import load
 
     wanted, keep_s = work.Wanted(name, _before_s(before), "/"), _parsed(parse_period, keep, "--keep") or 0.0
-    loaded = cluster.load(directory)
-    snapshot, is_damaged = work.prolong(loaded, snapshot_client(loaded, client, changes=True), wait, wanted, keep_s)
-    reports.tell_prolonged(loaded, snapshot, as_json)
+    cluster = load(directory)
+    snapshot, is_damaged = work.prolong(cluster, snapshot_client(cluster, client, changes=True), wait, wanted, keep_s)
+    reports.tell_prolonged(cluster, snapshot, as_json)
     if is_damaged:
         say("it has lost blocks, so some files cannot be read in full; prolong another one too")
         raise typer.Exit(EXIT_INCOMPLETE)
@@ -316,33 +315,32 @@ def drop(
 
     Exit codes: 0 ordered, 1 not ordered, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
-    from qunfs import cluster
     from qunfs.admin.contents import require_replicated
     from qunfs.admin.members import require_newest
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cli import snapshot_work as work
     from qunfs.cli.members import take_over, tell_others
-    from qunfs.cluster import changing
+    from qunfs.cluster import changing, load
 
     if (since is None) == (before is None):
         raise typer.BadParameter("give either --before TIME for the oldest snapshots, or --since TIME for the newest")
     oldest, option, text = (True, "--before", before) if since is None else (False, "--since", since)
-    time_s, loaded = max(0, int(_parsed(parse_time, text, option) or 0)), cluster.load(directory)
+    time_s, cluster = max(0, int(_parsed(parse_time, text, option) or 0)), load(directory)
     if time_s > time.time():
         raise typer.BadParameter("that time is yet to come; give an earlier one", param_hint=option)
     if oldest and not (yes or dry_run or sys.stdin.isatty()):
         raise typer.BadParameter("there is no terminal to ask on; add --yes or --dry-run")
-    require_replicated(loaded)
-    going = work.to_drop(loaded, client, wait, time_s, oldest)
+    require_replicated(cluster)
+    going = work.to_drop(cluster, client, wait, time_s, oldest)
     reports.tell_dropping(going, time_s, oldest, dry_run, as_json)
     if dry_run:
         return
     if sys.stdin.isatty() and not yes:
         typer.confirm("Drop them for good?", abort=True, err=True)
     require_newest(directory)
-    clocks_ns = work.prepare_drop(loaded, client, wait, going or []) if oldest else ()
-    loaded, where = changing.drop_snapshots(directory, time_s, clocks_ns), shlex.quote(str(directory))
-    tell_others(loaded, take_over(loaded))
+    clocks_ns = work.prepare_drop(cluster, client, wait, going or []) if oldest else ()
+    cluster, where = changing.drop_snapshots(directory, time_s, clocks_ns), shlex.quote(str(directory))
+    tell_others(cluster, take_over(cluster))
     say(f"when all servers have the file, pin the other snapshots anew: qunfs contents scrub {where} --quick")
     say(f"then gc frees the room after its grace; to free it at once see: qunfs contents gc {where} --help")
 

@@ -23,47 +23,47 @@ from qunfs.upkeep.holders import left_out_lines
 _SIGNS: Final = {"added": "+", "removed": "-", "changed": "M"}
 _LATE_NS: Final = 600 * 10**9
 _REASONS_SHOWN: Final = 20
-_MIXES: Final = "warning: this mixes files of two times, which can damage a database or a repository"
+_MIXING_WARNING: Final = "warning: this mixes files of two times, which can damage a database or a repository"
 _COUNTS: Final = ("directories", "files", "size", "left_out", "set_aside", "local_files", "unprotected_files")
 
 
-def as_object(loaded: Cluster, snapshot: Snapshot) -> dict[str, Any]:
+def as_object(cluster: Cluster, snapshot: Snapshot) -> dict[str, Any]:
     """Return a snapshot's description for ``--json``.  Times are seconds since the epoch."""
     head, listing = snapshot.head, snapshot.listing
     times = {"time": listing.at_ns / 1e9, "until": snapshot.until_ns / 1e9, "began": head.began_ns / 1e9}
-    about = {"label": head.label, "clients": takers_of(loaded, listing.takers), "moment": head.moment}
+    about = {"label": head.label, "clients": takers_of(cluster, listing.takers), "moment": head.moment}
     return {"id": snapshot.id, **times, **about, **{name: getattr(head, name) for name in _COUNTS}}
 
 
-def takers_of(loaded: Cluster, takers: Sequence[int]) -> list[str]:
+def takers_of(cluster: Cluster, takers: Sequence[int]) -> list[str]:
     """Return the names of the clients with the indexes ``takers``.  A removed client is shown as ``#INDEX``."""
-    names = {client.index: client.name for client in loaded.clients}
+    names = {client.index: client.name for client in cluster.clients}
     return [names.get(index, f"#{index}") for index in takers]
 
 
-def tell_taken(loaded: Cluster, taken: Taken, as_json: bool) -> None:
+def tell_taken(cluster: Cluster, taken: Taken, as_json: bool) -> None:
     """Print the result of ``snapshot take``, with any warnings."""
     snapshot, head = taken.snapshot, taken.snapshot.head
     for line in (*left_out_lines(taken.left_out), *head.flaws(), *(f"  {path}" for path in taken.unprotected)):
         say(line)
     if not head.moment:
-        say(f"warning: {why_inconsistent(loaded)}")
+        say(f"warning: {why_inconsistent(cluster)}")
     if as_json:
         more = {"new_bytes": taken.new_bytes, "unprotected": taken.unprotected}
-        print(json.dumps(as_object(loaded, snapshot) | more, indent=2))
+        print(json.dumps(as_object(cluster, snapshot) | more, indent=2))
         return
     what = f"{counted(head.files, 'file')} with {size(head.size)}{', all of one moment' * head.moment}"
     print(f"snapshot {snapshot}: {what}; kept until {moment_text(snapshot.until_ns)}")
 
 
-def tell_listed(loaded: Cluster, found: Sequence[Snapshot], before_s: float | None, as_json: bool) -> None:
+def tell_listed(cluster: Cluster, found: Sequence[Snapshot], before_s: float | None, as_json: bool) -> None:
     """Print the table of snapshots."""
     snapshots = [one for one in found if before_s is None or one.listing.at_ns < before_s * 1e9]
     if as_json:
-        print(json.dumps({"snapshots": [as_object(loaded, one) for one in snapshots]}, indent=2))
+        print(json.dumps({"snapshots": [as_object(cluster, one) for one in snapshots]}, indent=2))
         return
     if not snapshots:
-        take = f"no snapshots; take one with: qunfs snapshot take {shlex.quote(str(loaded.directory))}"
+        take = f"no snapshots; take one with: qunfs snapshot take {shlex.quote(str(cluster.directory))}"
         print(f"no snapshot is that old; the oldest is {found[0]}" if found else take)
         return
     rows = [("id", "time", "kept until", "by", "files", "label")]
@@ -72,15 +72,15 @@ def tell_listed(loaded: Cluster, found: Sequence[Snapshot], before_s: float | No
         marks = [*["(not crash-consistent)"] * (not one.head.moment), *["(incomplete)"] * (any(one.head.flaws()))]
         label = " ".join(filter(None, [one.head.label, *marks]))
         rows.append(
-            (one.id, *times, ",".join(takers_of(loaded, one.listing.takers)) or "?", f"{one.head.files:,}", label)
+            (one.id, *times, ",".join(takers_of(cluster, one.listing.takers)) or "?", f"{one.head.files:,}", label)
         )
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:  # Do not truncate cells, because users copy ids, times and labels.
         print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
-    _tell_other_times(snapshots)
+    _warn_of_unconfirmed_times(snapshots)
 
 
-def _tell_other_times(snapshots: Sequence[Snapshot]) -> None:
+def _warn_of_unconfirmed_times(snapshots: Sequence[Snapshot]) -> None:
     """Warn about snapshots whose own timestamp is earlier than the listed one, as happens after replacing servers."""
     for one in snapshots:
         if one.claimed_ns < one.listing.at_ns - _LATE_NS * bool(one.listing.takers or one.until_ns > one.head.until_ns):
@@ -108,7 +108,7 @@ def tell_changes(first: Snapshot, second: Snapshot | None, changes: Iterable[Cha
 
 def warn_of_mixing(plan: Plan) -> None:
     """Warn that a merging restore mixes old and new files, and list the affected paths, shallowest first."""
-    say("\r\033[K" * sys.stderr.isatty() + _MIXES)  # Erase the progress line.
+    say("\r\033[K" * sys.stderr.isatty() + _MIXING_WARNING)  # Erase the progress line.
     for action, paths in plan.names.items():
         for path in sorted(paths, key=lambda path: path.rstrip("/").count("/"))[:_REASONS_SHOWN]:
             say(f"  {action:8}{path}")
@@ -125,7 +125,7 @@ def tell_restored(snapshot: Snapshot, done: Restored, is_in_place: bool, dry_run
         return
     if dry_run:
         sys.stdout.writelines(f"{action:8}{path}\n" for action, paths in done.plan.names.items() for path in paths)
-        say(f"{_MIXES}\n" * done.plan.mixes + f"dry run from snapshot {snapshot}: nothing was changed")
+        say(f"{_MIXING_WARNING}\n" * done.plan.mixes + f"dry run from snapshot {snapshot}: nothing was changed")
         return
     for path in done.unlinked[:_REASONS_SHOWN]:
         say(f"warning: {path} is no longer a hard link to its names outside the restored path")
@@ -142,23 +142,23 @@ def tell_restored(snapshot: Snapshot, done: Restored, is_in_place: bool, dry_run
         print("nothing was missing, so this snapshot may be from after the loss: go further back with --before TIME")
 
 
-def tell_schedule(loaded: Cluster, as_json: bool) -> None:
+def tell_schedule(cluster: Cluster, as_json: bool) -> None:
     """Print the snapshot schedule and the maximum retention time."""
-    rules, keep_max_s = loaded.snapshots.schedule, loaded.times.keep_max_s
+    rules, keep_max_s = cluster.snapshots.schedule, cluster.times.keep_max_s
     if as_json:
         print(json.dumps({"schedule": [rule._asdict() for rule in rules], "keep_max_s": keep_max_s}, indent=2))
         return
     for rule in rules:
         print(f"every {time_text(rule.every_s)} a snapshot is taken, and kept for {time_text(rule.keep_s)}")
     if not rules:
-        print(f"no schedule; set one with: qunfs snapshot schedule {shlex.quote(str(loaded.directory))} 1h:2d 1d:30d")
+        print(f"no schedule; set one with: qunfs snapshot schedule {shlex.quote(str(cluster.directory))} 1h:2d 1d:30d")
     print(f"block servers keep a snapshot for {time_text(keep_max_s)} at most")
 
 
-def tell_prolonged(loaded: Cluster, snapshot: Snapshot, as_json: bool) -> None:
+def tell_prolonged(cluster: Cluster, snapshot: Snapshot, as_json: bool) -> None:
     """Print a snapshot's new expiry date."""
     text = f"snapshot {snapshot}: kept until {moment_text(snapshot.until_ns)}"
-    print(json.dumps(as_object(loaded, snapshot), indent=2) if as_json else text)
+    print(json.dumps(as_object(cluster, snapshot), indent=2) if as_json else text)
 
 
 def tell_dropping(going: Sequence[Snapshot] | None, time_s: int, oldest: bool, dry_run: bool, as_json: bool) -> None:
@@ -173,4 +173,4 @@ def tell_dropping(going: Sequence[Snapshot] | None, time_s: int, oldest: bool, d
     if going:
         rows = [(one.id, moment_text(one.listing.at_ns), one.head.label) for one in going]
         print(*columns(("id", "time", "label"), rows, texts=3, needed=2), sep="\n")
-        _tell_other_times(going)
+        _warn_of_unconfirmed_times(going)

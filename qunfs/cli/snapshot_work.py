@@ -56,7 +56,7 @@ class How(NamedTuple):
     may_ask: bool
 
 
-def take(loaded: Cluster, client: str, wait: float, keep_s: float, label: str, still_s: float | None) -> Taken:
+def take(cluster: Cluster, client: str, wait: float, keep_s: float, label: str, still_s: float | None) -> Taken:
     """Take a snapshot.  On failure, print the reason and exit."""
     with working(1) as show:
 
@@ -64,36 +64,36 @@ def take(loaded: Cluster, client: str, wait: float, keep_s: float, label: str, s
             async with surveying(core, client, show) as survey:
                 return await Taker(survey).take(keep_s, label, still_s)
 
-        return finished(run_as(loaded, client, wait, show, work, View.START))
+        return finished(run_as(cluster, client, wait, show, work, View.START))
 
 
-def snapshots(loaded: Cluster, client: str, wait: float) -> list[Snapshot]:
+def snapshots(cluster: Cluster, client: str, wait: float) -> list[Snapshot]:
     """Return all snapshots."""
     with working(1):
-        return trio.run(_with_catalog, loaded, client, wait, _snapshots_in)
+        return trio.run(_with_catalog, cluster, client, wait, _snapshots_in)
 
 
-def prolong(loaded: Cluster, client: str, wait: float, wanted: Wanted, keep_s: float) -> tuple[Snapshot, bool]:
+def prolong(cluster: Cluster, client: str, wait: float, wanted: Wanted, keep_s: float) -> tuple[Snapshot, bool]:
     """Extend a snapshot's expiry date.  Return the snapshot, and whether it has lost blocks."""
 
     async def work(survey: Survey) -> tuple[Snapshot, bool]:
         found = await _snapshots_in(catalog := Catalog(survey.holders, survey.seal))
         return await retention.prolong(survey, catalog.select(found, wanted.name, wanted.before_s, say), keep_s)
 
-    return _without_replicas(loaded, client, wait, work)
+    return _without_replicas(cluster, client, wait, work)
 
 
-def prepare_drop(loaded: Cluster, client: str | None, wait: float, going: list[Snapshot]) -> tuple[int, ...]:
+def prepare_drop(cluster: Cluster, client: str | None, wait: float, going: list[Snapshot]) -> tuple[int, ...]:
     """Protect the snapshots that are not being dropped, and return the block servers' clocks for the drop order."""
     work = partial(retention.prepare_drop, going={one.listing.name for one in going})
-    return _without_replicas(loaded, snapshot_client(loaded, client, changes=True), wait, work)
+    return _without_replicas(cluster, snapshot_client(cluster, client, changes=True), wait, work)
 
 
-def _without_replicas(loaded: Cluster, client: str, wait: float, work: Callable[[Survey], Awaitable[T]]) -> T:
+def _without_replicas(cluster: Cluster, client: str, wait: float, work: Callable[[Survey], Awaitable[T]]) -> T:
     """Run ``work`` with connections to the block servers only, and report the servers that were skipped."""
 
     async def run() -> tuple[T, list[str]]:
-        unconnected = QuClient(loaded, client, REGISTRY)
+        unconnected = QuClient(cluster, client, REGISTRY)
         async with surveying(unconnected, client, show) as survey, impatient(survey.holders.blocks, wait):
             return await work(survey), left_out_lines(survey.holders.left_out)
 
@@ -104,13 +104,13 @@ def _without_replicas(loaded: Cluster, client: str, wait: float, work: Callable[
     return result
 
 
-def to_drop(loaded: Cluster, client: str | None, wait: float, time_s: float, oldest: bool) -> list[Snapshot] | None:
+def to_drop(cluster: Cluster, client: str | None, wait: float, time_s: float, oldest: bool) -> list[Snapshot] | None:
     """Return the snapshots before ``time_s`` if ``oldest`` is set, and otherwise those since then.
 
     Dropping the newest snapshots needs no client keys, so in that case return None if they cannot be listed.
     """
     try:
-        found = trio.run(_with_catalog, loaded, snapshot_client(loaded, client), wait, _snapshots_in)
+        found = trio.run(_with_catalog, cluster, snapshot_client(cluster, client), wait, _snapshots_in)
     except* LocalError as errors:
         if oldest:
             raise LocalError(in_words(main_error(errors))) from errors
@@ -120,7 +120,7 @@ def to_drop(loaded: Cluster, client: str | None, wait: float, time_s: float, old
     return None
 
 
-def diff(loaded: Cluster, client: str, wait: float, wanted: Wanted, against: str | None, as_json: bool) -> None:
+def diff(cluster: Cluster, client: str, wait: float, wanted: Wanted, against: str | None, as_json: bool) -> None:
     """Print the differences between a snapshot and the live files, or the snapshot ``against``.
 
     Comparing two snapshots needs no replicas.
@@ -132,8 +132,8 @@ def diff(loaded: Cluster, client: str, wait: float, wanted: Wanted, against: str
         second = None if against is None else catalog.select(found, against, None, say)
         other = live if second is None else catalog.open(second)
         assert other is not None
-        with Tree(catalog.open(first), loaded.n, show) as old, Tree(other, loaded.n, show) as new:
-            path = await locate(loaded, wanted.path, [other, old.core], say)
+        with Tree(catalog.open(first), cluster.n, show) as old, Tree(other, cluster.n, show) as new:
+            path = await locate(cluster, wanted.path, [other, old.core], say)
             tops = await _read(old, path), await _read(new, path)
             if tops == (None, None):
                 raise LocalError(f"{path_text(path)} is on neither side; {FROM_THE_ROOT}")
@@ -142,16 +142,16 @@ def diff(loaded: Cluster, client: str, wait: float, wanted: Wanted, against: str
         return True
 
     async def with_replicas(core: QuClient, _: MetadataService) -> bool:
-        return await _with_catalog(loaded, client, wait, partial(compare, core))
+        return await _with_catalog(cluster, client, wait, partial(compare, core))
 
     with working(1) as show:
         if against is None:
-            finished(run_as(loaded, client, wait, show, with_replicas, View.START))
+            finished(run_as(cluster, client, wait, show, with_replicas, View.START))
         else:
-            trio.run(_with_catalog, loaded, client, wait, partial(compare, None))
+            trio.run(_with_catalog, cluster, client, wait, partial(compare, None))
 
 
-def restore(loaded: Cluster, client: str, wait: float, wanted: Wanted, how: How) -> tuple[Snapshot, Restored]:
+def restore(cluster: Cluster, client: str, wait: float, wanted: Wanted, how: How) -> tuple[Snapshot, Restored]:
     """Restore a path from a snapshot.  Return the snapshot that was used, and the result."""
 
     async def approve(plan: Plan) -> bool:
@@ -169,35 +169,35 @@ def restore(loaded: Cluster, client: str, wait: float, wanted: Wanted, how: How)
             catalog = Catalog(survey.holders, survey.seal)
             found = await _snapshots_in(catalog)
             snapshot = catalog.select(found, wanted.name, wanted.before_s, say)
-            frozen, pinned = catalog.open(snapshot), Pinned(catalog, snapshot, loaded.times.full_grace_s)
-            path = await locate(loaded, wanted.path, [core, frozen], say, strict=True)
-            to = None if how.to is None else await locate(loaded, how.to, [core], say, is_new=True)
+            frozen, pinned = catalog.open(snapshot), Pinned(catalog, snapshot, cluster.times.full_grace_s)
+            path = await locate(cluster, wanted.path, [core, frozen], say, strict=True)
+            to = None if how.to is None else await locate(cluster, how.to, [core], say, is_new=True)
             along = await follow(frozen, path)
             if len(along) <= len(path):
-                hint = await _where_else(catalog, found[: found.index(snapshot)], path)
+                hint = await _older_snapshot_hint(catalog, found[: found.index(snapshot)], path)
                 raise LocalError(f"snapshot {snapshot} has no {path_text(path)}; {hint}")
-            with Tree(frozen, loaded.n, show) as old, Tree(core, loaded.n, show) as live:
+            with Tree(frozen, cluster.n, show) as old, Tree(core, cluster.n, show) as live:
                 kind = ExactRestore if how.exact else Restore
                 restoring = kind(survey, old, live, service, pinned, snapshot.listing.name, how.overwrite, show)
                 if isinstance(restoring, ExactRestore):
-                    restoring.mounted = set(mounted_directories(loaded))
+                    restoring.mounted = set(mounted_directories(cluster))
                 return snapshot, await restoring.run(path, along, to, approve)
 
     with working(1) as show:
-        return finished(run_as(loaded, client, wait, show, work, View.START))
+        return finished(run_as(cluster, client, wait, show, work, View.START))
 
 
-def dump(loaded: Cluster, client: str, wait: float, name: str, file: BinaryIO, show: Show) -> Written:
+def dump(cluster: Cluster, client: str, wait: float, name: str, file: BinaryIO, show: Show) -> Written:
     """Write a snapshot's metadata to ``file`` in dump format.  Errors propagate to the caller."""
 
     async def work(catalog: Catalog) -> Written:
         snapshot = catalog.select(await _snapshots_in(catalog), name, None, say)
-        with Tree(catalog.open(snapshot), loaded.n, show) as tree:
+        with Tree(catalog.open(snapshot), cluster.n, show) as tree:
             say(f"snapshot {snapshot}; its blocks are kept until {moment_text(snapshot.until_ns)}")
             await tree.read(ROOT)
-            return await write_copy(tree, file, show, snapshot.head.moment, loaded.key_fingerprint)
+            return await write_copy(tree, file, show, snapshot.head.moment, cluster.key_fingerprint)
 
-    return trio.run(_with_catalog, loaded, client, wait, work)
+    return trio.run(_with_catalog, cluster, client, wait, work)
 
 
 async def _snapshots_in(catalog: Catalog) -> list[Snapshot]:
@@ -208,8 +208,8 @@ async def _snapshots_in(catalog: Catalog) -> list[Snapshot]:
     return found
 
 
-async def _with_catalog(loaded: Cluster, client: str, wait: float, work: Callable[[Catalog], Awaitable[T]]) -> T:
-    async with open_catalog(loaded, client, wait) as catalog:
+async def _with_catalog(cluster: Cluster, client: str, wait: float, work: Callable[[Catalog], Awaitable[T]]) -> T:
+    async with open_catalog(cluster, client, wait) as catalog:
         return await work(catalog)
 
 
@@ -222,7 +222,7 @@ async def _read(tree: Tree, path: Path) -> int | None:
     return along[-1]
 
 
-async def _where_else(catalog: Catalog, older: list[Snapshot], path: Path) -> str:
+async def _older_snapshot_hint(catalog: Catalog, older: list[Snapshot], path: Path) -> str:
     """Return a hint that names the newest of the ``older`` snapshots that contains ``path``.
 
     The snapshot that the user chose may have been taken after the path was removed.

@@ -8,7 +8,6 @@ import traceback
 from collections.abc import Sequence
 from pathlib import Path
 
-from qunfs import cluster
 from qunfs.admin import findings
 from qunfs.admin.findings import litter_objects, littering, littering_lines
 from qunfs.admin.mounts import unsent_updates
@@ -27,7 +26,7 @@ from qunfs.cli.replica_view import (
     room_cells,
 )
 from qunfs.cli.screen import columns, tell, tell_whole
-from qunfs.cluster import Cluster
+from qunfs.cluster import Cluster, load
 from qunfs.health.codes import Problem
 from qunfs.health.collect import collect
 from qunfs.health.guard import faults_left
@@ -51,16 +50,16 @@ def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: b
     """Run the health check of ``status --check``, print its result, and return the exit code."""
     found: list[Problem] = []
     try:
-        view = collect(cluster.load(directory), client, seconds, probe=True)
+        view = collect(load(directory), client, seconds, probe=True)
         found, (health, summary, lines) = problems(view), verdict(view)
     except Exception as error:  # Even a bug must not exit with 1, which means "degraded, but working".
         if not is_expected(error):
             traceback.print_exception(error)
         health, summary, lines = Health.UNKNOWN, in_words(error), ()
     result = {"health": health.name.lower(), "summary": summary, "problems": lines}
-    told = json.dumps(result | {"problem_details": [one.as_object() for one in found]}, indent=2)
+    report = json.dumps(result | {"problem_details": [one.as_object() for one in found]}, indent=2)
     try:
-        print(told if as_json else "\n".join(map(plain, [f"{health.name}: {summary}", *lines])), flush=True)
+        print(report if as_json else "\n".join(map(plain, [f"{health.name}: {summary}", *lines])), flush=True)
     except OSError:  # A closed pipe must not change the exit code, now or in the flush at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
     return health.value
@@ -70,21 +69,21 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     """Print the status of replicas, block servers and mounts."""
     with Status() as line:
         line.show_on_terminal("asking the replicas")
-        view = collect(cluster.load(directory), client)
-    loaded, status, found = view.cluster, view.status, problems(view)
-    contents = ContentsStatus(loaded, client, view) if loaded.replicates_contents else None
+        view = collect(load(directory), client)
+    cluster, status, found = view.cluster, view.status, problems(view)
+    contents = ContentsStatus(cluster, client, view) if cluster.replicates_contents else None
     records, abandoned = view.mounts, [record for record, _ in view.killed_mounts]
     waiting, behind, litter = what_is_missing(status), older(status, records), littering(status, time.time_ns())
     suspected, rows = suspects(status, records, contents.suspects() if contents else ()), view.rows
-    noted, releases = findings.remembered(loaded), Releases(status)
-    if noted and waiting is None and view.has_client_keys:
-        noted = findings.still_noted(loaded, client, noted)
+    lost_bytes, releases = findings.remembered(cluster), Releases(status)
+    if lost_bytes and waiting is None and view.has_client_keys:
+        lost_bytes = findings.still_noted(cluster, client, lost_bytes)
     if as_json:
-        told = {
-            "directory": str(loaded.directory),
-            "b": loaded.b,
-            "t": loaded.t,
-            "n": loaded.n,
+        report = {
+            "directory": str(cluster.directory),
+            "b": cluster.b,
+            "t": cluster.t,
+            "n": cluster.n,
             "quorum": waiting is None,
             "waiting": waiting,
             "faults_left": faults_left(view),
@@ -94,32 +93,32 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
             "suspects": suspected,
             "mounts": [{**dataclasses.asdict(record), "detached": _is_detached(record)} for record in records],
             "killed_mounts": [record.mountpoint for record in abandoned],
-            "litter": litter_objects(loaded, litter),
-            "lost_bytes": findings.as_objects(noted),
+            "litter": litter_objects(cluster, litter),
+            "lost_bytes": findings.as_objects(lost_bytes),
             "file_version": newest(status),
             "upgrade": releases.as_object(),
             "resize": _resize_object(view),
             "older": [{"who": one.who, "version": one.version} for one in behind],
         }
-        print(json.dumps(told | (contents.as_object() if contents else {}), indent=2))
+        print(json.dumps(report | (contents.as_object() if contents else {}), indent=2))
         return
     _print_table(rows)
     tell(headline(status))
-    _tell_of_problems(view, found)
-    for text in unsent_updates(loaded, records, abandoned):
+    _print_problems(view, found)
+    for text in unsent_updates(cluster, records, abandoned):
         tell_whole(text)
-    _tell_of_space(status)
+    _print_space(status)
     if contents:
         contents.tell_of_blocks()
         contents.tell_of_mounts()
-    _tell_of_mounts(loaded, records, waiting)
-    for text in findings.lines(noted, findings.FILES_SHOWN):
+    _print_mounts(cluster, records, waiting)
+    for text in findings.lines(lost_bytes, findings.FILES_SHOWN):
         tell_whole(text)
-    for text in (*accusations(suspected), *littering_lines(loaded, litter)):
+    for text in (*accusations(suspected), *littering_lines(cluster, litter)):
         print(text)
 
 
-def _tell_of_problems(view: ClusterView, found: Sequence[Problem]) -> None:
+def _print_problems(view: ClusterView, found: Sequence[Problem]) -> None:
     for line in problem_lines(found):
         tell_whole(line)
     if (left := faults_left(view)) < view.cluster.t and view.status.replicas:
@@ -135,21 +134,23 @@ def _resize_object(view: ClusterView) -> dict[str, object] | None:
     return {"stage": view.resize.stage.value, "from": old, "to": new, **levels, "absent": view.resize.absent}
 
 
-def _tell_of_space(status: ClusterStatus) -> None:
-    told = {server: one for server, one in status.replicas.items() if "bytes_on_disk" in one.values}
-    if told:
-        cells = [(server, *room_cells(one.values)) for server, one in told.items()]
+def _print_space(status: ClusterStatus) -> None:
+    report = {server: one for server, one in status.replicas.items() if "bytes_on_disk" in one.values}
+    if report:
+        cells = [(server, *room_cells(one.values)) for server, one in report.items()]
         print("", *columns(("replica", *ROOM), cells, texts=1, needed=1 + len(ROOM)), sep="\n")
-    for server, one in told.items():
+    for server, one in report.items():
         if one.rewrite_percent is not None:
             tell(f"replica {server} is rewriting its database: {one.rewrite_percent}% done")
         elif one.rewrite_failure is not None:
             tell(f"replica {server} could not give disk space back: {one.rewrite_failure}")
 
 
-def _tell_of_mounts(loaded: Cluster, records: Sequence[MountRecord], waiting: str | None) -> None:
+def _print_mounts(cluster: Cluster, records: Sequence[MountRecord], waiting: str | None) -> None:
     for record in records:
-        tell_whole(f"{record.mountpoint} (process {record.pid}, {record.client}) {_doing(loaded, record, waiting)}")
+        tell_whole(
+            f"{record.mountpoint} (process {record.pid}, {record.client}) {_mount_state(cluster, record, waiting)}"
+        )
         if record.waiting:
             tell(f"  {record.waiting}")
         for one in record.nfs_clients or ():
@@ -157,7 +158,7 @@ def _tell_of_mounts(loaded: Cluster, records: Sequence[MountRecord], waiting: st
             tell(f"  NFS client {one['address']}: {used}")
 
 
-def _doing(loaded: Cluster, record: MountRecord, waiting: str | None) -> str:
+def _mount_state(cluster: Cluster, record: MountRecord, waiting: str | None) -> str:
     """Return a short phrase for a mount's state, such as "works"."""
     if _is_detached(record):
         ends = "is detached and ends when the last program has left it"
@@ -169,7 +170,7 @@ def _doing(loaded: Cluster, record: MountRecord, waiting: str | None) -> str:
     if waiting is not None:
         return "would wait, too"
     unreached = set(record.unreached)
-    if loaded.quorums.lacking(mask_of([server for server in range(loaded.n) if server not in unreached])):
+    if cluster.quorums.lacking(mask_of([server for server in range(cluster.n) if server not in unreached])):
         return f"would wait: it does not reach {counted(len(unreached), 'replica')}; see its log"
     return "works"
 

@@ -36,13 +36,13 @@ A poll opens new connections, which would distort the rates if it happened at ev
 """
 _Rates = Mapping[str, tuple[Sequence[str], float]]
 """Map from column heading to the counters that it sums, and the divisor that gives its unit."""
-_OF_REPLICAS: Final[_Rates] = {
+_REPLICA_RATES: Final[_Rates] = {
     **{name.removeprefix("object "): (keys, 1) for name, keys in FIGURES.items()},
     "cpu%": (["cpu_s"], 0.01),
     "fsyncs": (["fsyncs"], 1),
     "kB": (["wire_bytes"], 1000),
 }
-_OF_MOUNTS: Final[_Rates] = {
+_MOUNT_RATES: Final[_Rates] = {
     "updates": (["updates"], 1),
     "queries": (["queries"], 1),
     "local": (["queries answered here", "updates gathered"], 1),
@@ -65,31 +65,31 @@ async def watch(core: QuClient, delay_s: float, iterations: int | None) -> None:
     """Print the tables ``iterations`` times or, if that is None, until the user quits."""
     console = Console()
     if iterations or not sys.stdout.isatty() or console.is_dumb_terminal:
-        await _show(core, delay_s, iterations, lambda picture: print(picture, end="\n\n", flush=True))
+        await _show(core, delay_s, iterations, lambda frame: print(frame, end="\n\n", flush=True))
         return
-    while (number := await _take_the_screen(core, console, delay_s)) is not None:
+    while (number := await _run_full_screen(core, console, delay_s)) is not None:
         signal.raise_signal(number)  # The terminal is restored by now.  After Ctrl-Z and fg, the loop continues here.
 
 
-async def _take_the_screen(core: QuClient, console: Console, delay_s: float) -> int | None:
+async def _run_full_screen(core: QuClient, console: Console, delay_s: float) -> int | None:
     """Run the full-screen display until q is pressed or a signal arrives.  Return the signal, if any."""
     with (
         trio.open_signal_receiver(signal.SIGTERM, signal.SIGTSTP) as signals,
-        _single_keys(),
+        _cbreak_mode(),
         console.screen() as screen,
     ):
         number = None
         screen.update(Text("asking the replicas; q quits"))
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_show, core, delay_s, None, lambda picture: _draw(console, screen.update, picture))
+            nursery.start_soon(_show, core, delay_s, None, lambda frame: _draw(console, screen.update, frame))
             nursery.start_soon(_cancel_at_q, nursery.cancel_scope)
             number = await anext(signals)
             nursery.cancel_scope.cancel()
     return number
 
 
-def _draw(console: Console, update: Callable[[Text], None], picture: str) -> None:
-    lines = picture.splitlines()
+def _draw(console: Console, update: Callable[[Text], None], frame: str) -> None:
+    lines = frame.splitlines()
     hidden = len(lines) - console.height + 1
     foot = f"{hidden} more lines need a higher window; q quits" if hidden > 0 else "q quits"
     console.control(Control.home())
@@ -97,7 +97,7 @@ def _draw(console: Console, update: Callable[[Text], None], picture: str) -> Non
 
 
 @contextlib.contextmanager
-def _single_keys() -> Iterator[None]:
+def _cbreak_mode() -> Iterator[None]:
     """Put the terminal into cbreak mode for the block, so that keys are read without waiting for Enter."""
     if not os.isatty(0):
         yield
@@ -125,17 +125,17 @@ async def _show(core: QuClient, delay_s: float, iterations: int | None, show: Ca
     async def collect_view() -> ClusterView:
         return await trio.to_thread.run_sync(collect, core.cluster, client, abandon_on_cancel=True)
 
-    view, before = await collect_view(), await _look(core)
+    view, before = await collect_view(), await _sample(core)
     for _ in itertools.islice(itertools.count(), iterations):
         await trio.sleep_until(before.at + delay_s)
-        now = await _look(core)
+        now = await _sample(core)
         if abs(time.time() - view.now) > _COLLECT_EVERY_S:
             view = await collect_view()
         show("\n".join(_picture(view, before, now)))
         before = now
 
 
-async def _look(core: QuClient) -> _Look:
+async def _sample(core: QuClient) -> _Look:
     at, records = trio.current_time(), {record.pid: record for record in mounts.records(core.cluster)}
     recorded_at = {pid: at - min(RECORD_SECONDS, mounts.record_age(core.cluster, pid)) for pid in records}
     return _Look(at, await status_through(core), records, recorded_at)
@@ -146,7 +146,7 @@ def _picture(view: ClusterView, before: _Look, now: _Look) -> Iterator[str]:
     yield from wrapped(f"{time.strftime('%H:%M:%S')}  {headline(now.status)}; numbers are per second")
     yield ""
     rows = [_replica(server, before.status, now.status, seconds) for server in range(now.status.cluster.n)]
-    yield from columns(["replica", "state", *_OF_REPLICAS], rows, texts=2, needed=4)
+    yield from columns(["replica", "state", *_REPLICA_RATES], rows, texts=2, needed=4)
     if view.resize is None:  # Otherwise the view may be of the other set of servers.
         view = replace(view, status=now.status, mounts=list(now.records.values()))
     for line in problem_lines(problems(view)):
@@ -155,22 +155,22 @@ def _picture(view: ClusterView, before: _Look, now: _Look) -> Iterator[str]:
         return
     yield ""
     rows = [_mount(pid, before, now) for pid in now.records]
-    yield from columns(["mount", *_OF_MOUNTS], rows, texts=1, needed=1 + len(_OF_MOUNTS))
+    yield from columns(["mount", *_MOUNT_RATES], rows, texts=1, needed=1 + len(_MOUNT_RATES))
 
 
 def _replica(server: int, before: ClusterStatus, now: ClusterStatus, seconds: float) -> list[Any]:
     old, new = (status.replicas.get(server, ReplicaStatus({})) for status in (before, now))
     states = {"rebuilding": new.is_rebuilding, "starting": new.is_starting, "disk full": new.is_full}
     state = now.cause(server) or next((state for state, is_so in states.items() if is_so), "running")
-    has_run_on = 0 < old.count("uptime_s") < new.count("uptime_s")
-    return [server, state, *_rates(_OF_REPLICAS, old.values if has_run_on else None, new.values, seconds)]
+    is_same_process = 0 < old.count("uptime_s") < new.count("uptime_s")
+    return [server, state, *_rates(_REPLICA_RATES, old.values if is_same_process else None, new.values, seconds)]
 
 
 def _mount(pid: int, before: _Look, now: _Look) -> list[Any]:
     """Return a mount's table row.  Rates use the times when the mount published its counters, not the poll times."""
     old, new = before.records.get(pid), now.records[pid]
     seconds = max(RECORD_SECONDS, now.recorded_at[pid] - before.recorded_at.get(pid, 0))
-    return [new.mountpoint, *_rates(_OF_MOUNTS, old.statistics if old else None, new.statistics, seconds)]
+    return [new.mountpoint, *_rates(_MOUNT_RATES, old.statistics if old else None, new.statistics, seconds)]
 
 
 def _rates(wanted: _Rates, old: Mapping[str, Any] | None, new: Mapping[str, Any], seconds: float) -> Iterator[str]:

@@ -22,8 +22,8 @@ from qunfs.host import mounts
 from qunfs.net.local import is_trusted
 from qunfs.protocol.model.errors import LocalError
 
-_GREETING_S: Final = 30.0
-_AFTERMATH_S: Final = 0.2
+_CONNECT_TIMEOUT_S: Final = 30.0
+_LINGER_S: Final = 0.2
 """Time to keep tracing after the program exits, while its files are closed and the mount sends queued updates."""
 _LINE: Final = "{:<10.10} {:<6} {:<15} {:<8} {:>7} {:<5} {}"
 
@@ -35,7 +35,7 @@ def run(mountpoint: Path, command: Sequence[str], output: Path | None, *, everyo
     """
     with (
         _connect(mountpoint, 0 if everyone else os.getpid()) as mount,
-        mount.makefile() as told,
+        mount.makefile() as events,
         _opened(output) as out,
     ):
         try:
@@ -46,10 +46,10 @@ def run(mountpoint: Path, command: Sequence[str], output: Path | None, *, everyo
         # Ignore Ctrl-C while the child runs, because the child receives the signal too.
         signal.signal(signal.SIGINT, lambda *_: None if child.returncode is None else sys.exit(130))
         signal.signal(signal.SIGTERM, lambda *_: child.terminate() if child.returncode is None else sys.exit(143))
-        waiter = threading.Thread(target=_hang_up_after, args=(child, mount), daemon=True)
+        waiter = threading.Thread(target=_end_trace_after, args=(child, mount), daemon=True)
         waiter.start()
         try:
-            for line in _lines(told, only_totals):
+            for line in _lines(events, only_totals):
                 print(line, file=out, flush=True)
         finally:
             waiter.join()
@@ -61,7 +61,7 @@ def _connect(mountpoint: Path, ancestor: int) -> socket.socket:
     for pid in mounts.daemons_of(mountpoint):
         mount = socket.socket(socket.AF_UNIX)
         with contextlib.suppress(OSError):
-            mount.settimeout(_GREETING_S)
+            mount.settimeout(_CONNECT_TIMEOUT_S)
             mount.connect(trace_address(mountpoint, pid))
             mount.sendall(str(ancestor).encode())
             if is_trusted(mount) and mount.recv(1, socket.MSG_PEEK):
@@ -83,20 +83,20 @@ def _opened(output: Path | None) -> Iterator[TextIO]:
         raise LocalError(f"{output}: {error.strerror}; choose another file") from error
 
 
-def _hang_up_after(child: subprocess.Popen[bytes], mount: socket.socket) -> None:
+def _end_trace_after(child: subprocess.Popen[bytes], mount: socket.socket) -> None:
     """Wait for the traced program to exit, then end the trace by shutting down the socket's sending side."""
     child.wait()
-    time.sleep(_AFTERMATH_S)
+    time.sleep(_LINGER_S)
     with contextlib.suppress(OSError):
         mount.shutdown(socket.SHUT_WR)
 
 
-def _lines(told: Iterable[str], only_totals: bool) -> Iterator[str]:
+def _lines(events: Iterable[str], only_totals: bool) -> Iterator[str]:
     sums: defaultdict[str, Counter[str]] = defaultdict(Counter)
     totals: Counter[str] | None = None
     if not only_totals:
         yield _LINE.format("program", "kind", "method", "result", "ms", "", "name or object")
-    for event in (json.loads(line) for line in told if line.endswith("\n")):
+    for event in (json.loads(line) for line in events if line.endswith("\n")):
         if "totals" in event:
             totals = Counter(event["totals"])
         elif event:

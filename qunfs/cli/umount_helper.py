@@ -13,7 +13,7 @@ from qunfs.cli.output import say
 from qunfs.host import mounts, processes
 
 NAME: Final = "umount.fuse.qunfs"
-_PATIENCE_S: Final = 20.0
+_EXIT_TIMEOUT_S: Final = 20.0
 """Time to wait for the mount's daemon to exit.  It is longer than the daemon keeps trying to send updates.
 
 A daemon that still runs after that is serving a bind mount or another mount namespace.
@@ -45,7 +45,7 @@ def helper(
         return
     if pids := processes.wait_gone(pids, mounts.UNMOUNT_STEP_SECONDS):
         say(f"{NAME}: waiting for process {pids[0]} to send its last changes")
-    if processes.wait_gone(pids, _PATIENCE_S):
+    if processes.wait_gone(pids, _EXIT_TIMEOUT_S):
         say(f"{NAME}: process {pids[0]} goes on; a bind mount or a container may still have {mountpoint}")
     elif folder is not None and (left := last_words(folder)):
         say(f"{NAME}: {left}")

@@ -49,33 +49,32 @@ def up(
     Exit codes: 0 all of this machine listen, 1 one did not start (its log's last line says why) or none is of this
     machine, 2 wrong usage.
     """
-    from qunfs import cluster
-    from qunfs.cluster import taken
+    from qunfs.cluster import load, taken
 
     listen_on(listen)
-    loaded = taken.checked(cluster.load(directory))
-    sets = [one for one in loaded.sets() if any(map(one.is_here, range(one.n)))] or [loaded]
+    cluster = taken.checked(load(directory))
+    sets = [one for one in cluster.sets() if any(map(one.is_here, range(one.n)))] or [cluster]
     for place, one in enumerate(sets):
         if len(sets) > 1:
             say(f"the {'new' if place else 'old'} servers of the resize:")
-        _up(one, directory, durability, accept_loss, listen, None if place else metrics, keeps_up=not place)
+        _up(one, directory, durability, accept_loss, listen, None if place else metrics, with_upkeep=not place)
 
 
 def _up(
-    loaded: "Cluster",
+    cluster: "Cluster",
     directory: Path,
     durability: Durability,
     accept_loss: bool,
     listen: str | None,
     metrics: str | None,
-    keeps_up: bool,
+    with_upkeep: bool,
 ) -> None:
-    """Start this machine's replicas of one server set (a resize has two).  With ``keeps_up``, also start upkeep."""
+    """Start this machine's replicas of one server set (a resize has two).  With ``with_upkeep``, also start upkeep."""
     from qunfs.admin.servers import has_lost_data, of_this_machine, start, start_upkeep
     from qunfs.daemons.listening import loopback_warnings
     from qunfs.host import processes
 
-    here, running = of_this_machine(loaded)
+    here, running = of_this_machine(cluster)
     missing = [server for server in here if server not in running]
     started: list[int] = []
 
@@ -86,65 +85,67 @@ def _up(
     arguments = ["--durability", durability.value, *(["--accept-loss"] if accept_loss else [])]
     arguments += ["--metrics", metrics.removesuffix("+") + "+"] if metrics else []
     with Status() as status:
-        lost = start(loaded, missing, arguments, on_listening, say)
+        lost = start(cluster, missing, arguments, on_listening, say)
     listening = f"{counted(len(here), 'replica')} listen{'s' if len(here) == 1 else ''}"
     say(listening + (f", {len(running)} of them did before" if running else ""))
-    for warning in loopback_warnings(loaded, missing):
+    for warning in loopback_warnings(cluster, missing):
         say(warning)
     if listen is not None and running:
         say("--listen does not change replicas that run: stop them first")
     for server in lost:
         say(has_lost_data(directory, server))
-    _tell_of_others(loaded, [server for server in range(loaded.n) if server not in here])
+    _report_other_replicas(cluster, [server for server in range(cluster.n) if server not in here])
     for server in running:
-        if not _runs_with(processes.arguments_of(processes.replica_pid(loaded, server) or 0), durability):
+        if not _runs_with(processes.arguments_of(processes.replica_pid(cluster, server) or 0), durability):
             say(
                 f"replica {server} and perhaps others run with another --durability than {durability.value}; "
                 f"to change that: qunfs down {shlex.quote(str(directory))}, and up again"
             )
             break
-    older = _tell_of_older_files(loaded, running)
+    older = _report_outdated_replicas(cluster, running)
     # Replicas that were just started here share this machine's clock, so only others need a clock check.
-    if not loaded.is_new_set and (running or len(here) < loaded.n):
+    if not cluster.is_new_set and (running or len(here) < cluster.n):
         from qunfs.health.asking import clocks_of
 
-        for line in clocks_of(loaded):
+        for line in clocks_of(cluster):
             say(line)
-    if loaded.replicates_contents:
+    if cluster.replicates_contents:
         try:
-            _await_blocks(loaded, [server for server in here if server not in older])
+            _await_blocks(cluster, [server for server in here if server not in older])
         finally:
-            if keeps_up and (hindrance := start_upkeep(loaded, metrics)):
+            if with_upkeep and (hindrance := start_upkeep(cluster, metrics)):
                 say(hindrance)
 
 
-def _await_blocks(loaded: "Cluster", servers: Sequence[int]) -> None:
+def _await_blocks(cluster: "Cluster", servers: Sequence[int]) -> None:
     from qunfs.block_server.supervisor import require_running
 
-    require_running(loaded, servers)
+    require_running(cluster, servers)
     if servers:
         say(f"{counted(len(servers), 'block server')} listen{'s' if len(servers) == 1 else ''}")
 
 
-def _tell_of_older_files(loaded: "Cluster", running: Sequence[int]) -> list[int]:
+def _report_outdated_replicas(cluster: "Cluster", running: Sequence[int]) -> list[int]:
     """Report and return the running replicas that still use an older cluster.toml."""
     from qunfs.host import processes, reloading
 
-    pids = {server: processes.replica_pid(loaded, server) or 0 for server in running}
-    words = {server: reloading.last_word(loaded, server, pid) for server, pid in pids.items()}
-    older = [server for server, word in words.items() if word is not None and word.version < loaded.version]
+    pids = {server: processes.replica_pid(cluster, server) or 0 for server in running}
+    words = {server: reloading.last_word(cluster, server, pid) for server, pid in pids.items()}
+    older = [server for server, word in words.items() if word is not None and word.version < cluster.version]
     if older:
-        say(f"{named('replica', older)}: with an older cluster.toml; qunfs reload {shlex.quote(str(loaded.directory))}")
+        say(
+            f"{named('replica', older)}: with an older cluster.toml; qunfs reload {shlex.quote(str(cluster.directory))}"
+        )
     return older
 
 
-def _tell_of_others(loaded: "Cluster", others: Sequence[int]) -> None:
+def _report_other_replicas(cluster: "Cluster", others: Sequence[int]) -> None:
     """Report the replicas that were not started because their keys are not on this machine."""
     if others:
         say(
-            f"not started: {named('replica', others)}, whose keys are not in {loaded.directory / 'servers'}; "
+            f"not started: {named('replica', others)}, whose keys are not in {cluster.directory / 'servers'}; "
             f"on the machines that have them: qunfs up, or qunfs serve --server {others[0]}"
-            + (f" --set {loaded.server_set}" if loaded.resize else "")
+            + (f" --set {cluster.server_set}" if cluster.resize else "")
         )
 
 

@@ -54,38 +54,37 @@ def upgrade(
 
     Exit codes: 0 shown or done, 1 not done (one line says why), 2 wrong usage.
     """
-    from qunfs import cluster
     from qunfs.admin.upgrade import Roll
-    from qunfs.cluster import taken
+    from qunfs.cluster import load, taken
     from qunfs.health.guard import Action
 
     if restart + wait + finish + as_json > 1:
         raise typer.BadParameter("give only one of --restart, --wait, --finish and --json")
     if (server and not (restart or wait)) or (force and not (restart or finish)):
         raise typer.BadParameter("--server goes with --restart or --wait, and --force with --restart or --finish")
-    loaded = taken.checked(cluster.load(directory))
+    cluster = taken.checked(load(directory))
     for number in server or ():
-        loaded.server_directory(number)  # This raises LocalError for an unknown server number.
+        cluster.server_directory(number)  # This raises LocalError for an unknown server number.
     with Status() as line:
 
         def warn(text: str) -> None:
             line.clear()
             say(text)
 
-        roll = Roll(loaded, client, timeout, line.show, warn)
+        roll = Roll(cluster, client, timeout, line.show, warn)
         if finish:
-            _finish(loaded, client, force)
+            _finish(cluster, client, force)
         elif restart:
-            _restart(loaded, roll, server or (), force, line)
+            _restart(cluster, roll, server or (), force, line)
         elif wait:
             for number in server or ():
                 roll.await_back(number)
             roll.await_others(action=Action.JOIN if server else Action.STOP)
         else:
-            _show(loaded, client, as_json)
+            _show(cluster, client, as_json)
 
 
-def _show(loaded: "Cluster", client: str | None, as_json: bool) -> None:
+def _show(cluster: "Cluster", client: str | None, as_json: bool) -> None:
     from qunfs.admin.upgrade import Releases, next_step
     from qunfs.cli.screen import columns, tell, tell_whole
     from qunfs.health import guard
@@ -93,15 +92,16 @@ def _show(loaded: "Cluster", client: str | None, as_json: bool) -> None:
     from qunfs.net.introductions import RELEASE
     from qunfs.protocol.model.protocols import PROTOCOL
 
-    now = collect_servers(loaded, client)
+    now = collect_servers(cluster, client)
     releases, obstacle = Releases(now.status), guard.describe(guard.obstacles(now, guard.Action.STOP)) or None
-    told, step = releases.as_object(), next_step(releases, RELEASE, shlex.quote(str(loaded.directory)))
+    report, step = releases.as_object(), next_step(releases, RELEASE, shlex.quote(str(cluster.directory)))
     if as_json:
-        told |= {"release": RELEASE, "newest_protocol": PROTOCOL, "may_stop": obstacle is None}
-        print(json.dumps(told | {"why_not": obstacle, "next_step": step}, indent=2))
+        report |= {"release": RELEASE, "newest_protocol": PROTOCOL, "may_stop": obstacle is None}
+        print(json.dumps(report | {"why_not": obstacle, "next_step": step}, indent=2))
         return
     rows = [
-        (f"server {one['server']}", one["release"], one["protocol"], one["newest_protocol"]) for one in told["servers"]
+        (f"server {one['server']}", one["release"], one["protocol"], one["newest_protocol"])
+        for one in report["servers"]
     ]
     rows += [(one.client, one.release, None, one.newest_protocol) for one in releases.programs]
     print(*columns(("who", "release", "protocol", "speaks up to"), rows, texts=2, needed=4), "", sep="\n")
@@ -109,16 +109,16 @@ def _show(loaded: "Cluster", client: str | None, as_json: bool) -> None:
     if obstacle is not None:
         tell_whole(f"no server may stop now: {obstacle}")
     else:
-        print("the next server may stop" + ("" if loaded.t else ", but with t = 0 operations wait until it is back"))
+        print("the next server may stop" + ("" if cluster.t else ", but with t = 0 operations wait until it is back"))
     tell_whole(f"next step: {step}")
 
 
-def _restart(loaded: "Cluster", roll: "Roll", wanted: Sequence[int], force: bool, line: Status) -> None:
+def _restart(cluster: "Cluster", roll: "Roll", wanted: Sequence[int], force: bool, line: Status) -> None:
     from qunfs.admin.servers import restart_upkeep
     from qunfs.net.introductions import RELEASE
 
     servers = roll.servers_here(wanted)
-    if not loaded.t:
+    if not cluster.t:
         say("this cluster tolerates no fault, so operations wait during each restart")
     for place, server in enumerate(servers, 1):
         if not force:
@@ -127,21 +127,21 @@ def _restart(loaded: "Cluster", roll: "Roll", wanted: Sequence[int], force: bool
         line.clear()
         say(f"server {server} is back with {RELEASE} ({place} of {len(servers)})")
     if not wanted:
-        restart_upkeep(loaded)
-    say(f"the next step is shown by: qunfs upgrade {shlex.quote(str(loaded.directory))}")
+        restart_upkeep(cluster)
+    say(f"the next step is shown by: qunfs upgrade {shlex.quote(str(cluster.directory))}")
 
 
-def _finish(loaded: "Cluster", client: str | None, force: bool) -> None:
+def _finish(cluster: "Cluster", client: str | None, force: bool) -> None:
     from qunfs.admin.upgrade import require_may_finish
     from qunfs.cli.members import RECONNECT_SECONDS, take_over, tell_others
     from qunfs.cluster import changing
     from qunfs.protocol.model.protocols import PROTOCOL
 
-    if warning := require_may_finish(loaded, client, force):
+    if warning := require_may_finish(cluster, client, force):
         say(warning)
-    finished = changing.raise_protocol(loaded.directory)
-    since = "already" if loaded.protocol == PROTOCOL else f"from version {finished.version} of cluster.toml on"
+    finished = changing.raise_protocol(cluster.directory)
+    since = "already" if cluster.protocol == PROTOCOL else f"from version {finished.version} of cluster.toml on"
     say(f"the cluster has protocol {PROTOCOL} {since}, which is the newest that this program speaks")
-    if loaded.protocol < PROTOCOL:
+    if cluster.protocol < PROTOCOL:
         say("after the servers, bring that file to the clients' machines")
     tell_others(finished, take_over(finished, RECONNECT_SECONDS))

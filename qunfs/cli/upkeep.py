@@ -19,12 +19,12 @@ def upkeep(directory: ClusterDirectory, client: ClientName = None, metrics: Metr
     Exit codes: 0 stopped on request, 1 could not start, or has become too old for the cluster (one line says why),
     2 wrong usage.
     """
-    from qunfs import cluster
+    from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
     from qunfs.daemons.upkeep_process import keep
     from qunfs.upkeep.schedule import keeper_here
 
-    loaded = cluster.load(directory)
-    name = superuser_of(loaded, client or keeper_here(loaded), changes=True).name
-    loaded.client_tls(name)
-    keep(loaded, name, metrics)
+    cluster = load(directory)
+    name = superuser_of(cluster, client or keeper_here(cluster), changes=True).name
+    cluster.client_tls(name)
+    keep(cluster, name, metrics)

@@ -15,7 +15,7 @@ _STALE_S: Final = 15.0
 """Age at which the status record counts as stale.  It is refreshed every second unless the process hangs."""
 _BUCKETS_S: Final = (0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0, 30.0)
 _LOCAL_COUNTERS: Final = {"query": "queries answered here", "update": "updates gathered"}
-_FIGURES: Final[page.Table] = {
+_COUNTERS: Final[page.Table] = {
     "round_trips_total": ("round_trips", "Rounds of requests to replicas."),
     "retries_total": ("retries", "Updates tried again."),
     "repairs_total": ("repairs", "Repairs of objects."),
@@ -47,7 +47,7 @@ class ClientMetrics:
 
     def note(self, record: MountRecord) -> None:
         """Use this status record for all later scrapes."""
-        self._record, self._noted = record, time.monotonic()
+        self._record, self._recorded_at = record, time.monotonic()
 
     def _observe(self, kind: str, seconds: float) -> None:
         self._kinds[kind].observe(seconds)
@@ -62,10 +62,10 @@ class ClientMetrics:
             yield metric
 
     def _collect(self) -> Iterator[Metric]:
-        if time.monotonic() - self._noted > _STALE_S:
+        if time.monotonic() - self._recorded_at > _STALE_S:
             raise page.NoFigures
         record, make, servers = self._record, self._make, range(self._core.cluster.n)
-        yield from make.of(_FIGURES, record.statistics)
+        yield from make.of(_COUNTERS, record.statistics)
         yield from self._durations()
         yield make.one("waiting", "1 while an operation has waited for seconds.", record.waiting is not None)
         yield make.one("config_version", "The version of cluster.toml in use.", record.file_version)

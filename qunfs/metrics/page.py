@@ -17,7 +17,7 @@ from qunfs.host.metrics_channel import Figures
 
 log = logging.getLogger("qunfs.metrics")
 
-_CALLERS_MAX: Final = 8
+_CONNECTIONS_MAX: Final = 8
 _CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 Table = Mapping[str, tuple[str, str]]
@@ -81,7 +81,7 @@ class _Server(socketserver.ThreadingTCPServer):
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         super().__init__((host, port), _Handler)
         self._collect, self._collecting = collect, threading.Lock()
-        self._callers: set[object] = set()
+        self._connections: set[object] = set()
         self._registry = CollectorRegistry()
         self._registry.register(self)
         ProcessCollector(registry=self._registry)
@@ -94,11 +94,11 @@ class _Server(socketserver.ThreadingTCPServer):
         return generate_latest(self._registry)
 
     def verify_request(self, request: Any, _address: Any) -> bool:
-        self._callers.add(request)
-        return len(self._callers) <= _CALLERS_MAX
+        self._connections.add(request)
+        return len(self._connections) <= _CONNECTIONS_MAX
 
     def close_request(self, request: Any) -> None:
-        self._callers.discard(request)
+        self._connections.discard(request)
         super().close_request(request)
 
     def handle_error(self, _request: Any, _address: Any) -> None:

@@ -67,13 +67,13 @@ class ReplicaMetrics:
         service.add_reader(self._line.far_end.fileno(), partial(answer, self._line.far_end, service.status))
 
     def _collect(self) -> Iterator[Metric]:
-        told, make = self._line.ask(), self._of_replica
-        if told is None or self._service is None:
+        figures, make = self._line.ask(), self._of_replica
+        if figures is None or self._service is None:
             raise page.NoFigures
-        cluster, status = self._service.cluster, ReplicaStatus(told)
-        yield from make.of(_REPLICA, told)
-        yield make.one("updates_total", "Updates run.", told.get("method", 0) + told.get("answered", 0))
-        repairs = {kind: told.get(kind, 0) for kind in ("barrier", "copy", "adopted")}
+        cluster, status = self._service.cluster, ReplicaStatus(figures)
+        yield from make.of(_REPLICA, figures)
+        yield make.one("updates_total", "Updates run.", figures.get("method", 0) + figures.get("answered", 0))
+        repairs = {kind: figures.get(kind, 0) for kind in ("barrier", "copy", "adopted")}
         yield make.by("kind", "repairs_total", "Repairs accepted.", repairs)
         names = {client.index: client.name for client in cluster.clients}
         litter = {names[client]: objects for client, objects, _ in status.litter if client in names}
@@ -89,8 +89,8 @@ class ReplicaMetrics:
             yield from self._collect_blocks()
 
     def _collect_blocks(self) -> Iterator[Metric]:
-        told, make = self.blocks.ask(), self._of_blocks
-        yield make.one("up", "1 if the block server answers.", told is not None)
-        if told is not None:
-            yield from make.of(_BLOCKS, told)
-            yield make.by("kind", "requests_total", "Requests served.", told["requests"])
+        figures, make = self.blocks.ask(), self._of_blocks
+        yield make.one("up", "1 if the block server answers.", figures is not None)
+        if figures is not None:
+            yield from make.of(_BLOCKS, figures)
+            yield make.by("kind", "requests_total", "Requests served.", figures["requests"])
