@@ -16,10 +16,10 @@ def bundle(
     directory: ClusterDirectory,
     servers: Annotated[
         list[int] | None,
-        typer.Option("--server", min=0, metavar="I", help="A server that runs there; may be repeated."),
+        typer.Option("--server", min=0, metavar="I", help="A server to include; may be repeated."),
     ] = None,
     clients: Annotated[
-        list[str] | None, typer.Option("--client", metavar="NAME", help="A client that is there; may be repeated.")
+        list[str] | None, typer.Option("--client", metavar="NAME", help="A client to include; may be repeated.")
     ] = None,
     output: Annotated[
         Path | None, typer.Option("--output", "-o", metavar="FILE", help="The archive; - is standard output.")
@@ -29,10 +29,10 @@ def bundle(
         typer.Option("--new-server", min=0, metavar="I", help="A new server of a resize; may be repeated."),
     ] = None,
 ) -> None:
-    """Pack what another machine needs.
+    """Pack cluster.toml and keys for another machine.
 
-    The archive has cluster.toml and the keys of the servers and clients that are named, and nobody else's.  Whoever can
-    read it can be them: only you can, and it should go the way that passwords go.
+    The tar archive holds cluster.toml and the keys of only the servers and clients that you name.  Anyone who can read
+    it can impersonate them, so it is created readable only by you.  Transfer it as you would a password.
 
     \b
     Example:
@@ -46,7 +46,7 @@ def bundle(
     who = [f"server {server}" for server in servers or ()] + [f"client {name}" for name in clients or ()]
     who += [f"new server {server}" for server in new_servers or ()]
     if not who:
-        raise typer.BadParameter("name who is on that machine: --server I, --client NAME or both")
+        raise typer.BadParameter("name whose keys to pack: --server I, --client NAME or both")
     cluster = load(directory)
     packed = bundling.bundle(cluster, servers or (), clients or (), new_servers or ())
     if output == Path("-"):

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
 
-First = Annotated[str, typer.Argument(metavar="DIR", help="Directory of the cluster; may be left out in it.")]
+First = Annotated[str, typer.Argument(metavar="DIR", help="Cluster directory; omit it if it is the current one.")]
 Second = Annotated[str | None, typer.Argument(metavar="NAME", help="Name of the client.", show_default=False)]
 
 
@@ -40,9 +40,9 @@ class Squash(StrEnum):
 
 @app.callback()
 def top() -> None:
-    """List clients, add and remove them, give them other keys.
+    """List, add and remove clients, or rotate their keys.
 
-    Each change makes the next version of cluster.toml, and the replicas that run on this machine reload it at once.
+    Each change writes a new version of cluster.toml, which the replicas on this machine reload at once.
 
     \b
     Example:
@@ -61,15 +61,16 @@ def list_clients(
             parser=Path,
             callback=cluster_directory,
             metavar="DIR",
-            help="Directory of the cluster; may be left out in it.",
+            help="Cluster directory; omit it if it is the current one.",
             show_default=False,
         ),
     ] = Path(),
     as_json: AsJson = False,
 ) -> None:
-    """List the clients and what they may do.
+    """List the clients and their rights.
 
-    It reads this machine's cluster.toml and asks no replica.  "qunfs status" tells whether there is a newer one.
+    The list comes from this machine's cluster.toml; no replica is contacted.  "qunfs status" shows whether a newer
+    version of that file exists.
 
     \b
     Example:
@@ -113,14 +114,14 @@ def _row(cluster: "Cluster", client: "Client") -> dict[str, Any]:
 def add(
     first: First,
     second: Second = None,
-    rights: Annotated[Rights, typer.Option(help="ro: it may change nothing.")] = Rights.READ_WRITE,
+    rights: Annotated[Rights, typer.Option(help="ro: the client is read-only.")] = Rights.READ_WRITE,
     squash: Annotated[Squash, typer.Option(help="root: it may not act for user or group 0.")] = Squash.NONE,
     uids: Annotated[str | None, typer.Option(metavar="LOW-HIGH", help="Users it may act for; all by default.")] = None,
     gids: Annotated[str | None, typer.Option(metavar="LOW-HIGH", help="Groups it may act for; all by default.")] = None,
 ) -> None:
     """Add a client.
 
-    It gets keys in DIR/clients/NAME, and may mount as soon as replicas use the new cluster.toml.
+    Its keys are created in DIR/clients/NAME.  It can mount as soon as the replicas use the new cluster.toml.
 
     \b
     Example:
@@ -150,8 +151,8 @@ def add(
 def remove(first: First, second: Second = None) -> None:
     """Remove a client.
 
-    Replicas refuse it as soon as they use the new cluster.toml; its running operations are cut off.  The names and
-    attributes that it has made stay, and so do the contents of its files, in DIR/clients/NAME.
+    Replicas refuse the client as soon as they use the new cluster.toml, and its running operations are cut off.  The
+    names and attributes that it created are kept, and so are its file contents in DIR/clients/NAME.
 
     \b
     Example:
@@ -177,9 +178,10 @@ def remove(first: First, second: Second = None) -> None:
 
 @app.command()
 def rotate(first: First, second: Second = None) -> None:
-    """Give a client other keys.
+    """Replace a client's keys.
 
-    Its mounts on this machine go on with them; the old ones are refused as soon as replicas use the new cluster.toml.
+    Its mounts on this machine switch to the new keys.  Replicas refuse the old keys as soon as they use the new
+    cluster.toml.
 
     \b
     Example:
@@ -194,7 +196,7 @@ def rotate(first: First, second: Second = None) -> None:
     require_newest(directory)
     cluster = changing.rotate_client(directory, name)
     await_clients(cluster)  # Let clients load the new keys first, or the replicas would refuse them.
-    _apply_change(cluster, f"client {name} has other keys", RECONNECT_SECONDS)
+    _apply_change(cluster, f"client {name} has new keys", RECONNECT_SECONDS)
 
 
 @app.command()
@@ -204,9 +206,10 @@ def quota(
     *,
     size: Annotated[str, typer.Option("--size", metavar="SIZE", help="A size such as 500M, 20G or 1.5T; or none.")],
 ) -> None:
-    """Limit a client's replicated contents.
+    """Set a client's quota for replicated contents.
 
-    Beyond the limit its writes fail with EDQUOT.  Copies do not count; garbage does, until gc marks it.
+    Writes beyond the quota fail with EDQUOT.  Redundant copies of a block do not count.  Deleted data counts until gc
+    marks it as garbage.
 
     \b
     Example:

@@ -29,17 +29,18 @@ def compact(
         ),
     ] = 30.0,
 ) -> None:
-    """Have the replicas give unused disk space back now.
+    """Make the replicas release unused disk space now.
 
-    They do what they would do by themselves in time: shrink what was removed at least bury_after ago to tombstones,
-    drop old versions, and, one after the other, rewrite their databases.  They serve meanwhile, wherever they run.
-    Each needs free space for a second copy of what it has in use.  It says what was freed, and what must still wait.
+    This runs the cleanup that replicas would otherwise do later.  They replace objects that were removed at least
+    bury_after ago by tombstones, prune old versions, and rewrite their databases one replica at a time.  It covers
+    replicas on all machines, and they keep serving meanwhile.  Each needs free space for a second copy of the data that
+    it has in use.  The command reports what was freed, and what cannot be freed yet.
 
     \b
     Example:
       qunfs compact c
 
-    Exit codes: 0 done, 4 done but for some replicas, 1 failed (one line says why), 2 wrong usage, 130 interrupted
+    Exit codes: 0 done, 4 some replicas not done, 1 failed (one line says why), 2 wrong usage, 130 interrupted
     (a replica finishes the step that it has begun).
     """
     from qunfs.admin.compact import compact_all
@@ -78,8 +79,8 @@ def _print_outcome(cluster: "Cluster", outcome: dict[str, Any]) -> None:
 def _print_pending_tombstones(cluster: "Cluster", outcome: dict[str, Any], left: Sequence[int]) -> None:
     """Report the removed objects that cannot be replaced by tombstones yet, and why."""
     waiting, after = counted(outcome["objects_waiting"], "removed object"), cluster.times.text_of("bury_after")
-    tell(f"still to be buried: up to {waiting} at a replica; each waits for {after} after its removal (bury_after)")
+    tell(f"not yet tombstones: up to {waiting} at a replica; each waits for {after} after its removal (bury_after)")
     if outcome["objects_of_earlier_releases"]:
-        tell("for those that an earlier release has removed, that time has begun now")
+        tell("for objects that an earlier release removed, that time starts now")
     if left:
         tell(f"some may also wait for {named('replica', left)}: a quorum must agree that they are dead")

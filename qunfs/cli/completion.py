@@ -25,7 +25,7 @@ class Shell(StrEnum):
 def completion(shell: Annotated[Shell, typer.Argument(metavar="SHELL", help="The shell that will read it.")]) -> None:
     """Print a shell's completion script.
 
-    With it the Tab key completes commands, options and their values.
+    The script makes the Tab key complete commands, options and their values.
 
     \b
     Example:

@@ -23,14 +23,14 @@ _GRACE_MAX_S: Final = 10**9 * 86400
 
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
 
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Only tell; change nothing.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Only report; change nothing.")]
 
 
 @app.callback()
 def top() -> None:
-    """Turn replicated contents on, and look after them.
+    """Enable and maintain replicated file contents.
 
-    "qunfs upkeep" runs gc and scrub by itself; these commands do it now.  Mounts may go on working meanwhile.
+    "qunfs upkeep" runs gc and scrub on a schedule; these commands run them now.  Mounts can stay in use meanwhile.
 
     \b
     Example:
@@ -49,7 +49,7 @@ def gc(
     directory: ClusterDirectory,
     grace: Annotated[
         str,
-        typer.Option(metavar="DURATION", help="How long garbage is kept: 90m, 7d.  A gc_grace replaces the default."),
+        typer.Option(metavar="DURATION", help="How long to keep garbage: 90m, 7d.  gc_grace sets the default."),
     ] = "24h",
     nobody_writes: Annotated[
         bool, typer.Option("--nobody-writes", help="Allow a grace below 1h.  A file being written may be lost.")
@@ -63,15 +63,15 @@ def gc(
 ) -> None:
     """Free the space of removed and overwritten contents.
 
-    One run marks the blocks that no file names, and a run after the grace deletes them.  To get the space at once, stop
-    all mounts, NFS servers and pushes that write, and give a grace of 0.
+    One run marks the blocks that no file refers to, and a run after the grace period deletes them.  To free the space
+    at once, stop all mounts, NFS servers and pushes that write, and use a grace period of 0.
 
     \b
     Example:
       qunfs contents gc c
       qunfs contents gc c --grace 0 --nobody-writes
 
-    Exit codes: 0 done, 4 done but for some servers, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    Exit codes: 0 done, 4 some servers left out, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.findings import litter_objects
     from qunfs.cli import contents_reports as reports
@@ -115,15 +115,15 @@ def scrub(
 ) -> None:
     """Read every copy of every block, and replace the bad ones.
 
-    It covers the snapshots too, and names servers that lie and files that are lost.
-    With --quick it fills a new or emptied server.
+    The scrub also covers snapshots.  It reports servers that lie and files that are lost.  Use --quick to fill a new or
+    emptied server.
 
     \b
     Example:
       qunfs contents scrub c
       qunfs contents scrub c --quick
 
-    Exit codes: 0 all blocks have their copies now, 4 some have not or a server needs attention, 1 failed (one line
+    Exit codes: 0 all blocks have enough copies, 4 some do not or a server needs attention, 1 failed (one line
     says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.findings import litter_objects
@@ -152,8 +152,8 @@ def scrub(
 def serve(directory: ClusterDirectory) -> None:
     """Run this machine's block servers without their replicas.
 
-    Snapshots can then be listed, mounted and dumped although the replicas cannot start.  It stays in the foreground
-    until Ctrl-C or SIGTERM.  End it before "qunfs up".
+    This lets you list, mount and dump snapshots even if the replicas cannot start.  It runs in the foreground until
+    Ctrl-C or SIGTERM.  Stop it before "qunfs up".
 
     \b
     Example:
@@ -182,8 +182,8 @@ def push(
 ) -> None:
     """Move the files of a contents folder to the servers.
 
-    Unmount what uses the folder first.  A local copy goes when the servers have the file, so a push that was broken
-    off can be run again.  Modification times stay.
+    First unmount everything that uses the folder.  A local file is deleted only after the servers have stored it, so an
+    interrupted push can be run again.  Modification times are preserved.
 
     \b
     Example:

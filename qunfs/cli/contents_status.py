@@ -107,8 +107,8 @@ class ContentsStatus:
         if reported["count"] is None:
             return "the snapshots are unknown: too few block servers answer"
         if not reported["count"]:
-            return f"no snapshots; to get files back one day, see: qunfs snapshot schedule {where}"
-        held = "the next gc will tell how much room only they hold"
+            return f"no snapshots; to take them regularly, see: qunfs snapshot schedule {where}"
+        held = "the next gc will measure the space that only they hold"
         if reported["bytes"] is not None:
             held = f"only they held {size(reported['bytes'])} at the gc of {date(reported['bytes_at'])}"
         return f"{counted(reported['count'], 'snapshot')}, the newest of {date(int(reported['newest']))}; {held}"

@@ -25,29 +25,32 @@ SETTLE_SECONDS: Final = 1.5
 
 
 def demo(
-    malevolent: Annotated[int, typer.Option("-b", min=0, metavar="N", help="Lying servers to tolerate.")] = 1,
+    malevolent: Annotated[
+        int, typer.Option("-b", min=0, metavar="N", help="Lying (Byzantine) servers to tolerate.")
+    ] = 1,
     durability: DurabilityOption = Durability.ASYNC,
     files: Annotated[
         int, typer.Option(min=1, max=FILES_MAX, metavar="N", help="Files that PostMark starts with.")
     ] = FILES,
-    transactions: Annotated[int, typer.Option(min=10, metavar="N", help="Transactions on them.")] = TRANSACTIONS,
+    transactions: Annotated[
+        int, typer.Option(min=10, metavar="N", help="Transactions that PostMark runs.")
+    ] = TRANSACTIONS,
 ) -> None:
-    """Show the system at work.
+    """Run a benchmark while replicas crash and lie.
 
-    It starts replicas, mounts them and runs PostMark on the mount, with crashes and lies meanwhile.  Half-way
-    through PostMark b replicas are killed; they come back; then b others give wrong answers.  At the end PostMark's
-    counts are checked and tables say what happened.  All of it lives in a temporary directory and is gone
-    afterwards, also after Ctrl-C.
+    The demo starts a cluster, mounts it and runs PostMark on the mount.  Halfway through, b replicas are killed and
+    then restarted; after that, b others give wrong answers.  At the end, PostMark's counts are checked and tables show
+    what happened.  Everything is in a temporary directory that is removed afterwards, even after Ctrl-C.
 
-    Without FUSE or the postmark program, the same operations and faults run through the client library instead,
-    on names and attributes only.
+    Without FUSE or the postmark program, the same operations and faults run through the client library instead, on
+    names and attributes only.
 
     \b
     Example:
       qunfs demo
       qunfs demo -b 2 --files 500 --transactions 2000
 
-    Exit codes: 0 PostMark counted right, 1 it did not or something failed, 2 wrong usage, 130 interrupted.
+    Exit codes: 0 PostMark's counts are right, 1 they are not or the run failed, 2 wrong usage, 130 interrupted.
     """
     from qunfs.bench.harness.machine import warn_if_uncompiled
     from qunfs.bench.system import interruptible, temporary_replicas
@@ -157,4 +160,4 @@ class _ProgressWatcher:
         if state != self._last:
             self._last, self._advanced_at = state, time.monotonic()
         elif time.monotonic() - self._advanced_at > STALL_SECONDS_MAX:
-            raise LocalError(f"nothing has moved for {STALL_SECONDS_MAX:.0f} s: {waiting or 'the reason is unknown'}")
+            raise LocalError(f"no progress for {STALL_SECONDS_MAX:.0f} s: {waiting or 'the reason is unknown'}")

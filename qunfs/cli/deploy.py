@@ -28,24 +28,24 @@ class Kind(StrEnum):
 def deploy(
     kind: Annotated[Kind, typer.Argument(metavar="KIND", help=f"One of {', '.join(Kind)}.")],
     directory: ClusterDirectory,
-    output: Annotated[Path, typer.Option("--output", "-o", metavar="FOLDER", help="Where the files go.")] = Path(),
+    output: Annotated[Path, typer.Option("--output", "-o", metavar="FOLDER", help="Directory to write to.")] = Path(),
     client: ClientName = None,
     image: Annotated[str, typer.Option(metavar="NAME:TAG", help="The containers' image.")] = IMAGE,
-    force: Annotated[bool, typer.Option("--force", help="Replace files that are there and differ.")] = False,
+    force: Annotated[bool, typer.Option("--force", help="Overwrite existing files that differ.")] = False,
     name: Annotated[
         str | None, typer.Option("--name", metavar="NAME", help="For systemd: call the units qunfs-NAME-*.")
     ] = None,
 ) -> None:
     """Write files for systemd, containers or monitoring.
 
-    They are filled in for the cluster and for this installation of qunfs, and hold no keys.  Nothing is started; the
-    next steps are printed.
+    The files are generated for this cluster and this installation of qunfs, and contain no keys.  Nothing is started;
+    the next steps are printed.
 
-    systemd gets units for the servers whose keys are in DIR and, with a client's keys, for the NFS server and
-    upkeep.  They run as the owner of DIR.  A second cluster on a machine needs a --name, which later runs keep.
+    systemd: units for the servers whose keys are in DIR and, if DIR has a client's keys, for the NFS server and upkeep.
+    They run as the owner of DIR.  A second cluster on the same machine needs --name, which later runs remember.
 
-    compose and kubernetes run all servers and upkeep, kubernetes also an NFS server; both come with a Containerfile.
-    monitoring is for Prometheus and Grafana, and logrotate for DIR/log.
+    compose and kubernetes run all servers and upkeep, and kubernetes also an NFS server; both include a Containerfile.
+    monitoring configures Prometheus and Grafana, and logrotate rotates the logs in DIR/log.
 
     \b
     Example:

@@ -10,17 +10,17 @@ from qunfs.cli.output import say
 def down(directory: ClusterDirectory) -> None:
     """Stop a cluster's replicas.
 
-    It stops those of this machine, and the upkeep that "up" has started, and returns when they are gone.  Each replica
-    gets SIGTERM and ten seconds to finish, then SIGKILL.  Mounts stay; their operations wait for the replicas.  Those
-    with units are stopped by systemd.
+    This stops the replicas on this machine and the upkeep process that "up" started, and returns when they have exited.
+    Each replica gets SIGTERM, and SIGKILL after ten seconds.  Replicas with systemd units are stopped through systemd.
+    Mounts stay mounted, and their operations wait for the replicas.
 
-    It finds them after DIR has been moved.  A copy of DIR stops nothing of the original.
+    It works even after DIR has been moved.  Running it on a copy of DIR does not stop the original's replicas.
 
     \b
     Example:
       qunfs down c
 
-    Exit codes: 0 none runs any more, 1 one could not be stopped, 2 wrong usage.
+    Exit codes: 0 all stopped, 1 a replica could not be stopped, 2 wrong usage.
     """
     from qunfs.admin.servers import stop_upkeep
     from qunfs.cluster import load

@@ -27,13 +27,13 @@ EXIT_UNSOUND: Final = 4
 
 def dump(
     directory: ClusterDirectory,
-    file: Annotated[str, typer.Argument(metavar="[FILE]", help="Where to; - is standard output.")] = "-",
+    file: Annotated[str, typer.Argument(metavar="[FILE]", help="The dump; - is standard output.")] = "-",
     still: Annotated[
         float,
         duration_option(
             min=0.0,
             metavar="SECONDS",
-            help="How long to try for a dump of one moment; see docs/guides/backup.md.",
+            help="How long to try for a point-in-time dump; see docs/guides/backup.md.",
         ),
     ] = 30.0,
     client: ClientName = None,
@@ -42,17 +42,17 @@ def dump(
         str | None, typer.Option(metavar="ID", help="Dump this snapshot, which needs no replica.")
     ] = None,
 ) -> None:
-    """Write the whole namespace to a file, for qunfs load.
+    """Write all metadata to a file, for qunfs load.
 
-    Names, attributes, links, extended attributes, and which store has the contents; not the contents themselves.
-    FILE appears only when it is complete.  Mounts may go on working meanwhile.
+    The dump has names, attributes, links, extended attributes and the location of each file's contents, but not the
+    contents themselves.  FILE appears only when it is complete.  Mounts can stay in use meanwhile.
 
     \b
     Example:
       qunfs dump c names.dump
       qunfs dump c | gzip > names.dump.gz
 
-    Exit codes: 0 written; 4 written, but something was left out, set aside or set right;
+    Exit codes: 0 written; 4 written, but something was left out, moved aside or corrected;
     1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.contents import snapshot_client
@@ -98,11 +98,11 @@ def _print_summary(written: "Written", is_snapshot: bool) -> None:
     directories = "1 directory" if written.directories == 1 else f"{written.directories} directories"
     say(f"{directories}, {counted(written.files, 'other object')}, {counted(written.names, 'name')}")
     if not (written.moment or is_snapshot):
-        say("the tree is complete, but not as it was at one moment: files were changed all the time")
+        say("the tree is complete, but not as it was at one moment: files kept changing during the dump")
     if written.set_aside:
-        say(f"{counted(written.set_aside, 'object')} in /{ASIDE.decode()}: moved all the time, or without a name")
+        say(f"{counted(written.set_aside, 'object')} in /{ASIDE.decode()}: they kept moving, or have no name")
     if written.left_out or written.mended:
-        done = f"{counted(written.left_out, 'name')} left out, {written.mended} counts and places set right"
+        done = f"{counted(written.left_out, 'name')} left out, {written.mended} counts and locations corrected"
         say(f"the namespace has faults: {done}; qunfs fsck says which")
 
 

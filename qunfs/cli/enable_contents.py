@@ -19,16 +19,16 @@ def enable(
         Path | None, typer.Option(metavar="FILE", help="The contents.key of a cluster whose dump is to be loaded.")
     ] = None,
 ) -> None:
-    """Turn replicated contents on.
+    """Turn on the replication of file contents.
 
-    The clients of this machine get the key, and replicas that run here start their block servers.  Mounts must be
-    restarted.  It cannot be undone.  Run it on one machine only; if it was cut short, run it there again.
+    The clients on this machine get the contents key, and the replicas running here start their block servers.  Mounts
+    must be restarted.  This cannot be undone.  Run it on one machine only; if it is interrupted, run it there again.
 
     \b
     Example:
       qunfs contents enable c
 
-    Exit codes: 0 on, 1 not on, or a server did not follow (one line says why), 2 wrong usage.
+    Exit codes: 0 enabled, 1 not enabled, or a server did not apply it (one line says why), 2 wrong usage.
     """
     from qunfs.admin.members import require_newest
     from qunfs.admin.servers import start_upkeep
@@ -48,7 +48,7 @@ def enable(
     tell_others(cluster, running)
     say(f"clients on other machines need the key and the new cluster.toml: qunfs bundle {where} --client NAME")
     for record in mounts.records(cluster):
-        say(f"{record.is_still}; it goes on as it began until you stop it and start it again")
+        say(f"{record.is_still}; it keeps its old settings until you stop it and start it again")
     say(f"next: restart all mounts and NFS servers; for files that were written before: qunfs contents push {where}")
 
 

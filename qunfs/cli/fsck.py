@@ -39,22 +39,22 @@ def fsck(
 ) -> None:
     """Check the namespace, the replicas and the local contents.
 
-    Names, link counts, directories and their order, objects that no name leads to: all of it is read through quorums,
-    and looked at again before it is called a fault, so that mounts may go on working meanwhile.  Replicas that are
-    behind are normal, and are listed; one that contradicts the others is a fault.  Local contents are those of
-    the client that this runs as, while nobody mounts with it.  Of replicated contents it counts the copies.  It
-    lists the files that have lost bytes, which are no faults.
+    fsck checks names, link counts, directories and their order, and looks for orphaned objects.  It reads through
+    quorums and rechecks each inconsistency before reporting it as a fault, so mounts can stay in use meanwhile.  A
+    replica that lags behind is normal, and is only listed; one that contradicts the others is a fault.  Local contents
+    are checked for the client that fsck runs as, unless that client is mounted.  For replicated contents, it counts the
+    copies of each block.  Files that have lost bytes are listed, but do not count as faults.
 
-    With --repair: names of nothing go, counts and directories are set right, what has no name gets one in
-    /lost+found, contents without a file are moved aside to PATH/lost+found, and replicas that are asked first but
-    are behind are brought up to date.  Missing copies of blocks are made.
+    With --repair, fsck removes dangling names, corrects counts and directories, links orphans into /lost+found, moves
+    contents without a file to PATH/lost+found, and updates lagging replicas of each object's preferred quorum.  It also
+    recreates missing copies of blocks.
 
     \b
     Example:
       qunfs fsck c
       qunfs fsck c --repair
 
-    Exit codes: 0 no faults, 1 faults found and all of them repaired, 4 faults are left, 8 not checked to the end
+    Exit codes: 0 no faults, 1 faults found and all of them repaired, 4 faults are left, 8 check not completed
     (one line says why, or a traceback), 2 wrong usage, 130 interrupted (what was repaired by then stays repaired).
     """
     from qunfs.admin import findings

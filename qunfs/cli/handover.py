@@ -15,8 +15,8 @@ def handover(
 ) -> None:
     """Give a contents folder to a cluster that has loaded a dump.
 
-    From then on only that cluster can use the folder, and changes and deletes the files in it.  For a trial, use a
-    copy, which mostly needs no handover.  No cluster has to be up.
+    Afterwards only that cluster can use the folder, and it will change and delete the files in it.  For a trial, use a
+    copy of the folder, which usually needs no handover.  Neither cluster has to be running.
 
     \b
     Example:

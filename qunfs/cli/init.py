@@ -22,11 +22,13 @@ class Contents(StrEnum):
 
 def init(
     directory: Annotated[Path, typer.Argument(metavar="DIR", help="New or empty directory for the cluster.")],
-    malevolent: Annotated[int, typer.Option("-b", min=0, metavar="N", help="Lying servers to tolerate.")] = 1,
+    malevolent: Annotated[
+        int, typer.Option("-b", min=0, metavar="N", help="Lying (Byzantine) servers to tolerate.")
+    ] = 1,
     faulty: Annotated[
         int | None,
         typer.Option(
-            "-t", min=0, metavar="N", help="Faulty servers to tolerate, lying ones included; by default as -b."
+            "-t", min=0, metavar="N", help="Faulty servers to tolerate, lying ones included; by default the same as -b."
         ),
     ] = None,
     servers: Annotated[
@@ -34,7 +36,7 @@ def init(
         typer.Option(metavar="HOST:PORT,...", help="Where the replicas listen; free loopback ports by default."),
     ] = None,
     clients: Annotated[
-        str, typer.Option(metavar="NAMES", help="How many clients, or their names with commas between them.")
+        str, typer.Option(metavar="NAMES", help="Number of clients, or their names separated by commas.")
     ] = "4",
     contents: Annotated[
         Contents, typer.Option(help="local: a file's bytes stay with its writer; replicated: the servers keep them.")
@@ -46,10 +48,10 @@ def init(
         ),
     ] = None,
 ) -> None:
-    """Make a cluster.
+    """Create a cluster.
 
-    DIR gets cluster.toml, keys and certificates.  The cluster has 3t+2b+1 replicas unless --servers lists more.
-    Private keys are readable by their owner alone.
+    This writes cluster.toml, keys and certificates to DIR.  The cluster has 3t+2b+1 replicas unless --servers lists
+    more.  Private keys are readable only by their owner.
 
     \b
     Example:
@@ -58,7 +60,7 @@ def init(
       qunfs init c --times rest_after=1m,bury_after=10m
       qunfs init c -b 1 --servers a:9000,b:9000,c:9000,d:9000,e:9000,f:9000
 
-    Exit codes: 0 made, 1 not made (DIR is in use, or the numbers make no cluster), 2 wrong usage.
+    Exit codes: 0 created, 1 not created (DIR is in use, or the numbers are invalid for a cluster), 2 wrong usage.
     """
     from qunfs import cluster
     from qunfs.cluster.times import DEFAULT_TIMES, parse_times

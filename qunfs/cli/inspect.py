@@ -17,15 +17,15 @@ def inspect(
     ],
     what: Annotated[
         str | None,
-        typer.Argument(metavar="[/PATH|ID]", help="Behind DIR: a path from the root, or an id from a log or ls -i."),
+        typer.Argument(metavar="[/PATH|ID]", help="After DIR: a path from the root, or an id from a log or ls -i."),
     ] = None,
     client: ClientName = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object instead of the table.")] = False,
 ) -> None:
     """Show an object's histories on all replicas.
 
-    It puts them side by side, classifies each record, and says what a client would do next and why.  It repairs
-    nothing and needs no quorum.  Symbolic links within the file system are not followed.
+    This prints the histories side by side, classifies each record, and explains what a client would do next.  It
+    repairs nothing and needs no quorum.  Symbolic links within the file system are not followed.
 
     \b
     Example:
@@ -67,5 +67,5 @@ def _target(text: str) -> int | bytes:
     else:
         return os.fsencode(text)
     if not 0 < obj < 1 << 63:
-        raise typer.BadParameter(f"{text} is no id; for a file of that name, write /{text}")
+        raise typer.BadParameter(f"{text} is not an id; for a file of that name, write /{text}")
     return obj

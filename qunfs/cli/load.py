@@ -26,10 +26,10 @@ def load(
 ) -> None:
     """Load a dump into a new, running cluster.
 
-    The cluster may tolerate other faults than the old one.  Nothing shows before everything is there; what was broken
-    off can be run again.  File contents are not in a dump: give the cluster a copy of the old contents folder, or
-    the folder itself (qunfs handover).  Replicated contents need the old cluster's key and blocks; see
-    docs/guides/backup.md.
+    The new cluster may tolerate a different number of faults than the old one.  No files are visible until the load is
+    complete, and an interrupted load can be run again.  A dump has no file contents: give the cluster a copy of the old
+    contents folder, or the folder itself (qunfs handover).  Replicated contents need the old cluster's key and blocks;
+    see docs/guides/backup.md.
 
     \b
     Example:

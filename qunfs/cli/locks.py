@@ -16,15 +16,15 @@ _HEADS: Final = ("state", "kind", "bytes", "pid", "NFS client")
 def locks(
     directory: ClusterDirectory,
     path: Annotated[str, typer.Argument(metavar="[/PATH]", help="A file or a directory, from the root.")] = "/",
-    breaks: Annotated[bool, typer.Option("--break", help="Take all locks on this file from their holders.")] = False,
+    breaks: Annotated[bool, typer.Option("--break", help="Break all locks on this file.")] = False,
     client: ClientName = None,
     as_json: AsJson = False,
     wait: Wait = 30.0,
 ) -> None:
-    """List who holds locks and who waits, or break locks.
+    """List the holders and waiters of file locks, or break locks.
 
-    It reads every file below PATH, and asks the mounts and NFS servers that have locked one.  Where a lock is broken,
-    the changes of its user fail with EIO until the program unlocks or ends.
+    This checks every file below PATH, and queries the mounts and NFS servers that have locked any of them.  After a
+    lock is broken, changes by its user fail with EIO until the program unlocks or exits.
 
     \b
     Example:

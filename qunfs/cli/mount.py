@@ -30,16 +30,16 @@ def mount(
     foreground: Annotated[bool, typer.Option("-f", "--foreground", help="Stay in the foreground.")] = False,
     options: Annotated[
         list[str] | None,
-        typer.Option("-o", metavar="OPTS", help="Mount options with commas between them, for example attr_timeout=0."),
+        typer.Option("-o", metavar="OPTS", help="Comma-separated mount options, for example attr_timeout=0."),
     ] = None,
     wait: Wait = WAIT_SECONDS,
     report_to: Annotated[int, typer.Option(hidden=True)] = -1,
 ) -> None:
     """Mount a cluster's file system.
 
-    It returns when an operation through the mount point has worked.  A process of its own serves the mount, until
-    "qunfs umount" or SIGTERM; with -f this process does, and Ctrl-C ends it.  Names and attributes live on the
-    replicas, file contents in the local directory, unless the cluster replicates them.
+    The command returns once an operation through the mount point has succeeded.  A background process serves the mount
+    until "qunfs umount" or SIGTERM; with -f this process serves it, and Ctrl-C unmounts it.  Names and attributes are
+    stored on the replicas.  File contents are stored in the local contents folder, unless the cluster replicates them.
 
     \b
     Mount options for -o, with defaults in parentheses:
@@ -54,8 +54,8 @@ def mount(
       async_updates        same as writeback
       sync                 make all writes synchronous
       dirsync              make directory changes synchronous
-      attr_timeout=S       seconds to cache attributes; 0 always asks (1)
-      entry_timeout=S      seconds to cache names; 0 always asks (1)
+      attr_timeout=S       seconds to cache attributes; 0 disables (1)
+      entry_timeout=S      seconds to cache names; 0 disables (1)
       nocto                use those caches for opens and missing names too
       cache_mb=N           disk space for caching replicated contents (1024)
       nodeleg              hold no delegations, which make other clients wait
@@ -83,7 +83,7 @@ def mount(
         raise typer.BadParameter(str(error)) from error
     request = prepare(directory, mountpoint, client, contents, options or [], wait)
     if request.hides_files():
-        say(f"qunfs: warning: {request.mountpoint} is not empty; the mount hides its files (meant so: -o nonempty)")
+        say(f"qunfs: warning: {request.mountpoint} is not empty; the mount hides its files (if intended: -o nonempty)")
     if foreground:
         from qunfs.daemons.mount_process import serve
 

@@ -31,10 +31,10 @@ app: Final = typer.Typer(add_completion=False, rich_markup_mode=None, pretty_exc
 def helper(
     directory: Annotated[Path, typer.Argument(parser=Path, metavar="DIR", help="The cluster's directory.")],
     mountpoint: Annotated[Path, typer.Argument(parser=Path, metavar="MOUNTPOINT", help="An empty directory.")],
-    options: Annotated[list[str] | None, typer.Option("-o", metavar="OPTS", help="Options, with commas.")] = None,
+    options: Annotated[list[str] | None, typer.Option("-o", metavar="OPTS", help="Comma-separated options.")] = None,
     sloppy: Annotated[bool, typer.Option("-s", help="Ignore unknown options.")] = False,
-    fake: Annotated[bool, typer.Option("-f", help="Check what is given, but do not mount.")] = False,
-    verbose: Annotated[bool, typer.Option("-v", help="Say what is mounted, and where its log is.")] = False,
+    fake: Annotated[bool, typer.Option("-f", help="Check the arguments, but do not mount.")] = False,
+    verbose: Annotated[bool, typer.Option("-v", help="Print what is mounted, and where its log is.")] = False,
     _no_mtab: Annotated[bool, typer.Option("-n", help="Ignored: the kernel keeps the mount table.")] = False,
     _kind: Annotated[str | None, typer.Option("-t", metavar="TYPE", help="Ignored.")] = None,
 ) -> None:

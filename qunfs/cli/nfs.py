@@ -63,10 +63,11 @@ def nfs(
 ) -> None:
     """Serve a cluster over NFS.
 
-    It speaks NFS version 3 over TCP, in the foreground until Ctrl-C or SIGTERM, and prints the command that mounts it.
-    Without --export or --exports, all of the file system is open to this machine's root and to you, and to nobody else.
+    The server speaks NFS version 3 over TCP, and runs in the foreground until Ctrl-C or SIGTERM.  It prints the command
+    that mounts it.  Without --export or --exports, the whole file system is exported only to you and root on this
+    machine.
 
-    Options of an export: ro (default) or rw, root_squash (default) or no_root_squash, all_squash, anonuid=N, anongid=N,
+    Export options: ro (default) or rw, root_squash (default) or no_root_squash, all_squash, anonuid=N, anongid=N,
     secure (default: only ports below 1024) or insecure, manage_gids (take users' groups from this machine).
 
     \b
@@ -101,7 +102,7 @@ def nfs(
     except LocalError as error:
         raise typer.BadParameter(str(error)) from error
     if snapshot is not None and (metrics or contents or standby):
-        raise typer.BadParameter("--snapshot goes with none of --metrics, --contents and --standby; leave those out")
+        raise typer.BadParameter("--snapshot cannot be combined with --metrics, --contents or --standby")
     cluster = load(directory)
     name = cluster.client(client).name
     folder = cluster.contents_directory(name) if contents is None else absolute(contents)

@@ -63,7 +63,7 @@ def cluster_directory(directory: Path | None) -> Path | None:
 ClusterDirectory = Annotated[
     Path,
     typer.Argument(
-        parser=Path, callback=cluster_directory, metavar="DIR", help="Directory of the cluster, made by: qunfs init"
+        parser=Path, callback=cluster_directory, metavar="DIR", help="Directory of the cluster, from qunfs init."
     ),
 ]
 
@@ -74,7 +74,7 @@ DurabilityOption = Annotated[
 
 ListenOption = Annotated[
     str | None,
-    typer.Option(metavar="ADDRESS", help="Listen here, such as on 0.0.0.0, and not on the host in cluster.toml."),
+    typer.Option(metavar="ADDRESS", help="Listen on this address, such as 0.0.0.0, not the one in cluster.toml."),
 ]
 
 ClientName = Annotated[
@@ -118,7 +118,7 @@ MetricsAddress = Annotated[
         "--metrics",
         metavar="[HOST:]PORT",
         callback=_metrics_address,
-        help="Serve /metrics for Prometheus there; on 127.0.0.1 unless a host is given.",
+        help="Serve /metrics for Prometheus at this address; the default host is 127.0.0.1.",
     ),
 ]
 

@@ -21,10 +21,10 @@ def rebuild(
     directory: ClusterDirectory,
     server: Annotated[int, typer.Option("--server", min=0, metavar="I", help="Number of the server.")],
     from_nothing: Annotated[
-        bool, typer.Option("--from-nothing", help="Set aside what it has stored, for it is damaged or out of date.")
+        bool, typer.Option("--from-nothing", help="Move the server's damaged or outdated data aside first.")
     ] = False,
     force: Annotated[
-        bool, typer.Option("--force", help="With --from-nothing: do it although others are down.")
+        bool, typer.Option("--force", help="With --from-nothing: proceed even if other servers are down.")
     ] = False,
     durability: DurabilityOption = Durability.SYNC,
     client: ClientName = None,
@@ -32,20 +32,20 @@ def rebuild(
 ) -> None:
     """Rebuild a server's data from the other servers.
 
-    A server whose data is gone begins to rebuild when it starts.  This command starts it if it is on this machine,
-    shows its progress, and returns when it is ready.  Interrupting the command does not stop the server.  On the way
-    it settles updates that clients have left half done.  With replicated contents it then copies the missing blocks.
+    A server that has lost its data begins to rebuild when it starts.  This command starts the server if it is on this
+    machine, shows its progress, and returns when it is ready.  Interrupting the command does not stop the server.  The
+    command also resolves updates that clients have left unfinished.  With replicated contents it then copies the
+    missing blocks.
 
-    A server counts as faulty until it is ready.  So --from-nothing is refused if too many others are down or
-    rebuilding.  Before you add --force, look at qunfs status: if too many servers lose their data at once, none of
-    them can be rebuilt.
+    A server counts as faulty until it is ready, so --from-nothing is refused if too many others are down or rebuilding.
+    Check qunfs status before you add --force: if too many servers lose their data at once, none of them can be rebuilt.
 
     \b
     Example:
       qunfs rebuild c --server 3
       qunfs rebuild c --server 3 --from-nothing
 
-    Exit codes: 0 it is ready, 1 it is not (one line says why), 2 wrong usage, 130 interrupted.
+    Exit codes: 0 the server is ready, 1 it is not (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.findings import litter_lines
     from qunfs.admin.rebuild import await_ready, discard
@@ -59,14 +59,14 @@ def rebuild(
     cluster.server_directory(server)  # This raises LocalError for an unknown server number.
     name = superuser_of(cluster, client, True).name
     if from_nothing and (aside := discard(cluster, server, force)):
-        say(f"what server {server} had stored is in {shlex.quote(str(aside))}; remove that when it is ready again")
+        say(f"the old data of server {server} is in {shlex.quote(str(aside))}; remove that when it is ready again")
         if (aside / cluster.registers_directory(server).name).exists():
             say("its registers are not rebuilt: it counts as faulty for each until that is written again")
     if processes.replica_pid(cluster, server) is None and cluster.is_here(server):
         start(cluster, [server], ["--durability", durability.value], lambda _: None, say)
     if cluster.is_here(server) and not cluster.client_directory(name).is_dir():
         say(
-            f"server {server} runs, and rebuilds what it lacks; to see how far it is, run where a client's keys are: "
+            f"server {server} runs, and rebuilds what it lacks; to see its progress, run where a client's keys are: "
             f"qunfs rebuild {shlex.quote(str(directory))} --server {server}"
         )
         if cluster.replicates_contents:
@@ -96,4 +96,4 @@ def _fill_blocks(cluster: "Cluster", server: int, client: str, wait: float) -> N
     done = run_scrub(cluster, client, wait, quick=True)
     tell_scrubbed(done)
     if why := done.troubles().get(server):
-        raise LocalError(f"server {server} may still lack blocks ({why}); see to that, then run this again")
+        raise LocalError(f"server {server} may still lack blocks ({why}); fix that, then run this again")

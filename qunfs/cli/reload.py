@@ -15,23 +15,23 @@ if TYPE_CHECKING:
 def reload(
     directory: ClusterDirectory,
     force: Annotated[
-        bool, typer.Option("--force", help="Keep a file that is older or a fork: it becomes the newest version.")
+        bool, typer.Option("--force", help="Accept an older or forked file, and make it the newest version.")
     ] = False,
 ) -> None:
-    """Have this machine's replicas reload cluster.toml.
+    """Make this machine's replicas reload cluster.toml.
 
-    They reload one after the other, keep serving, and keep the connections of all whose keys have not changed.
-    Clients that were removed or have other keys are refused from then on.  A replica that cannot use the file,
-    for example an older one, goes on as before.  Mounts notice by themselves that the file has changed.
+    The replicas reload one at a time and keep serving.  Connections stay open unless the peer's keys have changed.
+    Removed clients and replaced keys are refused from then on.  A replica that cannot use the file, such as an older
+    version of it, keeps its current configuration.  Mounts notice the change by themselves.
 
-    Every change since the version that this machine has taken is listed.  A file that was not made from that version
-    is a fork, and is refused.
+    The command lists every change since the last version that this machine accepted.  A file that does not descend from
+    that version is a fork, and is refused.
 
     \b
     Example:
       qunfs reload c
 
-    Exit codes: 0 all that run have reloaded it, 1 one has not (one line says why) or none runs, 2 wrong usage.
+    Exit codes: 0 all running replicas reloaded, 1 one did not (one line says why) or none runs, 2 wrong usage.
     """
     from qunfs.cli.members import take_over
     from qunfs.cluster import FILE_NAME, changing, comparing, load, taken

@@ -29,35 +29,36 @@ Addresses = Sequence[tuple[str, int]] | None
 def resize(
     directory: ClusterDirectory,
     malevolent: Annotated[
-        int | None, typer.Option("-b", min=0, metavar="N", help="Lying servers to tolerate; as now by default.")
+        int | None, typer.Option("-b", min=0, metavar="N", help="Lying servers to tolerate; unchanged by default.")
     ] = None,
     faulty: Annotated[
-        int | None, typer.Option("-t", min=0, metavar="N", help="Faulty servers to tolerate; with -b, its value.")
+        int | None, typer.Option("-t", min=0, metavar="N", help="Faulty servers to tolerate; -b's value if given.")
     ] = None,
     servers: Annotated[
         str | None,
         typer.Option(metavar="HOST:PORT,...", help="Where the new replicas listen; free loopback ports by default."),
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")] = False,
-    cancel: Annotated[bool, typer.Option("--cancel", help="Stay with the old servers.")] = False,
+    cancel: Annotated[bool, typer.Option("--cancel", help="Cancel the resize and keep the old servers.")] = False,
     drop_registers: Annotated[
-        bool, typer.Option("--drop-registers", help="Go on although the registers of your programs are lost.")
+        bool, typer.Option("--drop-registers", help="Proceed even though your programs' registers will be lost.")
     ] = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Go on without servers that are down and clients that lack the file.")
+        bool, typer.Option("--force", help="Proceed without servers that are down or clients with an old cluster.toml.")
     ] = False,
     skip_check: Annotated[
-        bool, typer.Option("--skip-check", help="End without checking the snapshots, although they may lose blocks.")
+        bool, typer.Option("--skip-check", help="Finish without checking the snapshots, which may then lose blocks.")
     ] = False,
     client: ClientName = None,
 ) -> None:
-    """Change the fault level of a cluster that is in use.
+    """Change how many faults a running cluster tolerates.
 
-    It makes a new set of servers, copies everything to them while mounts work, and switches over in one short pause.
-    Mounts and NFS clients stay mounted.  The old servers keep their data until you remove it.
+    This creates a new set of servers, copies all data to them while mounts stay in use, and switches over with one
+    short pause.  Mounts and NFS clients stay mounted.  The old servers keep their data until you remove it.
 
-    On one machine it does all of that.  On several it says what to do where; then run it again, without options.  Do
-    the same after a kill or an error.  --cancel is possible until the switch.  DIR must not lie in one of the mounts.
+    On a single machine, the command does all of this.  With several machines, it prints the steps to take on each; then
+    run it again without options.  Do the same after a kill or an error.  --cancel is possible until the switch.  DIR
+    must not be inside one of the cluster's mounts.
 
     \b
     Example:
@@ -65,7 +66,7 @@ def resize(
       qunfs resize c -b 1 --servers a:9200,b:9200,c:9200,d:9200,e:9200,f:9200
       qunfs resize c --cancel
 
-    Exit codes: 0 done, 1 not done (one line says why), 2 wrong usage, 3 it waits for the steps that it has named,
+    Exit codes: 0 done, 1 not done (one line says why), 2 wrong usage, 3 waiting for the steps that it printed,
     130 interrupted.
     """
     from qunfs.admin.resize import Resizing, in_charge
@@ -74,7 +75,7 @@ def resize(
 
     has_target = (malevolent, faulty, servers) != (None, None, None)
     if cancel and (has_target or dry_run):
-        raise typer.BadParameter("--cancel goes with no other option")
+        raise typer.BadParameter("--cancel cannot be combined with other options")
     addresses = None if servers is None else parse_addresses(servers)
     cluster = taken.checked(load(directory))
     quorums = _quorums(cluster.sets()[-1], malevolent, faulty, addresses)
@@ -92,9 +93,7 @@ def resize(
             and not (has_other_disks or force)
             and needed_bytes > shutil.disk_usage(cluster.directory).free
         ):
-            raise LocalError(
-                f"nothing changed: {cluster.directory} has less room than that; free some, or give --force"
-            )
+            raise LocalError(f"nothing changed: {cluster.directory} has less free space; free some, or give --force")
         if not dry_run:
             cluster = resizing.begin(cluster.directory, quorums, addresses)
             if has_other_disks:
@@ -203,7 +202,7 @@ def _print_plan(cluster: "Cluster", quorums: "QuorumSystem", status: "ClusterSta
     say(
         f"each new server needs {needs}; that is {size(needed_bytes * quorums.n)} in all, beside what the old ones keep"
     )
-    say("mounts work during the copy, at less speed; then they wait once, for a few seconds or longer if very busy")
+    say("mounts work more slowly during the copy; then they pause once, for a few seconds or longer if very busy")
     return needed_bytes * quorums.n
 
 
@@ -229,10 +228,12 @@ def _run(run: "Resizing", cluster: "Cluster", line: Status) -> "Cluster":
         line.clear()
         if isinstance(waiting := main_error(error), Waiting):
             say("\n".join(["the resize waits for these steps:", *(f"  {step}" for step in waiting.steps)]))
-            say(f"then run: {again}; --force goes on without servers or clients that cannot be had")
+            say(f"then run: {again}; --force continues without unreachable servers or clients")
             raise typer.Exit(EXIT_WAITING) from error
         code = not_done(error, 1)
-        state = "ALL OPERATIONS WAIT until you run" if run.makes_clients_wait() else "mounts work on; to go on, run"
+        state = (
+            "ALL OPERATIONS WAIT until you run" if run.makes_clients_wait() else "mounts keep working; to continue, run"
+        )
         say(f"{state}: {again}{', or with --cancel' if run.may_cancel() else ''}")
         raise typer.Exit(code) from error
 
@@ -258,7 +259,7 @@ def _report_end(before: "Cluster", ended: "Cluster", run: "Resizing") -> None:
         folders = f"{first}" if old.n == 1 else f"{first} to {last}"
         where = shlex.quote(str(ended.directory))
         if run.is_unchecked:
-            say(f"snapshots may not be whole, so keep {folders}, and run: qunfs contents scrub {where} --quick")
+            say(f"snapshots may lack blocks, so keep {folders}, and run: qunfs contents scrub {where} --quick")
         else:
             say(f"nothing needs the old servers any more: you may remove {folders} in the cluster's directory")
         if units.are_installed(ended) and units.shares_machine(new):

@@ -14,21 +14,21 @@ def serve(
     server: Annotated[int, typer.Option("--server", min=0, metavar="I", help="Number of the replica, from 0.")],
     durability: DurabilityOption = Durability.SYNC,
     accept_loss: Annotated[
-        bool, typer.Option("--accept-loss", help="Start although a power cut may have undone the newest operations.")
+        bool, typer.Option("--accept-loss", help="Start even if a power cut may have undone recent operations.")
     ] = False,
     listen: ListenOption = None,
     metrics: MetricsAddress = None,
     server_set: Annotated[
         int | None,
-        typer.Option("--set", min=1, metavar="N", help="During a resize, its set of servers; needed if both are here."),
+        typer.Option("--set", min=1, metavar="N", help="The server set, if both sets of a resize are on this machine."),
     ] = None,
 ) -> None:
     """Run one replica.
 
-    It stays in the foreground until SIGTERM or Ctrl-C.  This is what "up" starts for each replica, and what to run
-    on each machine of a cluster on several.  With replicated contents it also runs the block server.
+    The replica runs in the foreground until SIGTERM or Ctrl-C.  "up" starts this command for each replica; in a cluster
+    of several machines, you can run it on each.  With replicated contents it also runs the block server.
 
-    SIGHUP has it read cluster.toml again; SIGUSR1 has it log what it is doing.
+    On SIGHUP it reloads cluster.toml, and on SIGUSR1 it logs what it is doing.
 
     \b
     Example:

@@ -26,16 +26,16 @@ app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
 Name = Annotated[str, typer.Argument(metavar="SNAPSHOT", help='An id, a label or "latest".')]
 Before = Annotated[
     str | None,
-    typer.Option(metavar="TIME", help="Only snapshots from before then: '2026-12-24 18:00', 18:00, '2h ago'."),
+    typer.Option(metavar="TIME", help="Only snapshots before this time: '2026-12-24 18:00', 18:00, '2h ago'."),
 ]
 
 
 @app.callback()
 def top() -> None:
-    """Take snapshots, and get files back from them.
+    """Take snapshots, and restore files from them.
 
-    The block servers keep each snapshot until its date, whatever any client does.  Snapshots need replicated contents,
-    and a client that may act for root.  To look into one, mount it with -o snapshot=ID.
+    The block servers keep each snapshot until it expires, whatever any client does.  Snapshots need replicated
+    contents, and a client that may act for root.  To browse a snapshot, mount it with -o snapshot=ID.
 
     \b
     Example:
@@ -50,7 +50,7 @@ def top() -> None:
 def take(
     directory: ClusterDirectory,
     keep: Annotated[
-        str | None, typer.Option(metavar="DURATION", help="How long it is kept: 12h, 2w.  By default 7d.")
+        str | None, typer.Option(metavar="DURATION", help="How long to keep it, such as 12h or 2w; 7d by default.")
     ] = None,
     label: Annotated[str, typer.Option(metavar="TEXT", help="A name for it, such as before-upgrade.")] = "",
     still: Annotated[
@@ -62,8 +62,9 @@ def take(
 ) -> None:
     """Take a snapshot of the whole file system.
 
-    Mounts may go on working.  The snapshot is crash-consistent: it shows what a power cut could have left.  If that
-    cannot be had, it is marked and a warning says why.  Nobody can remove it before its date, but see "drop".
+    Mounts can stay in use.  The snapshot is crash-consistent: it shows a state that a power cut could have left.  If
+    that is not possible, the snapshot is marked and a warning explains why.  It cannot be removed before it expires,
+    except by the servers' operators with "drop".
 
     \b
     Example:
@@ -98,7 +99,8 @@ def list_(
 ) -> None:
     """List the snapshots, oldest first.
 
-    The time is that at which the block servers got a snapshot.  No client can make it earlier.  This needs no replica.
+    The time shown is when the block servers received the snapshot, so no client can backdate it.  This command needs no
+    replica.
 
     \b
     Example:
@@ -132,8 +134,8 @@ def diff(
 ) -> None:
     """Show what has changed since a snapshot.
 
-    Each line begins with + for added, - for removed or M for changed.  Contents are compared by their hashes, so a file
-    that was rewritten shows even if its time was set back.  PATH is as for "restore".
+    Each line begins with + for added, - for removed or M for changed.  Contents are compared by hash, so a rewritten
+    file is listed even if its modification time was reset.  PATH has the same meaning as for "restore".
 
     \b
     Example:
@@ -160,7 +162,7 @@ def restore(
     directory: ClusterDirectory,
     name: Name,
     path: Annotated[str | None, typer.Argument(metavar="PATH", help="A file or directory.")] = None,
-    exact: Annotated[bool, typer.Option("--exact", help="Make PATH what it was, and keep what is replaced.")] = False,
+    exact: Annotated[bool, typer.Option("--exact", help="Restore PATH exactly, and keep the replaced tree.")] = False,
     to: Annotated[str | None, typer.Option(metavar="PATH", help="Restore it under this path instead.")] = None,
     overwrite: Annotated[bool, typer.Option("--overwrite", help="When merging, replace files that differ.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list what would be done.")] = False,
@@ -170,13 +172,13 @@ def restore(
     as_json: AsJson = False,
     wait: Wait = 30.0,
 ) -> None:
-    """Get a file or a directory back from a snapshot.
+    """Restore a file or a directory from a snapshot.
 
-    --exact builds the old tree, swaps it in, and prints where it keeps the replaced one.  Otherwise the snapshot is
-    merged into what exists: missing names come back and newer ones stay.  If that mixes two times, the command warns,
-    and on a terminal it asks first.  If it is interrupted, run it again.
+    With --exact, the command builds the old tree, swaps it in, and prints where the replaced tree is kept.  Otherwise
+    it merges the snapshot into the existing files: missing names are restored and newer ones are kept.  If that would
+    mix files from two points in time, it warns, and on a terminal it asks first.  If it is interrupted, run it again.
 
-    Paths begin at the root of the file system, or lead through a mount point.  With --before, SNAPSHOT may be left out.
+    A path starts at the root of the file system, or goes through a mount point.  With --before, SNAPSHOT is optional.
 
     \b
     Example:
@@ -222,8 +224,8 @@ def schedule(
 ) -> None:
     """Show or set the schedule by which upkeep takes snapshots.
 
-    The rules replace the present ones, in cluster.toml.  If a rule needs it, keep_max is raised.  Snapshots that exist
-    keep their dates.
+    The given rules replace those in cluster.toml, and keep_max is raised if a rule needs that.  Existing snapshots keep
+    their expiry dates.
 
     \b
     Example:
@@ -260,7 +262,7 @@ def schedule(
 @app.command()
 def prolong(
     directory: ClusterDirectory,
-    keep: Annotated[str, typer.Option(metavar="DURATION", help="How long from now it is kept at least: 12h, 2w.")],
+    keep: Annotated[str, typer.Option(metavar="DURATION", help="Minimum time to keep it from now: 12h, 2w.")],
     name: Name = "latest",
     before: Before = None,
     client: ClientName = None,
@@ -269,7 +271,7 @@ def prolong(
 ) -> None:
     """Keep a snapshot for longer.
 
-    It keeps its id and its time, and its date never gets earlier.  This needs no replica.
+    The snapshot keeps its id and its time.  Its expiry date is never moved earlier.  This command needs no replica.
 
     \b
     Example:
@@ -294,26 +296,26 @@ def prolong(
 @app.command()
 def drop(
     directory: ClusterDirectory,
-    since: Annotated[str | None, typer.Option(metavar="TIME", help="All snapshots from this time on go.")] = None,
-    before: Annotated[str | None, typer.Option(metavar="TIME", help="All snapshots before this time go.")] = None,
+    since: Annotated[str | None, typer.Option(metavar="TIME", help="Drop all snapshots since this time.")] = None,
+    before: Annotated[str | None, typer.Option(metavar="TIME", help="Drop all snapshots before this time.")] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask, even on a terminal.")] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only tell which would go.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list what would be dropped.")] = False,
     client: ClientName = None,
     as_json: AsJson = False,
     wait: Wait = 30.0,
 ) -> None:
-    """Give up the oldest or the newest snapshots, to free their space.
+    """Delete the oldest or the newest snapshots, to free space.
 
-    This is for the servers' operators.  It writes the order into cluster.toml, and each block server obeys when its own
-    copy of that file has it.  --before also needs an admin client's keys.  Without a terminal, --before needs --yes,
-    but --since drops at once.
+    This command is for the servers' operators.  It writes a drop order into cluster.toml, and each block server carries
+    it out once its own copy of that file has it.  --before also needs an admin client's keys.  Without a terminal,
+    --before needs --yes, but --since drops without asking.
 
     \b
     Example:
       qunfs snapshot drop c --since '2026-12-24 18:00' --dry-run
       qunfs snapshot drop c --before '14d ago'
 
-    Exit codes: 0 ordered, 1 not ordered, or a replica did not reload the file (one line says why), 2 wrong usage.
+    Exit codes: 0 order written, 1 not written, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
     from qunfs.admin.contents import require_replicated
     from qunfs.admin.members import require_newest
@@ -327,7 +329,7 @@ def drop(
     oldest, option, text = (True, "--before", before) if since is None else (False, "--since", since)
     time_s, cluster = max(0, int(_parsed(parse_time, text, option) or 0)), load(directory)
     if time_s > time.time():
-        raise typer.BadParameter("that time is yet to come; give an earlier one", param_hint=option)
+        raise typer.BadParameter("that time is in the future; give an earlier one", param_hint=option)
     if oldest and not (yes or dry_run or sys.stdin.isatty()):
         raise typer.BadParameter("there is no terminal to ask on; add --yes or --dry-run")
     require_replicated(cluster)
@@ -342,13 +344,13 @@ def drop(
     cluster, where = changing.drop_snapshots(directory, time_s, clocks_ns), shlex.quote(str(directory))
     tell_others(cluster, take_over(cluster))
     say(f"when all servers have the file, pin the other snapshots anew: qunfs contents scrub {where} --quick")
-    say(f"then gc frees the room after its grace; to free it at once see: qunfs contents gc {where} --help")
+    say(f"then gc frees the space after its grace period; to free it at once see: qunfs contents gc {where} --help")
 
 
 def _before_s(text: str | None) -> float | None:
     before_s = _parsed(parse_time, text, "--before")
     if before_s is not None and before_s > time.time():
-        say(f"warning: {text} is yet to come, so --before leaves out no snapshot")
+        say(f"warning: {text} is in the future, so --before leaves out no snapshot")
     return before_s
 
 

@@ -21,12 +21,13 @@ def status(
 ) -> None:
     """Show the state of replicas and mounts.
 
-    It asks every server, and lists each problem with its code and remedy.  A server that does not answer within three
-    seconds counts as silent.  A server's keys suffice, but show less than a client's.  If mounts or replicas have
-    seen something that speaks against a replica, it says what, since when, and whether that is proof of a lie or may
-    have an honest reason.  It shows what each replica holds, and the space that it takes.  With replicated contents it
-    also shows the block servers, quotas, the last scrub and the mounts of other machines.  It lists the files in which
-    fsck or upkeep on this machine has found a note of lost bytes, as long as they have it.
+    This queries every server, and lists each problem with its code and remedy.  A server that does not reply within
+    three seconds is shown as silent.  A server's keys are enough to run it, but a client's keys show more.
+
+    If mounts or replicas have evidence against a replica, the output says what it is, since when, and whether it proves
+    a lie or could have an innocent cause.  It also shows each replica's object counts and disk usage.  With replicated
+    contents it adds the block servers, quotas, the last scrub and the mounts of other machines.  Files that fsck or
+    upkeep on this machine found to be marked as having lost bytes are listed for as long as they have that mark.
 
     \b
     Example:

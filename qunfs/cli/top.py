@@ -18,17 +18,17 @@ def top(
         int | None, typer.Option("-n", "--iterations", min=1, metavar="N", help="Print the tables N times and end.")
     ] = None,
 ) -> None:
-    """Watch replicas and mounts work.
+    """Show the activity of replicas and mounts live.
 
-    It shows what each replica, and each mount of this machine, does per second.  On a terminal the tables are
-    refreshed until q is pressed.  With -n, or into a pipe, they are printed again and again.
+    This shows per-second rates for each replica and for each mount on this machine.  On a terminal, the tables are
+    refreshed until you press q.  With -n, or in a pipe, they are printed one after another.
 
     \b
     Example:
       qunfs top c
       qunfs top c -n 1 -d 10
 
-    Exit codes: 0 ended, 1 could not ask (one line says why), 2 wrong usage, 130 interrupted.
+    Exit codes: 0 ended, 1 could not query the cluster (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
     from qunfs.cli.top_view import watch

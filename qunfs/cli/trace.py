@@ -13,13 +13,13 @@ def trace(
     summary: Annotated[bool, typer.Option("-c", "--summary", help="Print only the totals.")] = False,
     everyone: Annotated[bool, typer.Option("--all", help="Show the operations of other programs too.")] = False,
     output: Annotated[
-        Path | None, typer.Option("-o", "--output", metavar="FILE", help="Write there instead of to standard error.")
+        Path | None, typer.Option("-o", "--output", metavar="FILE", help="Write to FILE instead of standard error.")
     ] = None,
 ) -> None:
     """Show the operations that a program causes.
 
-    It runs the command and prints each query and update that the mount makes for it and its children, then the totals.
-    What a cache answers causes no operation.  Run it as the user who has mounted.
+    This runs the command, prints each query and update that the mount makes for it and its children, and then prints
+    totals.  Requests that a cache serves cause no operation.  Run it as the user who mounted the file system.
 
     \b
     Example:

@@ -68,7 +68,9 @@ def _connect(mountpoint: Path, ancestor: int) -> socket.socket:
                 mount.settimeout(None)
                 return mount
         mount.close()
-    raise LocalError(f"{mountpoint}: its process does not answer; be the user who has mounted it, or mount it again")
+    raise LocalError(
+        f"{mountpoint}: its process does not answer; run this as the user who has mounted it, or mount it again"
+    )
 
 
 @contextlib.contextmanager

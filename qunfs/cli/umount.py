@@ -18,10 +18,10 @@ def umount(
         float, duration_option(min=0.0, metavar="SECONDS", help="How long its process may take to end.")
     ] = 60.0,
 ) -> None:
-    """End a mount.
+    """Unmount the file system.
 
-    It returns when the process that served the mount has written everything and is gone.  With -z that process stays
-    until the last program has left the detached tree; only then can its client mount again.
+    The command returns when the mount's process has written everything and exited.  With -z, that process keeps running
+    until no program uses the detached tree; only then can the same client mount again.
 
     \b
     Example:

@@ -30,7 +30,7 @@ def helper(
     """Unmount qunfs for umount(8).
 
     umount(8) runs this program if it is linked into /sbin, as mount.qunfs(8) shows.  Without -l it waits up to 20
-    seconds for the mount to send its last changes, and warns if some are left.
+    seconds for the mount to send its last changes, and warns if any remain unsent.
 
     \b
     Example:

@@ -30,23 +30,24 @@ def up(
 ) -> None:
     """Start a cluster's replicas.
 
-    It starts those whose directory DIR/servers/I this machine has, which are all unless the cluster is on several
-    machines, and returns when each one listens.  Replicas that run are left alone, so it also brings back those that
-    died.  Their logs are in DIR/log.  With --metrics, replica I of those that it starts takes PORT+I.
+    This starts each replica whose directory DIR/servers/I is on this machine, and returns when they all listen.
+    Running replicas are left alone, so the command also restarts replicas that have died.  Logs go to DIR/log.  With
+    --metrics, replica I uses port PORT+I.
 
-    With replicated contents it also starts "qunfs upkeep", if this machine has a client that may act for root.  Its
-    metrics are on the port after the last replica's.
+    With replicated contents it also starts "qunfs upkeep", if this machine has a client that may act for root.
+    Upkeep's metrics use the port after the last replica's.
 
-    A replica whose data is gone is rebuilt from the others.  It is not started while too many others are rebuilding.
+    A replica that has lost its data is rebuilt from the others.  It is not started while too many others are
+    rebuilding.
 
-    Where the units of "qunfs deploy systemd" are installed, it has systemd start them, with the units' options.
+    If the units from "qunfs deploy systemd" are installed, systemd starts the replicas, with the options in the units.
 
     \b
     Example:
       qunfs up c
       qunfs up c --durability async
 
-    Exit codes: 0 all of this machine listen, 1 one did not start (its log's last line says why) or none is of this
+    Exit codes: 0 all local replicas listen, 1 one did not start (its log's last line says why) or none is on this
     machine, 2 wrong usage.
     """
     from qunfs.cluster import load, taken

@@ -25,26 +25,26 @@ def upgrade(
         typer.Option("--server", min=0, metavar="I", help="Restart only this server, or wait until it is back."),
     ] = None,
     force: Annotated[
-        bool, typer.Option("--force", help="Finish although some are old, or restart although operations will wait.")
+        bool, typer.Option("--force", help="Finish despite old releases, or restart even if operations will wait.")
     ] = False,
     timeout: Annotated[
         float,
-        duration_option(min=1.0, callback=finite, metavar="SECONDS", help="How long each wait for a server takes."),
+        duration_option(min=1.0, callback=finite, metavar="SECONDS", help="Timeout of each wait for a server."),
     ] = 300.0,
     client: ClientName = None,
     as_json: AsJson = False,
 ) -> None:
     """Upgrade a cluster one server at a time.
 
-    It shows which servers and connected clients run which release, whether the next server may stop, and the next
-    step.  It works with a client's keys or with a server's.
+    Without options, this shows the release of each server and connected client, whether the next server may be stopped,
+    and the next step.  It works with a client's keys or a server's.
 
-    --restart restarts this machine's servers and upkeep with the release that runs this command, which may also be
-    the older one.  They keep their options.  It waits for health between two servers, and stops at the first that does
-    not come back.  Run it on one machine at a time.
+    --restart restarts this machine's servers and upkeep with the release that runs this command, which can also be the
+    older release.  They keep their options.  It waits for the cluster to be healthy between servers, and stops at the
+    first server that does not come back.  Run it on one machine at a time.
 
-    --finish gives the cluster this release's protocol.  The older release cannot take part after that, so it refuses
-    while a server or a connected client runs that, or a server does not answer.
+    --finish switches the cluster to this release's protocol.  The older release cannot take part after that, so
+    --finish is refused while a server or a connected client still runs it, or while a server does not reply.
 
     \b
     Example:

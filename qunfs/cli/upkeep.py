@@ -6,11 +6,11 @@ from qunfs.cli.options import ClientName, ClusterDirectory, MetricsAddress
 def upkeep(directory: ClusterDirectory, client: ClientName = None, metrics: MetricsAddress = None) -> None:
     """Collect garbage, scrub and take snapshots on schedule.
 
-    It stays in the foreground until SIGTERM or Ctrl-C.  "up" and the files of "deploy" start it for you.  It needs a
-    client that may act for root, and works at a low priority.  Several machines may run it.
+    Upkeep runs in the foreground until SIGTERM or Ctrl-C.  "up" and the files from "deploy" start it for you.  It needs
+    a client that may act for root, and runs at a low priority.  It may run on several machines.
 
-    The table [times] of cluster.toml says how often: gc_every and scrub_every, which may be "off".  For snapshots
-    see "qunfs snapshot schedule".
+    The intervals are gc_every and scrub_every in the [times] table of cluster.toml; either may be "off".  For
+    snapshots, see "qunfs snapshot schedule".
 
     \b
     Example:

@@ -17,11 +17,11 @@ _BUCKETS_S: Final = (0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.
 _LOCAL_COUNTERS: Final = {"query": "queries answered here", "update": "updates gathered"}
 _COUNTERS: Final[page.Table] = {
     "round_trips_total": ("round_trips", "Rounds of requests to replicas."),
-    "retries_total": ("retries", "Updates tried again."),
+    "retries_total": ("retries", "Updates retried."),
     "repairs_total": ("repairs", "Repairs of objects."),
     "refused_updates_total": ("updates refused", "Updates acknowledged with -o writeback, then refused by replicas."),
-    "overtakes_total": ("holders overtaken", "Times that it stopped waiting for another mount's write-back queue."),
-    "overtaken_total": ("leases overtaken", "Times that another client stopped waiting for its write-back queue."),
+    "overtakes_total": ("holders overtaken", "Times this client stopped waiting for another's write-back queue."),
+    "overtaken_total": ("leases overtaken", "Times another client stopped waiting for this write-back queue."),
     "network_bytes_total": ("wire_bytes", "Bytes to and from replicas."),
     "block_network_bytes_total": ("block_wire_bytes", "Bytes to and from block servers."),
     "blocks_written_total": ("blocks_put", "Blocks stored."),
@@ -36,7 +36,7 @@ class ClientMetrics:
         self._core = core
         mount = os.fsencode(record.mountpoint).decode(errors="backslashreplace")
         self._make = page.Families("qunfs_client", core.cluster.identity, client=record.client, mount=mount)
-        labels, about = self._make.labels, "How long operations took. Each local answer counts as instant."
+        labels, about = self._make.labels, "Latency of operations. Those served locally count as instant."
         self._seconds = Histogram(
             "qunfs_client_operation_seconds", about, [*labels, "kind"], registry=None, buckets=_BUCKETS_S
         )
@@ -70,12 +70,12 @@ class ClientMetrics:
         yield make.one("waiting", "1 while an operation has waited for seconds.", record.waiting is not None)
         yield make.one("config_version", "The version of cluster.toml in use.", record.file_version)
         reached = {server: server not in record.unreached for server in servers}
-        yield make.by("server", "reaches", "1 if it is connected to the replica.", reached)
+        yield make.by("server", "reaches", "1 if this client is connected to the replica.", reached)
         evidence = dict.fromkeys(servers, 0)
         # Just after a resize, the record may name servers that the cluster no longer has.
         for suspect in [one for one in record.suspects if one["server"] in servers]:
             evidence[suspect["server"]] = max(evidence[suspect["server"]], 2 if suspect["proof"] else 1)
-        yield make.by("server", "evidence", "Against the server: 0 nothing, 1 suspicion, 2 proof of a lie.", evidence)
+        yield make.by("server", "evidence", "Evidence against the server: 0 none, 1 suspicion, 2 proof.", evidence)
         if record.nfs_clients is None:
             yield make.one("open_files", "Files that programs have open.", record.statistics.get("open files", 0))
         else:

@@ -103,7 +103,7 @@ class _Server(socketserver.ThreadingTCPServer):
 
     def handle_error(self, _request: Any, _address: Any) -> None:
         if not isinstance(sys.exception(), OSError):  # An OSError only means that the client has disconnected.
-            log.exception("the page of metrics failed")
+            log.exception("serving /metrics failed")
 
 
 class _Handler(BaseHTTPRequestHandler):

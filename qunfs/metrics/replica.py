@@ -17,23 +17,23 @@ if TYPE_CHECKING:
 
 _REPLICA: Final[page.Table] = {
     "queries_total": ("queries", "Queries answered."),
-    "outdated_requests_total": ("fails", "Requests turned down because a later one had been accepted."),
+    "outdated_requests_total": ("fails", "Requests rejected because a later one had been accepted."),
     "object_syncs_total": ("syncs", "Versions fetched from other replicas."),
-    "fsyncs_total": ("fsyncs", "Waits for the disk."),
+    "fsyncs_total": ("fsyncs", "Flushes to disk."),
     "network_bytes_total": ("wire_bytes", "Bytes sent and received."),
-    "strangers_refused_total": ("strangers_refused", "Callers that showed no key of the cluster."),
+    "strangers_refused_total": ("strangers_refused", "Connections refused for lack of a key of the cluster."),
     "connections": ("connections", "Open connections."),
     "damaged_objects": ("damaged_objects", "Objects whose stored data is damaged."),
     "live_objects": ("live_objects", "Files, directories and other objects that exist."),
     "dead_objects": ("dead_objects", "Removed objects that are not yet tombstones."),
     "tombstones": ("tombstones", "Removed objects of which only the id is kept."),
-    "resting_objects": ("resting_objects", "Objects that are stored small, without old versions."),
-    "used_bytes": ("bytes_used", "The pages of the database that hold something."),
-    "disk_bytes": ("bytes_on_disk", "Disk space that its data takes, used or not."),
-    "rewrites_total": ("rewrites", "Rewrites of the database, which give unused room back."),
-    "sweep_passes_total": ("sweep_passes", "Passes through the objects that put the idle ones to rest."),
-    "longest_stall_seconds": ("stall_s_max", "The longest checkpoint or slice of the sweep since the start."),
-    "unnoted": ("unnoted", "1 while it serves although too few others have noted how recent its data is."),
+    "resting_objects": ("resting_objects", "Idle objects that are stored compactly, without old versions."),
+    "used_bytes": ("bytes_used", "Size of the database pages that are in use."),
+    "disk_bytes": ("bytes_on_disk", "Disk space of the replica's data, including unused pages."),
+    "rewrites_total": ("rewrites", "Rewrites of the database, which release unused disk space."),
+    "sweep_passes_total": ("sweep_passes", "Sweep passes, which prune the old versions of idle objects."),
+    "longest_stall_seconds": ("stall_s_max", "Longest pause for a checkpoint or a sweep step since startup."),
+    "unnoted": ("unnoted", "1 while the replica serves although too few others have acknowledged its start."),
     "config_version": ("file_version", "The version of cluster.toml in use."),
     "protocol": ("protocol", "The protocol of its cluster.toml."),
     "newest_protocol": ("newest_protocol", "The latest protocol that its release speaks."),
@@ -41,9 +41,9 @@ _REPLICA: Final[page.Table] = {
 _BLOCKS: Final[page.Table] = {
     "stored": ("blocks", "Blocks on the disk."),
     "stored_bytes": ("bytes", "Disk space of the blocks."),
-    "free_bytes": ("free", "Room for more blocks, without the reserve."),
+    "free_bytes": ("free", "Free space for blocks, excluding the reserve."),
     "losses": ("losses", "Damaged copies and lost files that wait for a scrub."),
-    "capacity_bytes": ("total", "The size of the disk, without the reserve."),
+    "capacity_bytes": ("total", "Size of the disk, excluding the reserve."),
 }
 
 
@@ -77,12 +77,12 @@ class ReplicaMetrics:
         yield make.by("kind", "repairs_total", "Repairs accepted.", repairs)
         names = {client.index: client.name for client in cluster.clients}
         litter = {names[client]: objects for client, objects, _ in status.litter if client in names}
-        yield make.by("client", "littered_ids", "Unused ids on which a client has left a record.", litter)
-        yield make.one("ready", "1 unless it is starting or learning its data from the others.", status.is_ready)
+        yield make.by("client", "littered_ids", "Unused object ids on which a client has abandoned a record.", litter)
+        yield make.one("ready", "1 unless the replica is starting or rebuilding.", status.is_ready)
         reached = {peer: peer not in status.unreached for peer in range(cluster.n) if peer != self._server}
         yield make.by("peer", "reaches", "1 if it is connected to the other replica.", reached)
-        yield make.one("disk_full", "1 while it lacks room for new objects.", status.is_full)
-        yield make.one("clock_seconds", "The time by its clock.", time.time_ns() / 1e9)
+        yield make.one("disk_full", "1 while the replica has no disk space for new objects.", status.is_full)
+        yield make.one("clock_seconds", "The time by the replica's clock.", time.time_ns() / 1e9)
         yield make.one("cluster_size", "Replicas in the cluster: n.", cluster.n)
         yield make.one("faults_tolerated", "Replicas that may fail, whichever they are: t.", cluster.t)
         if cluster.replicates_contents:

@@ -23,8 +23,8 @@ def serve(cluster: Cluster, where: str, jobs: Callable[[], Mapping[str, tuple[Re
             failing[job], late[job] = is_stuck or record.failures > 0, time.time() > record.late(every_s)
             ended[job], took[job] = record.since * record.has_run, record.took_s
         yield make.by("task", "failing", "1 if the last run failed or left something undone.", failing)
-        yield make.by("task", "late", "1 if no run has ended well for three periods.", late)
-        yield make.by("task", "last_success_seconds", "When a run last ended well, on any machine; else 0.", ended)
+        yield make.by("task", "late", "1 if no run has succeeded for three periods.", late)
+        yield make.by("task", "last_success_seconds", "Time of the last successful run on any machine, or 0.", ended)
         yield make.by("task", "duration_seconds", "How long the last run took.", took)
 
     page.serve(*address.parse(where), collect)
