@@ -1,17 +1,16 @@
-"""A cluster on disk: ``cluster.toml`` says who takes part, private keys lie in one directory per principal.
+"""Cluster configuration: ``cluster.toml``, and the private keys of each principal (a server or a client).
 
-::
+:func:`create` makes a cluster directory, and :func:`load` reads it into a :class:`Cluster`.  Read ``model.py`` first.
+A host needs only cluster.toml and the directories of the principals that run on it::
 
-    DIR/cluster.toml               public: quorums, addresses, certificates, rights, times, the root's first attributes
-    DIR/cluster.toml.old           the same before the last change
-    DIR/cluster.toml.taken         the version that this machine has taken last; each server keeps one too
-    DIR/servers/I/{cert.pem,key.pem,mac.key}    private to server I (0700); its data goes to servers/I/data
-    DIR/servers/I/socket           where server I, while it runs, listens for those on its machine
-    DIR/servers/I/types/NAME.py    a user's object type, which server I runs
-    DIR/clients/NAME/{cert.pem,key.pem}         private to client NAME (0700); file contents go to contents
-    DIR/servers/I/blocks, DIR/clients/NAME/contents.key     only with replicated contents
-
-A host needs cluster.toml and the directories of the principals that run there, nothing else.
+    DIR/cluster.toml                          public: quorums, addresses, certificates, rights, times, root attributes
+    DIR/cluster.toml.old                      the file as it was before the last change
+    DIR/cluster.toml.taken                    the last version that this machine accepted; each server keeps one too
+    DIR/servers/I/{cert.pem,key.pem,mac.key}  private to server I (0700); its data goes to servers/I/data
+    DIR/servers/I/socket                      the Unix socket of server I, while it runs
+    DIR/servers/I/types/NAME.py               a user-defined object type that server I runs
+    DIR/clients/NAME/{cert.pem,key.pem}       private to client NAME (0700); file contents go to clients/NAME/contents
+    DIR/servers/I/blocks, DIR/clients/NAME/contents.key      only with replicated contents
 """
 
 from qunfs.cluster.file import load

@@ -1,4 +1,4 @@
-"""An archive with what one machine needs: cluster.toml and the private files of those who run there, nobody else's."""
+"""Build a bundle: a tar archive of cluster.toml and the private keys of only one machine's servers and clients."""
 
 import io
 import tarfile
@@ -16,10 +16,9 @@ from qunfs.protocol.model.errors import LocalError
 
 
 def bundle(cluster: Cluster, servers: Sequence[int], clients: Sequence[str], new_servers: Sequence[int] = ()) -> bytes:
-    """A tar archive, to be unpacked in the cluster's directory on the machine where these servers and clients run.
+    """Return a tar archive to unpack in the cluster directory of the machine that runs these servers and clients.
 
-    Raises LocalError when their keys are not here, or are not those that cluster.toml names, and for an older
-    file or a fork.
+    Raises LocalError if their keys are missing here or do not match cluster.toml, or if the file is outdated or forked.
     """
     cluster = taken.checked(cluster)
     if new_servers and cluster.resize is None:
@@ -40,13 +39,13 @@ def bundle(cluster: Cluster, servers: Sequence[int], clients: Sequence[str], new
             _add_keys(archive, cluster, own, keys_directory(own, cluster.client(name).certificate_der))
             if cluster.replicates_contents:
                 _add(archive, f"clients/{name}/{CONTENTS_KEY}", 0o600, f"{any_key(cluster).hex()}\n".encode())
-        # last: whoever notices that it has changed finds the keys that it names
+        # Add cluster.toml last, so that a process that notices the new file already finds the matching keys.
         _add(archive, FILE_NAME, 0o644, read(cluster.directory / FILE_NAME))
     return packed.getvalue()
 
 
 def write(path: Path, content: bytes) -> None:
-    """Have a file that only its owner can read, or none.  Raises LocalError."""
+    """Atomically write a file that only its owner can read.  Raises LocalError."""
     try:
         with replacing(path) as draft, creating(draft) as file:
             file.write(content)
@@ -61,7 +60,7 @@ def _add_server(archive: tarfile.TarFile, cluster: Cluster, server: int) -> None
 
 
 def _add_keys(archive: tarfile.TarFile, cluster: Cluster, own: Path, keys: Path) -> None:
-    """The keys that are in one directory, as files of the principal's own one."""
+    """Add the key files in ``keys`` to the archive, placing them in the principal's directory ``own``."""
     place = own.relative_to(cluster.directory)
     _add(archive, str(place.parent), 0o755, None)
     _add(archive, str(place), 0o700, None)
@@ -71,7 +70,7 @@ def _add_keys(archive: tarfile.TarFile, cluster: Cluster, own: Path, keys: Path)
 
 
 def _add(archive: tarfile.TarFile, name: str, mode: int, content: bytes | None) -> None:
-    """A file, or a directory if there is no content; whoever unpacks it owns it."""
+    """Add a file, or a directory if ``content`` is None.  The user who unpacks the archive will own it."""
     entry = tarfile.TarInfo(name)
     entry.mode, entry.mtime = mode, int(time.time())
     if content is None:

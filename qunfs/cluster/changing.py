@@ -1,9 +1,11 @@
-"""Changing who takes part in a cluster: new keys and a new cluster.toml, whose version is one higher.
+"""Change a cluster's members, keys and settings by writing the next version of cluster.toml.
 
-The change happens when cluster.toml is replaced.  New keys are on disk before, in a directory of their own, from which
-they then take the old ones' places; where that is cut short they are found there (:func:`keys_directory`).  So whatever
-ends a command leaves the cluster as it was or as it is to be.  Running processes go on with what they have read until
-they take the new file over.
+Replacing cluster.toml is the commit point.  New keys are first written to a staging directory, and replace the old keys
+after the commit.  If that step is interrupted, :func:`keys_directory` finds them in the staging directory.  A crash
+therefore leaves either the old or the new configuration.  Running processes keep the old one until they reload the
+file.
+
+A function that cannot make its change raises LocalError, and has then changed nothing.
 """
 
 import contextlib
@@ -44,7 +46,10 @@ from qunfs.protocol.model.protocols import PROTOCOL
 
 
 def enable_contents(directory: Path | str, key_file: Path | None = None) -> Cluster:
-    """A cluster with replicated contents, under a new key or that in a file; one that has them stays as it is."""
+    """Turn on replicated contents, with the key in ``key_file`` or a new one, and return the cluster.
+
+    A cluster that already replicates contents is returned unchanged.
+    """
     key = None if key_file is None else read_key(key_file, may_be_pipe=True)
     with _changing(directory) as cluster:
         if not cluster.replicates_contents:
@@ -56,13 +61,13 @@ def enable_contents(directory: Path | str, key_file: Path | None = None) -> Clus
 
 
 def raise_protocol(directory: Path | str) -> Cluster:
-    """Return a cluster with the newest protocol of this release.  One that has it stays as it is."""
+    """Raise the cluster's protocol to the newest of this release, if it is older, and return the cluster."""
     with _changing(directory) as cluster:
         return cluster if cluster.protocol == PROTOCOL else commit(cluster, protocol=PROTOCOL)
 
 
 def set_quota(directory: Path | str, name: str, quota_bytes: int | None) -> Cluster:
-    """A cluster in which a client may store so much; None for no limit."""
+    """Set a client's storage quota (None for unlimited), and return the changed cluster."""
     with _changing(directory) as cluster:
         if not cluster.replicates_contents:
             raise LocalError("quotas are for replicated contents; turn those on with: qunfs contents enable")
@@ -72,9 +77,9 @@ def set_quota(directory: Path | str, name: str, quota_bytes: int | None) -> Clus
 
 
 def set_schedule(directory: Path | str, schedule: tuple[Rule, ...] | None, keep_max_s: float | None = None) -> Cluster:
-    """Return a cluster with this schedule of snapshots, or with the present one for None.
+    """Set the snapshot schedule (None keeps the current one), and return the changed cluster.
 
-    ``keep_max`` is raised to what the schedule needs, unless it is given.
+    Unless ``keep_max_s`` is given, ``keep_max`` is raised to the longest retention time in the schedule.
     """
     with _changing(directory) as cluster:
         snapshots = cluster.snapshots if schedule is None else replace(cluster.snapshots, schedule=schedule)
@@ -88,16 +93,19 @@ def set_schedule(directory: Path | str, schedule: tuple[Rule, ...] | None, keep_
 
 
 def drop_snapshots(directory: Path | str, time_s: int, clocks_ns: tuple[int, ...] = ()) -> Cluster:
-    """Return a cluster whose block servers give up the snapshots since a time, or with ``clocks_ns`` before it."""
+    """Order the block servers to drop the snapshots taken since ``time_s``, and return the changed cluster.
+
+    With ``clocks_ns``, the order is to drop the snapshots taken before ``time_s`` instead.
+    """
     with _changing(directory) as cluster:
         version = next_version(cluster, cluster, *taken.others(cluster).values()).version
         return commit(cluster, snapshots=cluster.snapshots.with_drop(Drop(version, time_s, clocks_ns)))
 
 
 def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:
-    """A cluster with one more client; ``allowed`` are its rights, squash, uids and gids where they are not the usual.
+    """Add a client with new keys, and return the changed cluster.
 
-    Raises LocalError, as all functions here do, when it cannot be done, and then nothing has changed.
+    ``allowed`` overrides the default rights, squash, uids and gids.  Raises LocalError, and then nothing has changed.
     """
     check_name(name)
     with _changing(directory) as cluster:
@@ -118,25 +126,27 @@ def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:
 
 
 def remove_client(directory: Path | str, name: str) -> Cluster:
-    """A cluster without a client.  Its keys go, the contents of its files stay."""
+    """Remove a client and delete its keys, but not its file contents.  Return the changed cluster."""
     with _changing(directory) as cluster:
         removed, own = cluster.client(name), cluster.client_directory(name)
         left = tuple(client for client in cluster.clients if client is not removed)
         if not left:
             raise LocalError(f"{name} is the only client: add another one first, with: qunfs client add")
         changed = commit(cluster, clients=left)
-        with contextlib.suppress(OSError, LocalError):  # they are of no use to anybody any more
+        # The removed client's keys are useless now, so failing to delete them is harmless.
+        with contextlib.suppress(OSError, LocalError):
             shutil.rmtree(own / FRESH, ignore_errors=True)
             for file in PRIVATE:
                 (own / file).unlink(missing_ok=True)
-            if changed.replicates_contents and any_key(changed):  # never what may be the last copy
+            # Delete the contents key only if another client here has a copy.
+            if changed.replicates_contents and any_key(changed):
                 (own / CONTENTS_KEY).unlink(missing_ok=True)
             own.rmdir()
         return changed
 
 
 def rotate_client(directory: Path | str, name: str) -> Cluster:
-    """A cluster in which a client has other keys."""
+    """Give a client new keys, and return the changed cluster."""
     with _changing(directory) as cluster:
         old = cluster.client(name)
         with _new_keys(cluster, cluster.client_directory(name), old.certificate_der) as fresh:
@@ -149,7 +159,10 @@ def rotate_client(directory: Path | str, name: str) -> Cluster:
 def rotate_server(
     directory: Path | str, server: int, address: tuple[str, int] | None = None, anew: bool = False
 ) -> Cluster:
-    """A cluster in which a server has other keys, and another address if one is given.  ``anew``: it is replaced."""
+    """Give a server new keys, and a new address if one is given.  Return the changed cluster.
+
+    With ``anew``, the server also counts as replaced, so its old data is no longer used.
+    """
     with _changing(directory) as cluster:
         own = cluster.server_directory(server)
         old = cluster.servers[server]
@@ -167,10 +180,10 @@ def rotate_server(
 
 
 def overrule(directory: Path | str) -> Cluster:
-    """The cluster by the file, as a version that also follows all that this machine has taken, fork or not.
+    """Commit cluster.toml as the successor of all versions that this machine has accepted, even if it is a fork.
 
-    The newest of those is kept as ``cluster.toml.overruled``.  It may have other quorums or another genesis, by an
-    edit that is now to be undone.
+    The newest of those versions is kept as ``cluster.toml.overruled``.  Its quorums or genesis may differ, so that a
+    mistaken edit can be undone.  Return the changed cluster.
     """
     with locked(directory) as cluster:
         for old in list(taken.others(cluster).values())[:1]:
@@ -184,7 +197,7 @@ def overrule(directory: Path | str) -> Cluster:
 
 
 def set_data_aside(cluster: Cluster, server: int) -> Path | None:
-    """Move what a server that has been replaced had stored out of the way of the one that begins anew; where it is."""
+    """Move a replaced server's data directory out of the way, and return its new path, or None if it had none."""
     data = cluster.data_directory(server)
     aside = data.with_name(f"{data.name}.before-{cluster.version}")
     try:
@@ -198,7 +211,7 @@ def set_data_aside(cluster: Cluster, server: int) -> Path | None:
 
 @contextlib.contextmanager
 def _changing(directory: Path | str) -> Iterator[Cluster]:
-    """Like :func:`locked`; but no change is built on an older file or a fork, or during a resize."""
+    """Lock the cluster like :func:`locked`, but refuse an outdated or forked file, or a resize in progress."""
     with locked(directory) as cluster:
         if (cluster := taken.checked(cluster)).resize is not None:
             raise LocalError(
@@ -209,7 +222,7 @@ def _changing(directory: Path | str) -> Iterator[Cluster]:
 
 @contextlib.contextmanager
 def locked(directory: Path | str) -> Iterator[Cluster]:
-    """The cluster in a directory, which nobody else changes within the block; errors of the disk are LocalErrors."""
+    """Lock a cluster directory against other changes, and yield its cluster.  Converts OSError to LocalError."""
     cluster = load(directory)
     try:
         opened = os.open(cluster.directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -226,16 +239,16 @@ def locked(directory: Path | str) -> Iterator[Cluster]:
 
 @contextlib.contextmanager
 def _new_keys(cluster: Cluster, own: Path, pinned_der: bytes | None = None) -> Iterator[Path]:
-    """An empty directory for a principal's new keys, which take the old ones' places when the file is changed.
+    """Yield an empty staging directory for a principal's new keys, and install them after the block has committed.
 
-    ``pinned_der``: its certificate so far, if it has one.
+    ``pinned_der`` is the principal's current certificate, if it has one.
     """
     made = [directory for directory in (own.parent, own) if not directory.exists()]
     for directory in made:
         directory.mkdir(mode=0o755 if directory is own.parent else 0o700)
         give_to_owner(directory)
     fresh = own / FRESH
-    if pinned_der is not None and keys_directory(own, pinned_der) == fresh:  # the last change was cut short
+    if pinned_der is not None and keys_directory(own, pinned_der) == fresh:  # Finish an interrupted key change first.
         _settle(own)
     try:
         shutil.rmtree(fresh, ignore_errors=True)
@@ -243,18 +256,18 @@ def _new_keys(cluster: Cluster, own: Path, pinned_der: bytes | None = None) -> I
         give_to_owner(fresh)
         yield fresh
     except BaseException:
-        if load(cluster.directory).version == cluster.version:  # else the change has happened
+        if load(cluster.directory).version == cluster.version:  # Clean up only if nothing was committed.
             shutil.rmtree(fresh, ignore_errors=True)
             for directory in reversed(made):
                 with contextlib.suppress(OSError):
                     directory.rmdir()
         raise
-    with contextlib.suppress(OSError):  # they are found where they are
+    with contextlib.suppress(OSError):  # If this fails, keys_directory() finds the keys in the staging directory.
         _settle(own)
 
 
 def _settle(own: Path) -> None:
-    """Put new keys where they belong.  A copy, the certificate last: at each moment all of them are in one place."""
+    """Install the staged keys.  They are copied, certificate last, so that one directory always has a full set."""
     fresh = own / FRESH
     for name in PRIVATE:
         if (fresh / name).exists():
@@ -264,8 +277,8 @@ def _settle(own: Path) -> None:
 
 
 def commit(cluster: Cluster, **changes: Any) -> Cluster:
-    """Replace cluster.toml in one step, and keep the old one beside it."""
-    from qunfs.cluster.editing import edited  # tomlkit would slow the start of commands that only read
+    """Atomically write the next version of cluster.toml, keep the previous one as ``.old``, and return the cluster."""
+    from qunfs.cluster.editing import edited  # Import late, because tomlkit would slow the start of read-only commands.
 
     path = cluster.directory / FILE_NAME
     changed = next_version(replace(cluster, **changes), cluster, *taken.others(cluster).values())

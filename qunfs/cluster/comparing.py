@@ -1,7 +1,7 @@
-"""List what differs between two versions of cluster.toml.
+"""List the differences between two versions of cluster.toml.
 
-The files are compared key by key, in the form that :func:`text_of` gives them.  A new setting is therefore reported
-without any code here, while comments and spellings are not.
+The files are compared key by key, in the canonical form from :func:`text_of`.  A new setting is therefore reported
+without any code here, while changes to comments and spelling are ignored.
 """
 
 import tomllib
@@ -14,7 +14,7 @@ from qunfs.cluster.model import Cluster
 from qunfs.cluster.times import TIME_KEYS
 
 _KEY_MATERIAL: Final = ("certificate", "mac_public", "key_fingerprint")
-"""These are public, but of no use to a reader."""
+"""Keys whose values are left out of reports.  They are public, but mean nothing to a reader."""
 
 _Table = dict[str, Any]
 
@@ -34,7 +34,7 @@ def changes(old: Cluster, new: Cluster, *, brief: bool = False) -> list[str]:
 
 
 def _settings(cluster: Cluster) -> _Table:
-    """Return the file's tables, with the defaults that it leaves out."""
+    """Return the cluster's settings as TOML tables, including the defaults that the file omits."""
     cluster = cluster.sets()[0]
     top = tomllib.loads(text_of(cluster))
     for key in ("version", "history", "times"):
@@ -46,6 +46,7 @@ def _settings(cluster: Cluster) -> _Table:
 
 
 def _drops(old: Cluster, new: Cluster) -> Iterator[str]:
+    """Yield a phrase for each order to drop snapshots that was added or removed."""
     for verb, one, other in (("drops", new, old), ("no longer has the order to drop", old, new)):
         for drop in sorted(set(one.snapshots.drops) - set(other.snapshots.drops)):
             side = "before" if drop.clocks_ns else "since"
@@ -53,6 +54,7 @@ def _drops(old: Cluster, new: Cluster) -> Iterator[str]:
 
 
 def _compare(owner: str, old: _Table, new: _Table, brief: bool) -> Iterator[str]:
+    """Yield a phrase for each difference between two tables.  ``owner`` names the table, such as "server 0"."""
     old, new = _with_members(old), _with_members(new)
     for key in new | old:
         was, now, name = old.get(key), new.get(key), f"{owner} {key}".strip()
@@ -73,6 +75,7 @@ def _compare(owner: str, old: _Table, new: _Table, brief: bool) -> Iterator[str]
 
 
 def _added(name: str, table: _Table, brief: bool) -> Iterator[str]:
+    """Yield the phrases that describe a newly added table."""
     phrase = "begins a resize" if name == "resize" else f"{'lets in' if name.startswith('client') else 'adds'} {name}"
     if brief:
         yield phrase

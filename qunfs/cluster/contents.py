@@ -1,4 +1,4 @@
-"""What a cluster needs for replicated contents: ports for its block servers, and a key that only clients have."""
+"""Set up replicated contents: ports for the block servers, and the encryption key, which only clients have."""
 
 import contextlib
 import os
@@ -14,15 +14,15 @@ from qunfs.protocol.model.errors import LocalError
 
 _PORT_DISTANCE: Final = 100
 _EPHEMERAL: Final = 32768
-"""From here on an outgoing connection may hold a port just when a server starts."""
+"""First ephemeral port.  An outgoing connection may occupy such a port just when a server starts."""
 
 
 def with_contents(cluster: Cluster, key: bytes | None = None) -> Cluster:
-    """The cluster with replicated contents.  The clients of this machine have the key on disk when this returns."""
+    """Return the cluster with replicated contents, after writing the key to this machine's client directories."""
     homes = [home for client in cluster.clients if (home := cluster.client_directory(client.name)).is_dir()]
     if not homes:
         raise LocalError(f"{cluster.directory}: no client is here to keep the key; do this on a client's machine")
-    # A key is never written over: cluster.toml may be an old copy, and the key in use.
+    # Never overwrite a key: cluster.toml may be an old copy, and the key may be in use.
     found = {read_key(home / CONTENTS_KEY) for home in homes if (home / CONTENTS_KEY).exists()}
     found |= {key} if key else set()
     if len(found) > 1:
@@ -34,7 +34,7 @@ def with_contents(cluster: Cluster, key: bytes | None = None) -> Cluster:
 
 
 def with_block_ports(servers: tuple[Server, ...]) -> tuple[Server, ...]:
-    """The servers, each with a port for blocks."""
+    """Return the servers, with a block server port assigned to each one that lacks it."""
     taken = {address for server in servers for address in server.addresses}
     placed = []
     for server in servers:
@@ -52,13 +52,13 @@ def _block_port(server: Server, taken: set[tuple[str, int]]) -> int:
 
 
 def give_key(home: Path, key: bytes) -> None:
-    """Put the key into a client's directory.  Raises OSError."""
+    """Write the contents key to the client directory ``home``.  Raises OSError."""
     keys.replace(home / CONTENTS_KEY, key.hex() + "\n")
     sync_directory(home)
 
 
 def any_key(cluster: Cluster) -> bytes:
-    """The key, from whichever client of this machine has it.  Raises LocalError."""
+    """Return the contents key from any client on this machine that has it.  Raises LocalError."""
     for client in cluster.clients:
         with contextlib.suppress(LocalError):
             return cluster.contents_key(client.name)

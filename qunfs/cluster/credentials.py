@@ -8,9 +8,9 @@ from qunfs.protocol.model.operation import Credentials
 
 
 def superuser_of(loaded: Cluster, name: str | None, changes: bool) -> Client:
-    """Return the client to act as.
+    """Return the named client, or this machine's default, for a command that acts as root.
 
-    Raises LocalError unless it may read everything, and change it if that is wanted.
+    Raises LocalError if the client may not act for root, or if ``changes`` is set and the client is read-only.
     """
     principal = loaded.client(name)
     if not principal.may_act_for_root:
@@ -24,7 +24,7 @@ def superuser_of(loaded: Cluster, name: str | None, changes: bool) -> Client:
 
 
 def credentials_of(client: Client) -> Credentials:
-    """Return root's credentials if a client may act for root, or else this user's, or else any that it may use."""
+    """Return a uid and gid that a client may act as: root's if allowed, else the current user's, else the lowest."""
 
     def allowed(own: int, lowest: int, highest: int) -> int:
         lowest = max(lowest, int(client.squash != "none"))

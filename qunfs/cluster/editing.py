@@ -28,21 +28,24 @@ _TOKEN: Final = re.compile(
 )
 """Strings, comments, brackets and line ends, which suffice to find where a statement of valid TOML ends."""
 _OPTIONAL_TABLES: Final = ("times", "snapshots")
-"""These are generated only while a setting differs from its default."""
+"""Tables that are generated only while one of their settings differs from its default."""
 
 _Key = tuple[str | int, ...]
-"""Identifies a table across versions of the file."""
+"""A table's identity, which stays the same across versions of the file."""
 
 
 @dataclass
 class _Section:
-    """The text of one table.  The top of the file has no header, and its closing comments are only a lead."""
+    """The text of one TOML table.  ``lead`` holds the comments and blank lines above its header.
+
+    The top-level section has no header, and the comments at the end of the file form a section with only a ``lead``.
+    """
 
     lead: str = ""
     header: str = ""
     body: str = ""
     subtables: str = ""
-    """The user's own tables below a member, such as ``[client.notes]``.  TOML ties them to it by position."""
+    """User-defined tables below a server or client, such as ``[client.notes]``.  TOML attaches them by position."""
 
     def __str__(self) -> str:
         return self.lead + self.header + self.body + self.subtables
@@ -71,7 +74,7 @@ def edited(saved: bytes, old: Cluster, new: Cluster) -> bytes:
 
 
 def _statements(text: str) -> list[str]:
-    """Split TOML into lines, keeping a value of several lines in one piece."""
+    """Split TOML into lines, keeping a multi-line value in one piece."""
     statements, start, depth = [], 0, 0
     for token in _TOKEN.finditer(text):
         depth += (token[0] in ("[", "{")) - (token[0] in ("]", "}"))
@@ -82,7 +85,7 @@ def _statements(text: str) -> list[str]:
 
 
 def _comments_lost(text: str, kept: str) -> str:
-    """Return the comments of one text that another lacks, each on a line of its own."""
+    """Return the comments that are in ``text`` but not in ``kept``, one per line."""
     remaining, lines = Counter(_TOKEN.findall(kept)), []
     for token in _TOKEN.findall(text):
         remaining[token] -= 1
@@ -92,7 +95,10 @@ def _comments_lost(text: str, kept: str) -> str:
 
 
 def _sections(text: str, cluster: Cluster) -> dict[_Key, _Section]:
-    """Split a file.  Comments between two tables belong to the first up to a blank line, and else to the second."""
+    """Split a file into one section per table.
+
+    Comments between two tables belong to the first table up to a blank line, and otherwise to the second.
+    """
     sections = [_Section()]
     gap: list[str] = []
     for statement in (*_statements(text), "\n", ""):
@@ -106,7 +112,7 @@ def _sections(text: str, cluster: Cluster) -> dict[_Key, _Section]:
         else:
             sections[-1].body += "".join(gap) + statement
             gap = []
-    sections[-1].lead = sections[-1].lead.removesuffix("\n")  # the blank line that was added above
+    sections[-1].lead = sections[-1].lead.removesuffix("\n")  # Remove the blank line that was appended above.
     keyed: dict[_Key, _Section] = {}
     for place, section in enumerate(sections[:-1]):
         previous = next(reversed(keyed.values()), _Section())
@@ -120,7 +126,7 @@ def _sections(text: str, cluster: Cluster) -> dict[_Key, _Section]:
 
 def _key_of(section: _Section, cluster: Cluster) -> _Key:
     index = [str(value) for key, value in section.values.items() if usual_key(key) == "index"]
-    if section.name in ("server", "resize.server"):  # a new server keeps its comments when the resize ends
+    if section.name in ("server", "resize.server"):  # A new server keeps its comments when the resize ends.
         return "server", cluster.sets()[0 if section.name == "server" else -1].server_set, *index
     return (section.name, *index) if section.name in ("client", "resize.key") else (section.name,)
 
@@ -150,7 +156,7 @@ def _merge(user: dict[_Key, _Section], old: dict[_Key, _Section], new: dict[_Key
 
 
 def _remains_of(section: _Section, generated: _Section) -> str:
-    """Return the comments of a removed table, labelled so that nobody takes them for those of its neighbour."""
+    """Return the comments of a removed table, labelled so that they are not mistaken for a neighbouring table's."""
     detached, blank, attached = section.lead.rpartition("\n\n")
     comments = _comments_lost(attached + section.header + section.body, str(generated))
     comments += "".join(f"# {line}\n" for line in section.subtables.split("\n") if line)
@@ -161,7 +167,7 @@ def _remains_of(section: _Section, generated: _Section) -> str:
 
 
 def _update(section: _Section, old: _Section, new: _Section) -> _Section:
-    """Return a section with the values that differ between two generated ones changed, added or removed."""
+    """Apply the differences between the generated sections ``old`` and ``new`` to the user's ``section``."""
     changed = [key for key in new.values | old.values if old.values.get(key) != new.values.get(key)]
     if not changed:
         return section
@@ -181,7 +187,7 @@ def _update(section: _Section, old: _Section, new: _Section) -> _Section:
 
 
 def _assign(table: MutableMapping[str, Any], key: str, value: object) -> None:
-    """Set a value, or remove it for None."""
+    """Set a key in a table, or delete the key if ``value`` is None."""
     if value is None:
         del table[key]
     elif isinstance(value, list) and "\n" in (written := table[key].as_string()):
@@ -193,9 +199,9 @@ def _assign(table: MutableMapping[str, Any], key: str, value: object) -> None:
 
 
 def _array_like(written: str, entries: list[object]) -> str:
-    """Return an array with one entry on each line.  Those that it had before keep the comments above and beside them.
+    """Format an array with one entry per line, keeping the comments of the entries that were already in ``written``.
 
-    Editing it in place is not safe: tomlkit 0.15 can produce invalid TOML when it inserts after a comment.
+    Editing the array in place is not safe: tomlkit 0.15 can produce invalid TOML when it inserts after a comment.
     """
     first, *lines = written.split("\n")
     kept, above = {}, ""

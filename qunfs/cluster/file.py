@@ -1,4 +1,4 @@
-"""cluster.toml: the text of a cluster, and reading it with complaints that say what to do."""
+"""Read, validate and generate cluster.toml."""
 
 import contextlib
 import errno
@@ -42,48 +42,48 @@ from qunfs.protocol.model.recursive_quorum import RecursiveThresholdQuorums
 FORMAT: Final = 1
 """The version of cluster.toml's layout."""
 FORMAT_REPLICATED: Final = 2
-"""With replicated contents, so that programs which know nothing of them refuse the file."""
+"""Layout version with replicated contents.  It makes older programs, which lack that feature, refuse the file."""
 CONTENTS: Final = ("local", "replicated")
 BYTES_MAX: Final = 2**63 - 1
 INDEX_MAX: Final = 2**32 - 1
 VERSION_MAX: Final = 2**53
-"""Of the content, which grows with each change; no program that reads JSON rounds this."""
+"""Maximum ``version`` of cluster.toml.  Larger integers could be rounded by programs that read JSON."""
 FILE_BYTES_MAX: Final = 16 << 20
-"""The most clients take 4 MiB, and each change some 45 bytes."""
+"""Maximum size of cluster.toml.  The maximum number of clients takes 4 MiB, and each change adds about 45 bytes."""
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 NAME_RULE: Final = "1 to 64 letters, digits, '.', '_' or '-', a letter or digit first"
 HOST: Final = re.compile(r"(?=.{1,253}$)[A-Za-z0-9_:%-]{1,63}(?:\.[A-Za-z0-9_:%-]{1,63})*\.?")
-"""Python does not even look up a name with an empty or a longer part."""
+"""Pattern for host names and addresses.  Python refuses to resolve a name with an empty or overlong label."""
 
 
 class ProgramTooOld(LocalError):
-    """The file has a later protocol than this program speaks."""
+    """Raised if cluster.toml requires a newer protocol than this program supports."""
 
 
 def stamp_of(status: os.stat_result) -> Stamp:
-    """What tells one file from the one that has replaced it, and from itself when it has been written to."""
+    """Return the fields of a stat result that change when the file is replaced or modified."""
     return status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns
 
 
 def has_changed(cluster: Cluster) -> bool:
-    """Whether cluster.toml is not the file any more that the cluster was read from; one that is gone is no other."""
-    try:  # without pathlib: a block server asks at each wake-up
+    """Return whether cluster.toml has changed since ``cluster`` was loaded.  A missing file counts as unchanged."""
+    try:  # Avoid pathlib for speed: a block server calls this at every wake-up.
         return cluster.stamp is not None and stamp_of(os.stat(f"{cluster.directory}/{FILE_NAME}")) != cluster.stamp
     except OSError:
         return False
 
 
 def load(directory: Path | str) -> Cluster:
-    """The cluster in a directory.  Raises LocalError naming file, field and remedy when something is wrong."""
+    """Load the cluster in a directory.  Raises a LocalError that names the file, the bad field and the remedy."""
     path = absolute(Path(directory)) / FILE_NAME
     with _reading(path):
-        stamp = stamp_of(path.stat())  # first: a file that is replaced in between is then read again
+        stamp = stamp_of(path.stat())  # Stat before reading, so that a file replaced in between is reloaded.
     return parse(path, read(path), stamp)
 
 
 def read(path: Path) -> bytes:
-    """A cluster.toml as it was saved.  Raises LocalError."""
+    """Return the raw bytes of a cluster.toml.  Raises LocalError."""
     with _reading(path):
         return read_small(path, FILE_BYTES_MAX)
 
@@ -102,7 +102,7 @@ def _reading(path: Path) -> Iterator[None]:
 
 
 def parse(path: Path, saved: bytes, stamp: Stamp | None = None) -> Cluster:
-    """The cluster in what was read from a file.  Raises LocalError like :func:`load`."""
+    """Parse the bytes that were read from ``path``, and return the cluster.  Raises LocalError like :func:`load`."""
     try:
         fields = parsed(saved)
     except (ValueError, RecursionError) as error:
@@ -110,7 +110,8 @@ def parse(path: Path, saved: bytes, stamp: Stamp | None = None) -> Cluster:
     try:
         return _cluster_of(Table(path, "", fields), stamp)
     except LocalError:
-        with contextlib.suppress(LocalError):  # a note such as Version = "spring" has always been allowed
+        # Retry with exact key spellings: a user's annotation such as Version = "spring" has always been allowed.
+        with contextlib.suppress(LocalError):
             return _cluster_of(Table(path, "", fields, exact=True), stamp)
         raise
 
@@ -122,7 +123,7 @@ def _cluster_of(top: Table, stamp: Stamp | None) -> Cluster:
     servers = _load_servers(top, replicated)
     quorums = top.quorums(len(servers))
     root = top.table("genesis")
-    has_sets = protocol >= RESIZING  # In an older file, such a key is somebody's note.
+    has_sets = protocol >= RESIZING  # Before this protocol, server_set and resize are only a user's annotations.
     server_set = top.integer("server_set", 1, VERSION_MAX) if has_sets and top.has("server_set") else 1
     old = ServerSet(server_set, quorums, servers)
     cluster = Cluster(
@@ -173,7 +174,7 @@ def _load_resize(table: Table, old: ServerSet, replicated: bool) -> Resize:
 
 
 def _load_protocol(top: Table) -> int:
-    """Read the protocol first, since a later one may explain whatever else is strange in the file."""
+    """Return the file's protocol.  Read it first, because a newer protocol may explain any other error in the file."""
     protocol = top.integer("protocol", FIRST, PROTOCOL_END - 1) if top.has("protocol") else FIRST
     if protocol > PROTOCOL:
         raise ProgramTooOld(
@@ -184,7 +185,7 @@ def _load_protocol(top: Table) -> int:
 
 
 def _is_replicated(top: Table) -> bool:
-    """Whether contents are.  Raises LocalError when the format does not fit that."""
+    """Return whether contents are replicated.  Raises LocalError if ``format`` or the key does not match that."""
     replicated = top.has("contents") and top.choice("contents", CONTENTS) == "replicated"
     if replicated and not top.has("key_fingerprint"):
         raise top.error("contents", "set by the command that makes the key too (qunfs contents enable)")
@@ -199,7 +200,7 @@ def _tables_below(top: Table) -> list[Table]:
 
 
 def _refuse_misplaced(top: Table) -> None:
-    """A line of the top that TOML takes for part of a table would have no effect."""
+    """Raise LocalError if a top-level key was written below a table header, where it would have no effect."""
     for table in _tables_below(top):
         for name in ("local_sockets", "version", "contents", "reserve_bytes", "history", "retired_index", "protocol"):
             if table.has(name):
@@ -261,7 +262,7 @@ def _load_clients(top: Table) -> tuple[Client, ...]:
 
 
 def text_of(cluster: Cluster) -> str:
-    """cluster.toml's text; :func:`load` reads it back."""
+    """Return the canonical text of cluster.toml for a cluster.  :func:`load` reads it back."""
     cluster = cluster.sets()[0]
     lines = [
         "# A qunfs cluster: every server and client needs this file, and it must be the same everywhere.",

@@ -1,7 +1,8 @@
-"""During a resize, a gate decides whom a server admits (docs/internals/resize.md).
+"""Decide which clients a server admits during a resize (docs/internals/resize.md).
 
-The first call with the key *seal* closes an old server to all clients, and the first with the key *open* lets them into
-a new one.  A note beside the server's keys records that, so it outlasts a restart and the loss of the data.
+The first connection with the *seal* key closes an old server to all clients, and the first with the *open* key opens a
+new server to them.  A marker file beside the server's keys records this, so it survives a restart and the loss of the
+data.
 """
 
 import os
@@ -20,16 +21,16 @@ CLOSED: Final = "it waits for the end of a resize"
 
 
 class Gate:
-    """A replica and its block server each have a gate, and share the note."""
+    """Admission control for one process.  A replica and its block server each have one, and share the marker file."""
 
     def __init__(self, cluster: Cluster, server: int) -> None:
         self._cluster, self._server = cluster, server
         self._remove_cancelled_seals()
         self.admitted = self._callers()
-        """These clients may use the server, by their numbers."""
+        """The clients that may use the server, by index."""
 
     def refusal(self, peer: Peer) -> str:
-        """Return what a caller is told in place of a greeting, or an empty string if it is welcome."""
+        """Return the message that refuses a peer's connection, or an empty string if the peer is admitted."""
         resize = self._cluster.resize
         if resize is None or peer.kind == "server" or peer.index in self._callers():
             return ""
@@ -38,7 +39,10 @@ class Gate:
         return f"{SEALED}, and clients need version {resize.new.number} of {FILE_NAME} or a later one to go on"
 
     def let_in(self, peer: Peer) -> bool:
-        """Heed a call, and return whether others are admitted now than before.  Raises OSError."""
+        """Seal or open the server if ``peer`` is the key for that, and return whether ``admitted`` changed.
+
+        Raises OSError.
+        """
         resize = self._cluster.resize
         if resize is None:
             return False
@@ -49,6 +53,7 @@ class Gate:
         return self.admitted != before
 
     def _callers(self) -> dict[int, Client]:
+        """Return the clients and resize keys that are admitted at this stage of the resize, by index."""
         resize, callers = self._cluster.resize, self._cluster.clients
         if resize is not None and self._cluster.is_new_set:
             opened = (*callers, resize.copy) if self._note().exists() else (replace(resize.copy, rights="rw"),)
@@ -58,7 +63,7 @@ class Gate:
         return {client.index: client for client in callers}
 
     def _remove_cancelled_seals(self) -> None:
-        """Delete the notes of cancelled resizes.  ``opened-for-N`` stays, as the proof that a cancel is too late."""
+        """Delete the markers of cancelled resizes.  ``opened-for-N`` stays, as proof that it is too late to cancel."""
         resize = self._cluster.resize
         current = self._cluster.version if resize is None else resize.new.number
         for note in self._cluster.server_directory(self._server).glob("sealed-for-*"):
@@ -67,6 +72,7 @@ class Gate:
                     note.unlink()
 
     def _note(self) -> Path:
+        """Return the path of the marker file that records that this server was sealed or opened."""
         assert self._cluster.resize is not None
         what = "opened" if self._cluster.is_new_set else "sealed"
         return self._cluster.server_directory(self._server) / f"{what}-for-{self._cluster.resize.new.number}"

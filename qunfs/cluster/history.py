@@ -1,10 +1,10 @@
-"""How versions of cluster.toml are chained.
+"""The hash chain that links the versions of cluster.toml.
 
-A file lists the hashes of all versions that it was made from, so that a machine may skip some.  A command lists the
-version that it writes as well: whoever edits that file and increments its version has named the predecessor thereby.
+A file lists the hashes of all its ancestors, so that a machine may skip versions.  A command also lists the version
+that it writes.  A user who edits that file and increments its version has therefore already named the predecessor.
 
-A hash is of who takes part, what they may do, the protocol, and the times that are not the defaults; not of the text.
-It guards against mistakes, and is no signature.
+The hash covers the members, their rights, the protocol and the non-default times, but not the file's text.  It guards
+against mistakes, and is not a signature.
 """
 
 import hashlib
@@ -17,7 +17,10 @@ from qunfs.protocol.model.protocols import FIRST
 
 
 def link_of(cluster: Cluster) -> Link:
-    """What later versions name this one by.  Files hold these hashes, so what goes into them must never change."""
+    """Return the (version, hash) pair that identifies this version of cluster.toml in later histories.
+
+    Existing files store these hashes, so the hash input must never change.
+    """
     cluster, *new = cluster.sets()
     servers = [
         [one.certificate_der.hex(), (one.mac_public + one.replacement).hex()]
@@ -40,9 +43,10 @@ def link_of(cluster: Cluster) -> Link:
 
 
 def next_version(members: Cluster, *predecessors: Cluster) -> Cluster:
-    """A cluster as a version that follows all of these."""
+    """Return the cluster ``members`` with a version number and history that follow all ``predecessors``."""
     links = sorted({link for one in predecessors for link in (*one.history, link_of(one))})
-    protocol = max(one.protocol for one in (members, *predecessors))  # rows of the later one may exist
+    # Never lower the protocol, because data in the newer format may already be stored.
+    protocol = max(one.protocol for one in (members, *predecessors))
     new = replace(members, version=links[-1][0] + 1, retired_index=0, protocol=protocol)
     if (highest := max(one.highest_index for one in predecessors)) > new.highest_index:
         new = replace(new, retired_index=highest)
@@ -50,19 +54,19 @@ def next_version(members: Cluster, *predecessors: Cluster) -> Cluster:
 
 
 def is_altered(cluster: Cluster) -> bool:
-    """Whether a file is not what its own history says of its version: edited without a new one, or half copied."""
+    """Return whether a file contradicts its own history, as after a partial copy or an edit without a new version."""
     return (
         bool(cluster.history) and cluster.history[-1][0] >= cluster.version and link_of(cluster) != cluster.history[-1]
     )
 
 
 def follows(new: Cluster, old: Cluster) -> bool:
-    """Whether a file is the old one or was made from it, as far as the two can tell."""
+    """Return whether ``new`` is the same version as ``old`` or descends from it, as far as their histories show."""
     link = link_of(old)
     if new.version < old.version or new.protocol < old.protocol:
         return False
-    if new.version == old.version:  # the first release knew no versions: its files are edited and stay version 1
+    if new.version == old.version:  # The first release had no versions, so its files stay at version 1 when edited.
         return link_of(new) == link or old.version == 1
-    # A version that was made by hand, or before files had a history, is named nowhere once it is edited by hand again.
-    # Such a successor is believed if the histories agree up to there.
+    # A hand-made version, or one from before files had a history, is not recorded in any history if it is edited by
+    # hand again.  Accept such a successor if the two histories agree up to the old version.
     return link in new.history or tuple(one for one in new.history if one[0] <= old.version) == old.history

@@ -1,4 +1,4 @@
-"""A principal's private files: made, and written so that they are there or not."""
+"""Generate private keys, and write private files durably."""
 
 import os
 import ssl
@@ -8,11 +8,11 @@ from typing import Final
 from qunfs.base.paths import creating, give_to_owner, replacing
 
 PRIVATE: Final = ("mac.key", "key.pem", "cert.pem")
-"""What a principal's keys may consist of; the certificate, by which they are known, comes last."""
+"""Names of a principal's key files.  The certificate identifies the set, so it comes last."""
 
 
 def new_certificate(directory: Path, common_name: str) -> bytes:
-    """A key and a self-signed certificate in a private directory; the certificate as DER."""
+    """Write a new key and a self-signed certificate to a private directory, and return the certificate as DER."""
     from qunfs.net.certificates import self_signed
 
     certificate_pem, key_pem = self_signed(common_name)
@@ -22,7 +22,7 @@ def new_certificate(directory: Path, common_name: str) -> bytes:
 
 
 def new_mac_key(directory: Path) -> bytes:
-    """An X25519 key in a private directory; its public half."""
+    """Write a new X25519 key to a private directory, and return its public key."""
     from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
     mac = X25519PrivateKey.generate()
@@ -31,7 +31,7 @@ def new_mac_key(directory: Path) -> bytes:
 
 
 def write_new(path: Path, text: str | bytes, mode: int = 0o600) -> None:
-    """A new file with exactly this mode, on disk when this returns; if root writes, for the directory's owner."""
+    """Create a file with exactly this mode, and sync it.  If root calls this, the directory's owner gets the file."""
     with creating(path, mode) as file:
         os.fchmod(file.fileno(), mode)
         file.write(text.encode() if isinstance(text, str) else text)
@@ -39,7 +39,7 @@ def write_new(path: Path, text: str | bytes, mode: int = 0o600) -> None:
 
 
 def replace(path: Path, text: str | bytes, mode: int = 0o600, writer: str = "") -> None:
-    """A file in place of another one, in one step.  ``writer`` tells apart those who may do so at the same time."""
+    """Replace a file atomically.  Concurrent writers must pass different ``writer`` tags for their temporary files."""
     with replacing(path, f"draft{writer}") as draft:
-        draft.unlink(missing_ok=True)  # left by a crash
+        draft.unlink(missing_ok=True)  # A crash may have left one behind.
         write_new(draft, text, mode)

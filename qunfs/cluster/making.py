@@ -1,4 +1,4 @@
-"""Making a cluster: keys, certificates, ports and cluster.toml."""
+"""Create a cluster: keys, certificates, ports and cluster.toml."""
 
 import os
 import random
@@ -24,7 +24,7 @@ from qunfs.protocol.model.quorum import QuorumSystem, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
 
 _PORTS: Final = range(20000, 32768)
-"""Below Linux's ephemeral ports, which an outgoing connection may hold just when a replica restarts."""
+"""Default port range.  It lies below Linux's ephemeral ports, which may be occupied just when a replica restarts."""
 _CLIENTS_RULE: Final = f"a cluster needs 1 to {CLIENTS_MAX} clients with different names"
 
 
@@ -40,13 +40,15 @@ def create(
     contents: str = "local",
     times: Times = DEFAULT_TIMES,
 ) -> Cluster:
-    """Make a cluster: keys, certificates and cluster.toml, in a new or empty directory.
+    """Create a cluster's keys, certificates and cluster.toml in a new or empty directory.
 
-    ``levels`` in place of ``b`` and ``t`` make it a recursive threshold: malevolent and faulty members of each level,
-    the outermost first.  ``addresses`` (host, port) of the servers default to free loopback ports; ``clients`` are
-    names or how many of client-1, client-2 and so on; ``genesis`` to a root directory of the current user, mode 0o755,
-    made now.  ``contents`` is "local" or "replicated".
-    Raises LocalError when the directory is in use or an argument makes no cluster.
+    ``levels`` replaces ``b`` and ``t`` with a recursive threshold quorum system: the tolerated (malevolent, faulty)
+    members of each level, outermost first.  ``addresses`` are the servers' (host, port) pairs, by default free loopback
+    ports.  ``clients`` is a list of names, or a count for client-1, client-2 and so on.  ``genesis`` defaults to a root
+    directory that is created now, with mode 0o755, and owned by the current user.  ``contents`` is "local" or
+    "replicated".
+
+    Raises LocalError if the directory is in use or an argument is invalid.
     """
     directory = absolute(Path(directory))
     n = None if addresses is None else len(addresses)
@@ -72,7 +74,7 @@ def create(
 
 
 def _check_counts(quorums: QuorumSystem, clients: int) -> None:
-    """Before anything is made so many times."""
+    """Check the numbers of servers and clients, before anything is allocated for each of them."""
     check_servers(quorums, ())
     if not 1 <= clients <= CLIENTS_MAX:
         raise LocalError(_CLIENTS_RULE)
@@ -86,7 +88,7 @@ def _check_names(names: Sequence[str]) -> None:
 
 
 def check_servers(quorums: QuorumSystem, addresses: Sequence[tuple[str, int]]) -> None:
-    """Raises LocalError for too many servers, and for addresses that they cannot have."""
+    """Raise LocalError if there are too many servers, or if an address is invalid or used twice."""
     if quorums.n > DEFAULT_LIMITS.servers_max:
         raise LocalError(
             f"{quorums.n} servers are too many; choose b and t so that 3t+2b+1 is at most {DEFAULT_LIMITS.servers_max}"
@@ -98,13 +100,13 @@ def check_servers(quorums: QuorumSystem, addresses: Sequence[tuple[str, int]]) -
 
 
 def check_name(name: str) -> None:
-    """Raises LocalError when no client can be called so."""
+    """Raise LocalError if ``name`` is not a valid client name."""
     if not NAME.fullmatch(name):
         raise LocalError(f"client name {name!r}: use {NAME_RULE}")
 
 
 def check_address(host: str, port: int) -> None:
-    """Raises LocalError when no server can listen there."""
+    """Raise LocalError if the host is malformed or the port is out of range."""
     if not HOST.fullmatch(host) or not 1 <= port <= 65535:
         raise LocalError(
             f"server address {host}:{port}: give host:port with a port from 1 to 65535 and a well-formed host"
@@ -112,7 +114,10 @@ def check_address(host: str, port: int) -> None:
 
 
 def _port_range(count: int) -> range:
-    """The ports of a cluster that is down look free, so those who share a machine can each set a range of their own."""
+    """Return the range from which to choose ports: that in QUNFS_PORTS, or the default.
+
+    The ports of a stopped cluster look free, so users who share a machine can each set their own range.
+    """
     given = os.environ.get("QUNFS_PORTS")
     if not given:
         return _PORTS
@@ -124,7 +129,7 @@ def _port_range(count: int) -> range:
 
 
 def free_addresses(count: int, used: Container[tuple[str, int]] = ()) -> list[tuple[str, int]]:
-    """Neighbouring loopback ports that nobody listens on."""
+    """Return ``count`` loopback addresses with consecutive free ports, avoiding those in ``used``."""
     ports = _port_range(count)
     for _ in range(200):
         first = random.randrange(ports.start, ports.stop - count + 1)  # noqa: S311 - only to avoid other clusters
@@ -137,7 +142,7 @@ def free_addresses(count: int, used: Container[tuple[str, int]] = ()) -> list[tu
 
 @contextmanager
 def _new_directory(directory: Path) -> Iterator[None]:
-    """An empty directory for the block to fill; empty again when the block fails."""
+    """Create or reuse an empty directory for the ``with`` block to fill, and empty it again if the block fails."""
     if (directory / FILE_NAME).exists():
         raise LocalError(f"{directory}: already holds a cluster; choose another directory, or remove this one first")
     try:
@@ -168,7 +173,7 @@ def _create_client(directory: Path, identity: bytes, index: int, name: str) -> C
 
 
 def common_name(identity: bytes, peer: Peer) -> str:
-    """What the certificate of a principal of a cluster says about it, for people."""
+    """Return the human-readable common name for the certificate of a server or client."""
     return f"qunfs {identity.hex()} {peer}"
 
 

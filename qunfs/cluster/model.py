@@ -1,4 +1,4 @@
-"""What a cluster consists of, and the private files of its principals."""
+"""The data model of a cluster, and access to the private files of its principals (servers and clients)."""
 
 import contextlib
 import errno
@@ -24,41 +24,41 @@ from qunfs.protocol.replica import admission
 
 FILE_NAME: Final = "cluster.toml"
 CLIENTS_MAX: Final = 4096
-"""Certificates that every server loads; far more than a cluster has mounts."""
+"""Maximum number of clients.  Every server loads all their certificates.  No cluster has nearly so many mounts."""
 
 TCP_ONLY: Final = "QUNFS_TCP"
-"""The environment variable that turns Unix sockets off in one process: measurements compare."""
+"""Environment variable that turns off Unix sockets in one process, so that benchmarks can compare them with TCP."""
 
 LISTEN: Final = "QUNFS_LISTEN"
-"""The environment variable behind --listen.  It is a matter of one machine, and block servers inherit it."""
+"""Environment variable behind ``--listen``.  The setting is local to one machine, and block servers inherit it."""
 
 ID_MAX: Final = 2**32 - 2
 """The largest uid or gid; 2^32-1 means "no change" to chown(2)."""
 
 FRESH: Final = "new"
-"""Where the keys that cluster.toml names are in a principal's directory until they have taken the old ones' places."""
+"""Subdirectory of a principal's directory in which new keys are staged until they replace the old ones."""
 
 CONTENTS_KEY: Final = "contents.key"
-"""In each client's directory: what replicated contents are encrypted with."""
+"""File in each client's directory with the key that encrypts replicated contents."""
 RESERVE_BYTES: Final = 256 << 20
-"""What blocks leave free on their disk by default: far more than the 32 MiB at which a replica begins to refuse."""
+"""Default free space that block servers leave on a disk.  A replica starts to refuse updates only at 32 MiB."""
 
 KEY_NAMES: Final = ("copy", "seal", "open")
-"""A resize has three keys, which only its command holds."""
+"""Names of the three keys of a resize, which only the resize command holds."""
 FIRST_KEY: Final = 2**32 - len(KEY_NAMES)
-"""These keys have the last numbers that a client can have."""
+"""Client index of the first resize key.  The resize keys use the highest possible indexes."""
 
 Rights = Literal["rw", "ro"]
 Squash = Literal["none", "root", "all"]
 Stamp = tuple[int, int, int, int]
-"""Of a file, as it was when it was read."""
+"""A file's device, inode, size and mtime when it was read, used to detect changes."""
 Link = tuple[int, str]
-"""A version of the file, and its hash in hexadecimal digits."""
+"""An entry in the history of cluster.toml: a version number and its hash in hexadecimal."""
 
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """A replica: where it listens, its certificate (DER) and its public X25519 key (32 bytes)."""
+    """A server's entry in cluster.toml: its address, certificate (DER) and public X25519 key (32 bytes)."""
 
     index: int
     host: str
@@ -66,19 +66,22 @@ class Server:
     certificate_der: bytes
     mac_public: bytes
     block_port: int = 0
-    """Where its block server listens; 0 with local contents."""
+    """Port of the server's block server, or 0 with local contents."""
     replacement: bytes = b""
-    """Random, and new with each replacement: data from before it is not this server's."""
+    """Random tag that changes whenever the server is replaced, so that data from before is not accepted as its own."""
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
-        """All that it listens on."""
+        """The (host, port) pairs of the replica and, if there is one, the block server."""
         return [(self.host, port) for port in (self.port, self.block_port) if port]
 
 
 @dataclass(frozen=True, slots=True)
 class Client:
-    """A client: its number in timestamps (from 1), what it may do, and in whose names (inclusive ranges)."""
+    """A client's entry in cluster.toml: its certificate, its rights, and the uids and gids that it may act as.
+
+    ``index`` starts at 1, and identifies the client in timestamps.  The id ranges are inclusive.
+    """
 
     index: int
     name: str
@@ -88,29 +91,29 @@ class Client:
     uids: tuple[int, int] = (0, ID_MAX)
     gids: tuple[int, int] = (0, ID_MAX)
     quota_bytes: int | None = None
-    """How much it may store of replicated contents, not counting copies."""
+    """Maximum bytes of replicated contents that the client may store, not counting redundant copies."""
     moves: bool = False
-    """This is true only for the keys of a resize."""
+    """True only for the keys of a resize, which servers treat as clients."""
 
     @property
     def granted(self) -> admission.Rights:
-        """What it may do, as replicas take it."""
+        """The client's rights in the form that replicas use for admission checks."""
         return admission.Rights(self.rights == "rw", admission.Squash(self.squash), self.uids, self.gids, self.moves)
 
     @property
     def may_act_for_root(self) -> bool:
-        """Whether it can read every file."""
+        """True if the client may act as root, and so can read every file."""
         return admission.may_act_for_root(self.granted)
 
 
 def is_keeper(client: Client) -> bool:
-    """Whether a client is an admin client: one that may write as root, and so could remove every file anyway."""
+    """Return whether a client is an admin client: one that may write as root, and so could remove every file anyway."""
     return client.rights == "rw" and client.may_act_for_root
 
 
 @dataclass(frozen=True, slots=True)
 class ServerSet:
-    """The number of a set of servers is the version of cluster.toml that first named them."""
+    """A set of servers and its quorum system.  ``number`` is the version of cluster.toml that first listed them."""
 
     number: int
     quorums: QuorumSystem
@@ -119,7 +122,7 @@ class ServerSet:
 
 @dataclass(frozen=True, slots=True)
 class Resize:
-    """A resize moves a cluster from one set of servers to another.  Servers know its keys as clients."""
+    """A move in progress from one set of servers to another, with the three keys that servers treat as clients."""
 
     old: ServerSet
     new: ServerSet
@@ -133,18 +136,18 @@ class Resize:
 
 
 def resize_key(index: int, name: str, certificate_der: bytes) -> Client:
-    """Return a key of a resize.  It may only read, unless a server's gate grants it more."""
+    """Return the client entry for a resize key.  It is read-only, unless a server's gate grants it more."""
     return Client(index, name, certificate_der, "ro", moves=True)
 
 
 def label_of(server_set: int, server: int) -> str:
-    """Return what a server's folder, log and pid file are named after, since two sets may share a machine."""
+    """Return the label in the names of a server's directory, log and pid file.  Two sets may share a machine."""
     return str(server) if server_set == 1 else f"{server_set}.{server}"
 
 
 @dataclass(frozen=True, slots=True)
 class Genesis:
-    """The root directory as it was before the first operation; ``time_ns`` since the epoch."""
+    """The initial attributes of the root directory.  ``time_ns`` counts from the epoch."""
 
     uid: int
     gid: int
@@ -154,7 +157,7 @@ class Genesis:
 
 @dataclass(frozen=True)
 class Cluster:
-    """What cluster.toml says.  ``identity`` is 16 random bytes that no two clusters share."""
+    """A parsed cluster.toml.  ``identity`` is 16 random bytes that are unique to the cluster."""
 
     directory: Path
     identity: bytes
@@ -163,77 +166,80 @@ class Cluster:
     clients: tuple[Client, ...]
     genesis: Genesis
     local_sockets: bool = True
-    """Whether those that are on one machine speak over Unix sockets."""
+    """True if processes on the same machine connect over Unix sockets."""
     version: int = 1
-    """Grows with each change of the file."""
+    """Version of cluster.toml, which increases with each change."""
     stamp: Stamp | None = field(default=None, compare=False, repr=False)
-    """Of the file that this was read from."""
+    """Stat fields of cluster.toml when it was read, used to detect changes."""
     key_fingerprint: bytes | None = None
-    """Of the key of replicated contents; None with local contents."""
+    """Fingerprint of the key that encrypts replicated contents, or None with local contents."""
     reserve_bytes: int = RESERVE_BYTES
     history: tuple[Link, ...] = ()
-    """The versions that this one was made from, in order; itself too, unless it was made by hand."""
+    """The ancestors of this version, oldest first.  It includes this version, unless that was made by hand."""
     retired_index: int = 0
-    """The highest index of a client that is gone, if that is above all present ones."""
+    """Highest index of a removed client, if that exceeds the indexes of all current clients."""
     times: Times = DEFAULT_TIMES
     snapshots: Snapshots = NO_SNAPSHOTS
     protocol: int = FIRST
-    """Servers send and store only what this protocol has, even if their release knows a later one."""
+    """The cluster's protocol number.  Servers send and store only its formats, even if they support a later one."""
     server_set: int = 1
-    """``quorums`` and ``servers`` are those of the set with this number."""
+    """Number of the server set that ``quorums`` and ``servers`` describe."""
     resize: Resize | None = None
 
     def with_set(self, number: int) -> "Cluster":
-        """Return the cluster as it is with one of the two sets of a resize.  Another number changes nothing."""
+        """Return the cluster with the old or new server set of a resize selected.  Any other number is ignored."""
         for one in (self.resize.old, self.resize.new) if self.resize and number != self.server_set else ():
             if one.number == number:
                 return replace(self, server_set=number, quorums=one.quorums, servers=one.servers)
         return self
 
     def require_set(self, number: int) -> "Cluster":
-        """Do as :meth:`with_set` does, but raise LocalError if the file has no such set."""
+        """Select a server set like :meth:`with_set`, but raise LocalError if the file has no such set."""
         if (found := self.with_set(number)).server_set != number:
             numbers = " and ".join(str(one.server_set) for one in self.sets())
             raise LocalError(f"{self._toml}: has no servers of set {number}, but of set {numbers}")
         return found
 
     def sets(self) -> "list[Cluster]":
-        """Return the cluster once for each set of servers.  The first is what the file has at its top."""
+        """Return one cluster for each server set: the old and the new set during a resize, or else just this one."""
         return [self.with_set(one.number) for one in (self.resize.old, self.resize.new)] if self.resize else [self]
 
     @property
     def is_new_set(self) -> bool:
-        """Return whether these are the servers that a resize leads to."""
+        """True if ``servers`` are the new servers of a resize in progress."""
         return self.resize is not None and self.server_set == self.resize.new.number
 
     def label(self, server: int) -> str:
-        """Return what the files of a server are named after."""
+        """Return the label in the names of a server's directory, log and pid file."""
         return label_of(self.server_set, server)
 
     @cached_property
     def limits(self) -> Limits:
-        """What replicas and clients go by."""
+        """The protocol limits for replicas and clients, adjusted to this cluster's times and protocol."""
         limits = replace(DEFAULT_LIMITS, rest_after_s=self.times.rest_after_s, bury_after_s=self.times.bury_after_s)
         return replace(limits, commit_within_s=self.times.gc_grace_s / 2, protocol=self.protocol)
 
     @property
     def highest_index(self) -> int:
-        """That a client has had.  Answers, leases, quotas and blame go by the index, so none is given out twice."""
+        """The highest index that any client has ever had.
+
+        Indexes are never reused, because cached answers, leases, quotas and blame are keyed by them.
+        """
         return max(self.retired_index, *(client.index for client in self.clients))
 
     @property
     def replicates_contents(self) -> bool:
-        """Whether the servers keep the bytes of files too."""
+        """True if the servers store file contents as well as metadata."""
         return self.key_fingerprint is not None
 
     @property
     def b(self) -> int:
-        """Malevolent servers tolerated, whichever they are."""
+        """Number of malevolent (Byzantine) servers that are tolerated, whichever servers they are."""
         return self.quorums.b
 
     @property
     def t(self) -> int:
-        """Faulty servers tolerated, the malevolent ones among them, whichever they are."""
+        """Number of faulty servers that are tolerated, including the malevolent ones, whichever servers they are."""
         return self.quorums.t
 
     @property
@@ -243,42 +249,42 @@ class Cluster:
 
     @property
     def run_directory(self) -> Path:
-        """Process ids and logs; made by whoever writes there first."""
+        """Directory for pid files and logs.  The first process that writes there creates it."""
         return self.directory / "run"
 
     def data_directory(self, server: int) -> Path:
-        """The store of a server."""
+        """Return the directory of a replica's database."""
         return self.server_directory(server) / "data"
 
     def registers_directory(self, server: int) -> Path:
-        """The registers of a server; there once one has been written."""
+        """Return the directory of a server's registers.  It exists once a register has been written."""
         return self.data_directory(server) / "registers"
 
     def types_directory(self, server: int) -> Path:
-        """Where a server has the files of the object types that it serves beside the file system's."""
+        """Return the directory with the source files of the user-defined object types that a server serves."""
         return self.server_directory(server) / "types"
 
     def local_directory(self, server: int) -> Path | None:
-        """Where a server listens for those on its machine, None when it does not."""
+        """Return the directory of a replica's Unix socket, or None if Unix sockets are turned off."""
         if not self.local_sockets or os.environ.get(TCP_ONLY):
             return None
         return self.server_directory(server)
 
     def blocks_directory(self, server: int) -> Path:
-        """The store of a block server; it may be a mount point or a link to another disk."""
+        """Return the directory in which a block server stores blocks.  It may be a mount point or a symbolic link."""
         return self.server_directory(server) / "blocks"
 
     def blocks_marker(self, server: int) -> Path:
-        """Return the file that shows that a server has had blocks, so that an empty store is a loss."""
+        """Return the marker file that shows that a server has had blocks, so that an empty store means data loss."""
         return self.blocks_directory(server).with_name("blocks.made")
 
     def local_blocks_directory(self, server: int) -> Path | None:
-        """Where a block server listens for those on its machine, None when it does not."""
+        """Return the directory of a block server's Unix socket, or None if Unix sockets are turned off."""
         own = self.local_directory(server)
         return None if own is None else own / "blocks.run"
 
     def contents_key(self, name: str | None = None) -> bytes:
-        """A client's copy of the key of replicated contents.  Raises LocalError when it is missing or another."""
+        """Return a client's copy of the contents key.  Raises LocalError if it is missing or is the wrong key."""
         path = self.client_directory(self.client(name).name) / CONTENTS_KEY
         key = read_key(path)
         if fingerprint_of(key) != self.key_fingerprint:
@@ -286,29 +292,30 @@ class Cluster:
         return key
 
     def contents_directory(self, name: str) -> Path:
-        """File contents of a client's mounts, unless the mount says otherwise."""
+        """Return the default contents folder for a client's mounts."""
         return self.client_directory(name) / "contents"
 
     def listen_host(self, server: int) -> str:
-        """Where a server listens when this process runs it: behind NAT that is not where others call it."""
+        """Return the host that a server binds to in this process.  Behind NAT, it differs from the public address."""
         return os.environ.get(LISTEN) or self.servers[server].host
 
     def is_here(self, server: int) -> bool:
-        """Whether a server is this machine's: its directory is here, or would have to be, for it listens on loopback.
+        """Return whether a server belongs to this machine.
 
-        A cluster on several machines has each server's private files on one of them, and on that where they were made.
+        It does if its address is loopback, or if its directory is here and its address may be local. The directory
+        alone is not enough, because the machine that created the cluster has the directories of all servers.
         """
         has_files, host = self.server_directory(server).is_dir(), self.servers[server].host
         if is_loopback(host) or not has_files:
             return is_loopback(host)
         listens_on = self.listen_host(server)
-        # Later sets are made on a machine that is in use, so names are looked up.
+        # Later sets are created on a machine that is already in use, so resolve their host names.
         return any(map(_can_be_ours, [listens_on] if self.server_set == 1 else _addresses_of(listens_on)))
 
     def client(self, name: str | None = None) -> Client:
-        """The client of that name; for None the first one that this machine has the directory of.
+        """Return the named client, or for None the first client whose directory is on this machine.
 
-        Raises LocalError when there is none.
+        If no client's directory is here, None selects the first client.  Raises LocalError for an unknown name.
         """
         if name is None:
             here = (client for client in self.clients if self.client_directory(client.name).is_dir())
@@ -321,23 +328,23 @@ class Cluster:
 
     @cached_property
     def peers(self) -> PeerDirectory:
-        """All principals by certificate."""
+        """The directory that maps certificates to servers and clients."""
         servers = {Peer("server", server.index): server.certificate_der for server in self.servers}
         callers = (*self.clients, *(self.resize.keys if self.resize else ()))
         clients = {Peer("client", client.index): client.certificate_der for client in callers}
         return PeerDirectory(servers | clients, self.version, self.protocol)
 
     def server_tls(self, server: int) -> TlsIdentity:
-        """How a server shows itself.  Raises LocalError when its files are missing, open to others or not its own."""
+        """Return a server's TLS identity.  Raises LocalError if its files are missing, not private, or wrong."""
         directory = self.server_directory(server)
         return _tls_identity(directory, Peer("server", server), self.servers[server].certificate_der)
 
     def client_tls(self, name: str | None = None) -> TlsIdentity:
-        """How a client shows itself.  Raises LocalError like :meth:`server_tls`."""
+        """Return a client's TLS identity.  Raises LocalError like :meth:`server_tls`."""
         client = self.client(name)
         directory = self.client_directory(client.name)
         if not directory.is_dir():
-            # A client's bundle has the contents key, which would open the blocks on a server's machine.
+            # Do not suggest a client's bundle on a server's machine: it has the key that decrypts the blocks.
             is_server = (self.directory / "servers").is_dir() and not any(directory.parent.glob("*/key.pem"))
             bundle = "" if is_server else f", or bring them with: qunfs bundle DIR --client {client.name}"
             raise LocalError(
@@ -346,10 +353,11 @@ class Cluster:
         return _tls_identity(directory, Peer("client", client.index), client.certificate_der)
 
     def pair_keys(self, server: int) -> dict[int, bytes]:
-        """The 32-byte key that a server shares with each server (with itself too: it vouches for its own histories).
+        """Return the 32-byte MAC keys that a server shares with each server, by index.
 
-        X25519 between the two, then HKDF-SHA-256 bound to the cluster and to both ends.  Raises LocalError when
-        ``mac.key`` is missing, open to others or does not belong to the server.
+        That includes a key with itself, because it authenticates its own histories too.  Each key is derived by X25519
+        and then HKDF-SHA-256, bound to the cluster and to both ends.  Raises LocalError if ``mac.key`` is missing, is
+        accessible to other users, or does not belong to the server.
         """
         from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
         from cryptography.hazmat.primitives.hashes import SHA256
@@ -384,29 +392,32 @@ class Cluster:
         return self.directory / FILE_NAME
 
     def server_directory(self, server: int) -> Path:
-        """A server's private directory.  Raises LocalError when there is no such server."""
+        """Return a server's private directory.  Raises LocalError if there is no such server."""
         if not 0 <= server < self.n:
             raise LocalError(f"{self._toml}: no server {server}; choose one from 0 to {self.n - 1}")
         return self.directory / "servers" / self.label(server)
 
     def client_directory(self, name: str) -> Path:
-        """A client's private directory.  Raises LocalError when there is no such client."""
+        """Return a client's private directory.  Raises LocalError if there is no such client."""
         return (self.resize_directory if self.client(name).moves else self.directory / "clients") / name
 
     @property
     def resize_directory(self) -> Path:
-        """The command of a resize keeps its keys and notes here."""
+        """Directory in which the resize command keeps its keys and progress records."""
         return self.directory / "resize"
 
 
 def keys_directory(own: Path, pinned_der: bytes) -> Path:
-    """Where in a principal's directory its keys are: a change may have been cut short when the file was there."""
+    """Return the directory with a principal's current keys.
+
+    That is ``own``, or its staging directory if a key change was interrupted after cluster.toml had been replaced.
+    """
     fresh = own / FRESH
     return fresh if os.path.isdir(fresh) and not _holds(own, pinned_der) and _holds(fresh, pinned_der) else own
 
 
 def _holds(directory: Path, pinned_der: bytes) -> bool:
-    """Whether a directory has the private files that belong to a certificate, which is always written last."""
+    """Return whether a directory has the keys for a certificate.  Checking cert.pem suffices: it is written last."""
     try:
         return ssl.PEM_cert_to_DER_cert(read_small(directory / "cert.pem").decode("ascii")) == pinned_der
     except (OSError, ValueError):
@@ -414,7 +425,7 @@ def _holds(directory: Path, pinned_der: bytes) -> bool:
 
 
 def read_key(path: Path, may_be_pipe: bool = False) -> bytes:
-    """The key of replicated contents in a file.  Raises LocalError."""
+    """Read the contents key from a private file.  Raises LocalError."""
     with contextlib.suppress(ValueError):
         if len(key := bytes.fromhex(_read_private(path, may_be_pipe))) == 32:
             return key
@@ -422,12 +433,12 @@ def read_key(path: Path, may_be_pipe: bool = False) -> bytes:
 
 
 def fingerprint_of(key: bytes) -> bytes:
-    """What tells a key from others and gives nothing of it away."""
+    """Return a hash that identifies a key without revealing it."""
     return hashlib.blake2b(key, digest_size=16, person=b"qunfs contents").digest()
 
 
 def is_free(port: int) -> bool:
-    """Whether nobody has a loopback port."""
+    """Return whether a port on 127.0.0.1 can be bound."""
     with socket.socket() as probe:
         try:
             probe.bind(("127.0.0.1", port))
@@ -437,7 +448,7 @@ def is_free(port: int) -> bool:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine reaches a host."""
+    """Return whether a host is a loopback address or "localhost"."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
@@ -452,7 +463,7 @@ def _addresses_of(host: str) -> set[str]:
 
 
 def _can_be_ours(host: str) -> bool:
-    """Whether an address may be one of this machine; a name may."""
+    """Return whether an address may belong to this machine.  Host names are not resolved, and count as possible."""
     try:
         family = socket.AF_INET if ipaddress.ip_address(host).version == 4 else socket.AF_INET6
     except ValueError:
@@ -466,7 +477,7 @@ def _can_be_ours(host: str) -> bool:
 
 
 def _read_private(path: Path, may_be_pipe: bool = False) -> str:
-    """A private file's text.  Raises LocalError when it is missing or open to others."""
+    """Return a private file's text.  Raises LocalError if it is missing or accessible to other users."""
     try:
         if path.stat().st_mode & 0o077:
             raise LocalError(f"{path}: open to other users; run: chmod 600 {path}")

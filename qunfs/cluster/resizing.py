@@ -1,4 +1,4 @@
-"""A resize begins and ends with a version of cluster.toml.  After a LocalError, nothing has changed."""
+"""Write the versions of cluster.toml that begin and end a resize.  After a LocalError, the file is unchanged."""
 
 import shutil
 from collections.abc import Sequence
@@ -31,7 +31,7 @@ Address = tuple[str, int]
 
 
 def addresses_for(cluster: Cluster, quorums: QuorumSystem, given: Sequence[Address] | None) -> Sequence[Address]:
-    """Return where the new servers are to listen.  Raises LocalError if this cluster cannot be resized so."""
+    """Validate or choose the new servers' addresses.  Raises LocalError if the requested resize is not possible."""
     if cluster.protocol < RESIZING:
         raise LocalError(f"a resize needs protocol {RESIZING}; first finish the upgrade: qunfs upgrade DIR --finish")
     if given is None and not all(is_loopback(server.host) for server in cluster.servers):
@@ -44,7 +44,7 @@ def addresses_for(cluster: Cluster, quorums: QuorumSystem, given: Sequence[Addre
 
 
 def begin(directory: Path, quorums: QuorumSystem, given: Sequence[Address] | None = None) -> Cluster:
-    """Return the cluster with a set of new servers and the keys of a resize."""
+    """Add a new server set and the three resize keys to cluster.toml, and return the changed cluster."""
     with locked(directory) as cluster:
         cluster = taken.checked(cluster)
         if cluster.resize is not None:
@@ -65,7 +65,7 @@ def begin(directory: Path, quorums: QuorumSystem, given: Sequence[Address] | Non
 
 
 def end(directory: Path, *, switch: bool) -> Cluster:
-    """Return the cluster with the new servers alone, or without a ``switch`` with the old ones."""
+    """End the resize in cluster.toml, keeping the new servers if ``switch`` is set, or else the old ones."""
     with locked(directory) as cluster:
         cluster = taken.checked(cluster)
         if cluster.resize is None:
@@ -75,7 +75,7 @@ def end(directory: Path, *, switch: bool) -> Cluster:
 
 
 def _new_server(cluster: Cluster, number: int, index: int, address: Address) -> Server:
-    """Make a server's folder with its keys, and with the object types of this machine's old servers."""
+    """Create a new server's directory with its keys, and copy the object types of a local old server into it."""
     own = _make_anew(cluster.directory / "servers" / label_of(number, index))
     certificate_der = new_certificate(own, common_name(cluster.identity, Peer("server", index)))
     server = Server(index, *address, certificate_der, new_mac_key(own))
@@ -93,7 +93,7 @@ def _new_key(cluster: Cluster, index: int, name: str) -> bytes:
 
 
 def _make_anew(folder: Path) -> Path:
-    """Make a private folder.  One that is there is left over from a command that did not get to write the file."""
+    """Create an empty private directory, deleting any leftover from a command that failed before its commit."""
     shutil.rmtree(folder, ignore_errors=True)
     if not folder.parent.exists():
         folder.parent.mkdir(mode=0o755)

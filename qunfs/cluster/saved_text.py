@@ -1,4 +1,4 @@
-"""TOML as editors save it and as it comes out of a mail."""
+"""Decode TOML leniently, tolerating the encodings, line ends and typography that editors and email introduce."""
 
 import json
 import re
@@ -6,22 +6,23 @@ import tomllib
 from typing import Any, Final
 
 _PLAIN: Final = str.maketrans("\u00a0\u202f\u201c\u201d\u201e\u2018\u2019", '  """\'\'', "\ufeff\u200b\x1a")
-"""Fixed spaces, typographic quotes, and marks that nobody sees."""
+"""Translation table that normalises non-breaking spaces and curly quotes, and deletes invisible characters."""
 _BOOLEAN: Final = r"(?im)=[ \t]*(true|false)(?=[ \t]*(#|$))"
 _ENDLESS_KEY: Final = r"""(?m)^[ \t\[]*+(?:(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+){100}"""
-"""Time and memory for parsing a dotted key grow with the square of its parts."""
+"""Pattern for a dotted key with over 100 parts.  Parsing a key takes time and memory quadratic in its parts."""
 
 
 def decoded(saved: bytes) -> str:
-    """From UTF-8, UTF-16 or UTF-32, with any line ends.
+    """Decode UTF-8, UTF-16 or UTF-32, and normalise the line ends.
 
-    All values are ASCII, so what an 8-bit encoding has beyond that is in a comment, or is refused with its field.
+    Undecodable bytes are replaced.  All valid values are ASCII, so such bytes are either in a comment, or cause an
+    error that names their field.
     """
     return _with_newlines(saved.decode(json.detect_encoding(saved), "replace"))
 
 
 def editable(saved: bytes) -> str:
-    """Return a file that :func:`parsed` accepts as valid TOML, keeping the bytes of comments in an 8-bit encoding."""
+    """Convert a file that :func:`parsed` accepts to strictly valid TOML, preserving 8-bit bytes in comments."""
     encoding = json.detect_encoding(saved)
     text = _with_newlines(saved.decode(encoding, "surrogateescape" if encoding.startswith("utf-8") else "replace"))
     try:
@@ -41,6 +42,7 @@ def encoded_like(saved: bytes, text: str) -> bytes:
 
 
 def _tidied(text: str) -> str:
+    """Replace typographic characters with plain ones, and lower-case the booleans."""
     return re.sub(_BOOLEAN, lambda found: found[0].lower(), text.translate(_PLAIN))
 
 
@@ -49,7 +51,7 @@ def _with_newlines(text: str) -> str:
 
 
 def parsed(saved: bytes) -> dict[str, Any]:
-    """Only what is not TOML as it stands is tidied.  Raises ValueError."""
+    """Parse TOML, and retry with normalised typography only if it is invalid as written.  Raises ValueError."""
     text = decoded(saved)
     if not text.strip():
         raise ValueError("it is empty")
@@ -59,5 +61,5 @@ def parsed(saved: bytes) -> dict[str, Any]:
         fields = tomllib.loads(text)
     except tomllib.TOMLDecodeError:
         fields = tomllib.loads(_tidied(text))
-    repr(fields)  # fails here, and not in a complaint, if a hexadecimal number has thousands of digits
+    repr(fields)  # If a hexadecimal number has thousands of digits, fail here and not while formatting an error.
     return fields

@@ -12,11 +12,11 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.registers.limits import SIGNATURES_KEPT
 
 _PURPOSE: Final = b"qunfs register\0"
-"""In front of all that is signed.  What TLS 1.3 signs with the same keys begins with spaces."""
+"""Prefix of every signed message.  It differs from what TLS 1.3 signs with the same keys, which starts with spaces."""
 
 
 class Signatures:
-    """Checks those of the clients that may write; with a client's name it also makes that one's."""
+    """A verifier for the signatures of clients that may write.  Given a client's name, it also signs as that client."""
 
     def __init__(self, cluster: Cluster, name: str | None = None) -> None:
         self._name = name
@@ -24,7 +24,7 @@ class Signatures:
         self.take_over(cluster)
 
     def take_over(self, cluster: Cluster) -> None:
-        """Go by another version of the cluster.  Raises LocalError when the private key cannot be had."""
+        """Switch to another version of cluster.toml.  Raises LocalError if the private key cannot be read."""
         if self._name is not None:
             self._private, self._client = _private_key(cluster, self._name), cluster.client(self._name).index
         self._prefix = _PURPOSE + cluster.identity
@@ -33,17 +33,17 @@ class Signatures:
         self.forget()
 
     def forget(self) -> None:
-        """Check every signature anew."""
+        """Clear the cache of verified signatures."""
         self._good.clear()
 
     def sign(self, message: bytes) -> bytes:
-        """This client's signature."""
+        """Sign a message with this client's key."""
         signature = self._private.sign(self._prefix + message)
         self._remember(self._client, message, signature)
         return signature
 
     def verifies(self, writer: int, message: bytes, signature: bytes) -> bool:
-        """Whether that client may write, and has signed the message with its present key."""
+        """Return whether client ``writer`` may write, and has signed the message with its current key."""
         if writer not in self.writers:
             return False
         if (writer, message, signature) in self._good:

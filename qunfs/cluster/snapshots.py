@@ -1,4 +1,4 @@
-"""The table ``[snapshots]`` of cluster.toml has the schedule, and the operators' orders to drop snapshots."""
+"""The ``[snapshots]`` table of cluster.toml: the schedule, and the operators' orders to drop snapshots."""
 
 import re
 from collections.abc import Sequence
@@ -10,11 +10,11 @@ from qunfs.cluster.times import time_text
 from qunfs.protocol.model.errors import LocalError
 
 KEPT_MAX: Final = 400
-"""A schedule keeps at most so many snapshots at a time, so that a scrub can enter all of them at a new server."""
+"""Maximum number of snapshots that a schedule may retain, so that a scrub can register them all at a new server."""
 
 
 class Rule(NamedTuple):
-    """A rule takes one snapshot in each period, and keeps it for a time."""
+    """A schedule rule: take a snapshot every ``every_s`` seconds, and keep it for ``keep_s`` seconds."""
 
     every_s: float
     keep_s: float
@@ -24,37 +24,40 @@ class Rule(NamedTuple):
 
 
 class Drop(NamedTuple):
-    """An order in a version of the file to drop the snapshots since or before a time.  A server obeys once."""
+    """An order to drop the snapshots taken since or before ``time_s``.
+
+    ``version`` is the version of cluster.toml that introduced the order.  Each server executes it once.
+    """
 
     version: int
     time_s: int
     clocks_ns: tuple[int, ...] = ()
-    """Only for a drop before the time: each server's clock when the preparation began, or 0 if it took no part."""
+    """Only for a drop before ``time_s``: each server's clock when preparation began, or 0 if it took no part."""
 
     def covers(self, old: "Drop") -> bool:
-        """Return whether an earlier order is redundant after this one."""
+        """Return whether this order makes the earlier order ``old`` redundant."""
         is_wider = self.time_s >= old.time_s if self.clocks_ns else self.time_s <= old.time_s
         return is_wider and bool(self.clocks_ns) == bool(old.clocks_ns)
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshots:
-    """This is the table."""
+    """The parsed ``[snapshots]`` table."""
 
     schedule: tuple[Rule, ...] = ()
     drops: tuple[Drop, ...] = ()
-    """These are the orders that no later one covers, oldest first.  A server may have missed several."""
+    """The drop orders that no later one supersedes, oldest first.  A server may have missed several."""
 
     @property
     def drop_version(self) -> int:
-        """Return the version of the last order, or 0."""
+        """The version of cluster.toml with the latest drop order, or 0."""
         return self.drops[-1].version if self.drops else 0
 
     def with_drop(self, drop: Drop) -> "Snapshots":
         return Snapshots(self.schedule, (*(old for old in self.drops if not drop.covers(old)), drop))
 
     def changed(self) -> dict[str, list[Any]]:
-        """Return the keys that are set, as they are written in the file."""
+        """Return the non-empty settings in the form in which they are written to cluster.toml."""
         drops = [[drop.version, drop.time_s, *drop.clocks_ns] for drop in self.drops]
         keys: dict[str, list[Any]] = {"schedule": list(map(str, self.schedule)), "drops": drops}
         return {key: value for key, value in keys.items() if value}
@@ -64,13 +67,13 @@ NO_SNAPSHOTS: Final = Snapshots()
 
 
 def split_rules(text: str) -> list[str]:
-    """Split a schedule at the commas and spaces between a unit and a number."""
+    """Split a schedule such as ``1h:2d, 1d:30d`` into its rules."""
     text = text.strip(", \t\n")
     return [rule for rule in re.split(r"(?<=[A-Za-z])[,\s]+(?=[0-9])", text) if rule]
 
 
 def parse_schedule(words: Sequence[str], warn: Warn = warn_on_stderr) -> tuple[Rule, ...]:
-    """Return the rules in words such as ``1h:2d``, the most frequent first.  Raises LocalError."""
+    """Parse rules such as ``1h:2d``, and return them with the most frequent first.  Raises LocalError."""
     rules = set()
     for word in words:
         every, colon, keep = word.partition(":")

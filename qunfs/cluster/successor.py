@@ -1,4 +1,4 @@
-"""What a running process may take over of a cluster.toml that has changed."""
+"""Check whether a running process may switch to a changed cluster.toml."""
 
 from qunfs.cluster import taken
 from qunfs.cluster.file import has_changed as has_changed
@@ -8,10 +8,10 @@ from qunfs.protocol.model.errors import LocalError
 
 
 def successor(cluster: Cluster) -> Cluster:
-    """The cluster by the file as it is now.
+    """Reload cluster.toml, check that it may succeed ``cluster``, record it as accepted, and return it.
 
-    Raises LocalError when it is older or a fork, or differs in what all who take part must agree on as long as any of
-    them runs.  It has the same set of servers, unless a resize has left that.
+    Raises LocalError if the file is older or a fork, or changes a setting on which all running processes must agree.
+    The result has the same server set, unless a resize has retired that set.
     """
     new = taken.checked(load(cluster.directory)).with_set(cluster.server_set)
     path = new.directory / FILE_NAME
@@ -29,14 +29,14 @@ def successor(cluster: Cluster) -> Cluster:
 
 
 def require_same_key(new: Cluster, old: Cluster) -> None:
-    """Raises LocalError when replicated contents could not be read by the new file."""
+    """Raise LocalError if the new file turns off replicated contents or changes their key."""
     path = new.directory / FILE_NAME
     if old.replicates_contents and new.key_fingerprint != old.key_fingerprint:
         raise LocalError(f"{path}: replicated contents cannot be turned off or get another key; restore the file")
 
 
 def renewed_servers(old: Cluster, new: Cluster) -> list[int]:
-    """The servers that have other keys by now."""
+    """Return the indexes of the servers whose keys differ between two versions."""
     return [
         one.index
         for one, other in zip(old.servers, new.servers, strict=True)

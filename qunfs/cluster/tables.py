@@ -1,4 +1,4 @@
-"""The tables of cluster.toml, read field by field, in whatever case and spacing they were typed."""
+"""Typed, validated access to the tables of cluster.toml, tolerant of case and spacing in keys."""
 
 import logging
 import re
@@ -34,7 +34,7 @@ KEYS: Final = {
     "resize": ("server_set", "b", "t", "server", "key"),
     "key": ("index", "certificate"),
 }
-"""Of each kind of table."""
+"""The known keys of each kind of table."""
 REMEDY: Final = "correct it or restore the file"
 LEVELS_MAX: Final = 3
 _FAULTS_MAX: Final = 64
@@ -43,12 +43,15 @@ _LINK: Final = re.compile(r"\s*([0-9]{1,16})\s+([0-9a-fA-F]{32})\s*")
 
 
 def usual_key(key: str) -> str:
-    """Return a key in the spelling that the commands write."""
+    """Return a key in its canonical spelling: lower case, with underscores."""
     return re.sub(r"[\s-]+", "_", key.strip().lower())
 
 
 def is_note(key: str, value: object) -> bool:
-    """Whether a line was somebody's remark to the first release, which did not know these keys."""
+    """Return whether a key and value look like a user's annotation, and not like the setting of that name.
+
+    The first release ignored these keys, so old files may use them for remarks.
+    """
     if key == "history":
         return not isinstance(value, list) or not any(_LINK.fullmatch(str(entry)) for entry in value)
     if key in ("times", "snapshots", "resize"):
@@ -65,6 +68,7 @@ def is_note(key: str, value: object) -> bool:
 
 
 def _nearest(key: str, others: Iterable[str], likeness: float) -> str | None:
+    """Return the key in ``others`` that is most similar to ``key``, or None if none reaches ``likeness``."""
     from difflib import get_close_matches
 
     spellings = {usual_key(other): other for other in others}
@@ -78,9 +82,9 @@ def _warn_once(text: str) -> None:
 
 @lru_cache(CLIENTS_MAX)
 def _certificate(pem: str) -> bytes:
-    """A PEM certificate as DER.  To look at one takes a millisecond, and a process that runs reads the file again.
+    """Validate a PEM certificate, and return it as DER.  Raises ValueError or SSLError if it is invalid.
 
-    Raises ValueError or SSLError when it is none.
+    The result is cached, because validation takes a millisecond and running processes reload the file.
     """
     der = ssl.PEM_cert_to_DER_cert(pem)
     ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=der)
@@ -88,10 +92,10 @@ def _certificate(pem: str) -> bytes:
 
 
 class Table:
-    """One table of cluster.toml, read field by field; every complaint names the file and the field."""
+    """One table of cluster.toml, with a validating getter for each type.  Errors name the file and the field."""
 
     def __init__(self, path: Path, where: str, fields: dict[str, Any], exact: bool = False) -> None:
-        """``exact``: a key in another spelling is an unknown one, and so is a note."""
+        """Wrap a parsed table.  With ``exact``, ignore non-canonical spellings of keys, and users' annotations."""
         self.path, self.where, self._exact = path, where, exact
         self._known = KEYS[where.partition("[")[0]]
         self._notes = [key for key, value in fields.items() if exact and is_note(key, value)]
@@ -106,7 +110,7 @@ class Table:
                 self._unknown.append(key)
 
     def error(self, field: str, must: str) -> LocalError:
-        """A complaint about a field, to be raised."""
+        """Return a LocalError that says what a field must be, for the caller to raise."""
         return LocalError(f"{self._place(field)} must be {must} ({self._found(field)}); {REMEDY}")
 
     def _place(self, field: str) -> str:
@@ -122,7 +126,7 @@ class Table:
         return "it is missing" + ("" if near is None else f", and {reprlib.repr(near)} is an unknown key")
 
     def warn_of_unknown(self) -> None:
-        """They are no errors: files with such keys have always loaded."""
+        """Log a warning for each ignored key.  These are not errors, because such files have always loaded."""
         place = f"in {self.where}" if self.where else "at the top"
         for key in self._notes:
             _warn_once(f"{self.path}: {key} {place} has no effect with such a value: correct or remove it")
@@ -151,7 +155,7 @@ class Table:
             raise LocalError(f"{self._place(field)}: {error}") from None
 
     def size(self, field: str, high: int) -> int:
-        """Return the bytes of an integer, or of a string such as "20G"."""
+        """Return a size in bytes, given as an integer or as a string such as "20G"."""
         if not isinstance(value := self._fields.get(field), str):
             return self.integer(field, 0, high)
         try:
@@ -183,7 +187,7 @@ class Table:
         return tuple(sorted(drops))
 
     def quorums(self, n: int) -> QuorumSystem:
-        """Of n servers: a threshold (b and t), or a recursive one (levels), never both."""
+        """Return the quorum system for ``n`` servers, from either ``b`` and ``t`` or ``levels``, but never both."""
         nested = self.has("levels")
         levels = self._levels() if nested else [(self.integer("b", 0, _FAULTS_MAX), self.integer("t", 0, _FAULTS_MAX))]
         try:
@@ -216,7 +220,7 @@ class Table:
         return bytes.fromhex(self.text(field, re.compile(f"[0-9a-fA-F]{{{2 * length}}}"), f"{2 * length} hex digits"))
 
     def certificate(self, field: str) -> bytes:
-        """A PEM certificate as DER."""
+        """Return a field's PEM certificate as DER."""
         pem = self.text(field, _PEM, "a PEM certificate")
         try:
             return _certificate(pem)
@@ -241,7 +245,7 @@ class Table:
         return field in self._fields
 
     def boolean(self, field: str, default: bool) -> bool:
-        """True or false; the default when it is left out."""
+        """Return a boolean field, or ``default`` if it is absent."""
         value = self._fields.get(field, default)
         if not isinstance(value, bool):
             raise self.error(field, "true or false")

@@ -1,7 +1,8 @@
-"""The cluster.toml that this machine has taken last, which every later one must follow.
+"""Detect rollbacks and forks of cluster.toml, by keeping a copy of the last version that this machine accepted.
 
-It is kept beside the file, so that a swap is noticed also while nothing runs.  A replica keeps its own copy too: in a
-container, its directory is all that lasts.
+Every later version must descend from that copy, ``cluster.toml.taken``.  It is stored beside the file, so that a swap
+is noticed even if nothing was running.  Each replica keeps its own copy too, because in a container only its directory
+persists.
 """
 
 import logging
@@ -24,14 +25,18 @@ TAKEN: Final = f"{FILE_NAME}.taken"
 
 
 def take(cluster: Cluster, server: int | None = None) -> Cluster:
-    """For a process that is about to go by a cluster: :func:`checked`, and remembered."""
+    """Validate a cluster with :func:`checked`, and record it as accepted, before a process starts to use it."""
     cluster = checked(cluster)
     remember(cluster, server)
     return cluster
 
 
 def checked(cluster: Cluster) -> Cluster:
-    """The cluster, or the one that has replaced it meanwhile.  Raises LocalError for an older file or a fork."""
+    """Return the cluster, after checking that it descends from all versions that this machine has accepted.
+
+    If the check fails and the file has changed meanwhile, check the new file instead.  Raises LocalError for an
+    outdated or forked file.
+    """
     while True:
         try:
             for path, old in others(cluster).items():
@@ -50,7 +55,10 @@ def checked(cluster: Cluster) -> Cluster:
 
 
 def require_follows(new: Cluster, old: Cluster, kept: Path | None = None) -> None:
-    """Raises LocalError that says what differs and what to do.  ``kept``: where a copy of the old one is."""
+    """Raise a LocalError with the differences and the remedy, unless ``new`` descends from ``old``.
+
+    ``kept`` is the path of a copy of ``old``, to mention in the message.
+    """
     if follows(new, old):
         return
     if new.version < old.version:
@@ -70,10 +78,10 @@ def require_follows(new: Cluster, old: Cluster, kept: Path | None = None) -> Non
 
 
 def others(cluster: Cluster) -> dict[Path, Cluster]:
-    """What this machine and its servers have taken, where that is not this very cluster; the newest first."""
+    """Return the accepted versions on this machine that differ from ``cluster``, by path and newest first."""
     seen, found = {text_of(cluster).encode()}, {}
     for path in (_path(cluster, server) for server in (None, *range(cluster.n))):
-        if not os.access(path, os.R_OK, effective_ids=True):  # none yet, or that of another user's server
+        if not os.access(path, os.R_OK, effective_ids=True):  # There is no copy yet, or it is another user's.
             continue
         try:
             saved = read(path)
@@ -89,7 +97,7 @@ def others(cluster: Cluster) -> dict[Path, Cluster]:
 
 
 def remember(cluster: Cluster, server: int | None = None) -> None:
-    """Keep a copy for the machine, or for a server and its machine.  A disk that refuses stops nobody."""
+    """Record a version as accepted by this machine, and by ``server`` if given.  A write error is not fatal."""
     text = text_of(cluster)
     for path in dict.fromkeys((_path(cluster, server), _path(cluster, None))):
         try:
@@ -103,7 +111,7 @@ def remember(cluster: Cluster, server: int | None = None) -> None:
 
 
 def _is_as_new(path: Path, cluster: Cluster, text: str) -> bool:
-    """Whether a copy is of this cluster, or of a later one that another process has taken meanwhile."""
+    """Return whether a saved copy is this version, or a descendant that another process has accepted meanwhile."""
     saved = read(path)
     if saved == text.encode():
         return True

@@ -1,4 +1,4 @@
-"""After how long a cluster gives room back, and how often it looks after replicated contents."""
+"""The ``[times]`` settings: when a cluster reclaims space, and how often gc and scrub run."""
 
 import math
 import re
@@ -12,7 +12,7 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 _UNITS_S: Final = {"d": 86400, "h": 3600, "m": 60, "s": 1}
 _MAY_BE_OFF: Final = ("gc_every", "scrub_every")
 SAFE_GRACE_S: Final = 3600
-"""More than a root may come after its blocks, with clocks as far apart as they may be."""
+"""Shortest safe gc grace period.  It exceeds the longest delay from storing blocks to their commit, plus clock skew."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,26 +23,26 @@ class Times:
     bury_after_s: float = DEFAULT_LIMITS.bury_after_s
     gc_every_s: float = 86400.0
     gc_grace_s: float = 86400.0
-    """How long a block that no file names is kept."""
+    """Time for which an unreferenced block is kept before gc deletes it."""
     scrub_every_s: float = 7 * 86400.0
     keep_max_s: float = 30 * 86400.0
-    """Block servers keep no snapshot for longer than this."""
+    """Maximum time for which block servers keep a snapshot."""
 
     @property
     def full_grace_s(self) -> float:
-        """The grace while the disks are full.  Only the default gives way: dumps may rely on any other."""
+        """The gc grace period while the disks are full.  Only the default is shortened: dumps may rely on any other."""
         return SAFE_GRACE_S if self.gc_grace_s == DEFAULT_TIMES.gc_grace_s else self.gc_grace_s
 
     def text_of(self, key: str) -> str:
-        """One of them as it is written in the file."""
+        """Return one setting in the form in which it is written to cluster.toml."""
         return time_text(getattr(self, f"{key}_s"))
 
     def changed(self) -> dict[str, str]:
-        """Those that are not the defaults, as they are written in the file."""
+        """Return the settings that differ from their defaults, in the form in which they are written to the file."""
         return {key: self.text_of(key) for key in TIME_KEYS if self.text_of(key) != DEFAULT_TIMES.text_of(key)}
 
     def warnings(self) -> list[str]:
-        """What whoever sets such times must know."""
+        """Return warnings about risky settings."""
         if self.gc_grace_s >= SAFE_GRACE_S:
             return []
         return ["warning: with a gc_grace below 1h, a write that takes half of it fails, and clocks must agree closely"]
@@ -58,14 +58,14 @@ def parse_setting(key: str, text: str, warn: Warn = warn_on_stderr) -> float:
         if key not in _MAY_BE_OFF:
             raise LocalError(f"only {' and '.join(_MAY_BE_OFF)} can be off; {key} must be a duration, such as 24h")
         return math.inf
-    if found := re.fullmatch(r"([0-9]+) ?M", text.strip()):  # earlier releases read this as minutes
+    if found := re.fullmatch(r"([0-9]+) ?M", text.strip()):  # Earlier releases read this as minutes.
         warn(f"{key} = {text!r} is read as minutes; write {found[1]}m for minutes, or {found[1]}mo for months")
         text = text.lower()
     return parse_period(text, warn)
 
 
 def time_text(seconds: float) -> str:
-    """A time in the largest unit that gives a whole number."""
+    """Format a duration in the largest unit that gives a whole number, or as "off" if it is infinite."""
     if math.isinf(seconds):
         return "off"
     return next(
@@ -74,7 +74,7 @@ def time_text(seconds: float) -> str:
 
 
 def parse_times(text: str) -> Times:
-    """The times in an option like ``rest_after=2s,bury_after=5s``.  Raises LocalError."""
+    """Parse a ``--times`` option such as ``rest_after=2s,bury_after=5s``.  Raises LocalError."""
     given: dict[str, float] = {}
     for part in re.split(r",(?! ?[0-9])", text):
         name, _, value = (word.strip() for word in part.partition("="))
@@ -84,7 +84,7 @@ def parse_times(text: str) -> Times:
         if f"{key}_s" in given:
             raise LocalError(f"--times: {key} is given twice; give it once")
         try:
-            # keep_max=6M surely means months, and six minutes would lose snapshots.  Only existing files may say it.
+            # keep_max=6M surely means months, and six minutes would lose snapshots.  Accept it only in existing files.
             given[f"{key}_s"] = parse_period(value) if key == "keep_max" else parse_setting(key, value)
         except LocalError as error:
             raise LocalError(f"--times: {key}: {error}") from None
@@ -92,7 +92,7 @@ def parse_times(text: str) -> Times:
 
 
 def check_times(times: Times) -> None:
-    """Raises LocalError for times that no file can hold."""
+    """Raise LocalError if a time cannot be represented in cluster.toml."""
     for key in TIME_KEYS:
         try:
             parse_setting(key, text := times.text_of(key))

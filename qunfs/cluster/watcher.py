@@ -1,4 +1,4 @@
-"""Reloading cluster.toml in a process that runs: a replica when it is told to, the others when the file changes."""
+"""Reload cluster.toml in a running process: a replica on request, and other processes when the file changes."""
 
 import time
 from collections.abc import Callable
@@ -10,26 +10,27 @@ from qunfs.cluster.successor import has_changed, successor
 from qunfs.protocol.model.errors import LocalError
 
 LOOK_S: Final = 1.0
-"""How often a process looks at the file at least, and how often it reads a refused one again."""
+"""Maximum interval between checks of the file, and the delay before a refused file is read again."""
 
 
 class Watcher:
-    """Reloads the file for one process, and logs what came of it."""
+    """A reloader of cluster.toml for one process, which logs the outcome of each reload."""
 
     def __init__(self, who: str, log: Logger, use: Callable[[Cluster], None]) -> None:
-        """``use`` switches the process to a new version, or raises LocalError and changes nothing."""
+        """Create a watcher.  ``use`` must switch the process to a new version, or raise LocalError without effect."""
         self._who, self._log, self._use = who, log, use
         self._again_at = 0.0
         self._refused = self._logged = ""
 
     def is_due(self, current: Cluster) -> bool:
-        """Whether the file has changed, unless it was refused just now."""
+        """Return whether the file has changed and the retry delay after a refusal has passed."""
         return has_changed(current) and time.monotonic() >= self._again_at
 
     def reload(self, current: Cluster, *, ordered: bool = False) -> str | None:
-        """Switch to the file as it is now; why that was refused, or None.
+        """Switch to the current file, and return None, or the reason for refusing it.
 
-        Unless the reload was ordered, a refusal is logged once, when it repeats: the file may have been half copied.
+        Unless the reload was ``ordered``, a refusal is logged only once, when it first repeats: the file may have been
+        half copied.
         """
         try:
             new = successor(current)
