@@ -1,1 +1,11 @@
-"""Administration finds out how a cluster is, and has the safety rules for starting, rebuilding and changing it."""
+"""Administrative operations behind the commands, with their safety checks.
+
+* ``session.py`` runs work through a temporary client.  Read it first.
+* ``servers.py`` starts this machine's processes, and ``empty_start.py`` decides whether a server may start without
+  data.
+* ``members.py``, ``rebuild.py``, ``resize.py`` and ``upgrade.py`` change a running cluster.
+* ``compact.py`` and ``contents.py`` support maintenance of the replicas and the block servers.
+* ``inspect.py``, ``locks.py``, ``mounts.py`` and ``findings.py`` report on objects, locks, mounts and scan results.
+
+:mod:`qunfs.health` decides whether a server can be spared.
+"""

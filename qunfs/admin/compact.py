@@ -19,7 +19,7 @@ from qunfs.scan.census import list_namespace
 from qunfs.scan.replica_status import HELD, ReplicaStatus
 
 BURIAL_PASSES: Final = 3
-"""A tombstone takes one pass to close the object, one to learn that a quorum has, and one for late replicas."""
+"""Maximum reaping passes: one to close the object, one to confirm that a quorum has, and one for late replicas."""
 _ASK_EVERY_S: Final = 0.1
 _ANSWER_S: Final = 2.0
 _TIMEOUT_S_MIN: Final = 5.0
@@ -57,15 +57,16 @@ async def compact_all(core: QuClient, wait_s: float, show: Callable[[str], None]
 
 
 def _excess(key: str, one: dict[str, int], other: dict[str, int]) -> int:
+    """Return by how much a counter in ``one`` exceeds that in ``other``, or 0 if it does not or is missing."""
     return max(0, one[key] - other[key]) if key in one and key in other else 0
 
 
 class _Skipped(Exception):
-    """The reason for giving up on a replica."""
+    """Raised to skip a replica, with the reason as its message."""
 
 
 class Chores:
-    """Run maintenance tasks on the replicas.  A replica that fails one task is skipped for the rest."""
+    """A runner of maintenance tasks on the replicas.  A replica that fails one task is skipped for the rest."""
 
     def __init__(self, core: QuClient, wait_s: float, show: Callable[[str], None]) -> None:
         self._core, self._wait_s, self._show = core, max(wait_s, _TIMEOUT_S_MIN), show
@@ -79,7 +80,7 @@ class Chores:
         return [{key: int(one[key]) for key in HELD if key in one} for one in values]
 
     async def look(self) -> None:
-        """Refresh the statuses, except of replicas that have been silent from the start."""
+        """Refresh the replicas' statuses, except for replicas that have never replied."""
         servers = {*self.statuses, *self._taking_part()}
         for server, answer in enumerate(await answers_of(self._core, servers, _ANSWER_S)):
             if answer:
@@ -119,9 +120,9 @@ class Chores:
         await self._follow(server, Chore.REWRITE, on_status)
 
     async def _together(self, chore: Chore, doing: str) -> None:
-        """Run a task on all replicas, b+1 at a time: it delays requests, and b replicas may never finish.
+        """Run a task on all replicas, b+1 at a time, because it delays requests and b replicas may never finish.
 
-        Once all the remaining replicas could be lying, they get the elapsed time again, plus the timeout.
+        Once all unfinished replicas could be Byzantine, they get a deadline: the time elapsed so far, plus the timeout.
         """
         busy, running, began = set(self._taking_part()), list[int](), trio.current_time()
 
@@ -138,7 +139,7 @@ class Chores:
         quorums = self._core.cluster.quorums
         async with trio.open_nursery() as nursery:
             for server in sorted(busy):
-                while quorums.exceeds_malevolent(mask_of(running)):  # noqa: ASYNC110 - their ends are polled too
+                while quorums.exceeds_malevolent(mask_of(running)):  # noqa: ASYNC110 - the tasks poll anyway
                     await trio.sleep(_ASK_EVERY_S)
                 running.append(server)
                 nursery.start_soon(one, server)
@@ -161,6 +162,7 @@ class Chores:
             self.left[server] = str(why)
 
     async def _begin(self, server: int, chore: Chore) -> ReplicaStatus:
+        """Request a task until the replica acknowledges it, and return the replica's status."""
         until = trio.current_time() + _TIMEOUT_S_MIN / 2
         while (status := await self._ask(server, chore)).count("chore") != chore:
             if trio.current_time() > until:
@@ -177,6 +179,7 @@ class Chores:
         return self.statuses[server]
 
     def _taking_part(self) -> list[int]:
+        """Return the replicas that have not been skipped."""
         return [server for server in range(self._core.cluster.n) if server not in self.left]
 
     def _silence(self, server: int) -> str:
@@ -193,5 +196,6 @@ def _require_able(chore: Chore, status: ReplicaStatus) -> None:
     """Raise _Skipped if the replica would postpone the task."""
     if not status.is_ready:
         raise _Skipped("is rebuilding" if status.is_rebuilding else "is starting")
-    if status.room is Room.NONE if chore is Chore.BURY else status.is_full:  # burial frees pages within the file
+    # Reaping needs less free space, because it frees pages within the database file.
+    if status.room is Room.NONE if chore is Chore.BURY else status.is_full:
         raise _Skipped("has too little free space on its disk; free some there")

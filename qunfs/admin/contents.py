@@ -34,7 +34,7 @@ _POST_S: Final = 15.0
 
 
 def bar(what: str, done: int, total: int) -> str:
-    """Return a line of progress."""
+    """Return a progress bar with counts, or only the label ``what`` if the total is 0."""
     if not total:
         return what
     filled = _BAR_WIDTH * min(done, total) // total
@@ -45,9 +45,9 @@ def bar(what: str, done: int, total: int) -> str:
 async def surveying(
     core: QuClient, client: str, show: Callable[[str], None], source: Cluster | None = None
 ) -> AsyncIterator[Survey]:
-    """Provide a survey with its connections.
+    """Connect to the block servers, and yield a :class:`Survey`, the scan of files and blocks for gc and scrub.
 
-    Missing blocks are taken from the cluster ``source``.  Raises LocalError.
+    Missing blocks are fetched from the cluster ``source``, if one is given.  Raises LocalError.
     """
     async with AsyncExitStack() as stack:
 
@@ -63,10 +63,10 @@ async def surveying(
 
 @asynccontextmanager
 async def impatient(blocks: BlockClient, wait: float) -> AsyncIterator[None]:
-    """Raises LocalError when something waits for block servers for longer than this."""
+    """Abort the ``with`` block with LocalError if a request waits more than ``wait`` seconds for block servers."""
 
     async def watch() -> None:
-        while (waiting := blocks.waiting(wait)) is None:  # noqa: ASYNC110 - no event tells of it
+        while (waiting := blocks.waiting(wait)) is None:  # noqa: ASYNC110 - there is no event to wait for
             await trio.sleep(0.5)
         raise LocalError(f"{waiting}; give a longer --wait, {ways_out(blocks.cluster.directory)}")
 
@@ -77,7 +77,7 @@ async def impatient(blocks: BlockClient, wait: float) -> AsyncIterator[None]:
 
 
 async def note_success(loaded: Cluster, client: str, job: str, began: float) -> None:
-    """Record a run by hand like one of upkeep.  If this fails, the next run only comes sooner."""
+    """Record a manual gc or scrub as if upkeep had run it.  If this fails, the next run merely comes sooner."""
     with trio.move_on_after(_POST_S), suppress(QunfsError):
         async with open_registers(loaded, client=client) as registers:
             await records.note_end(registers, job, client, began)
@@ -86,7 +86,7 @@ async def note_success(loaded: Cluster, client: str, job: str, began: float) -> 
 async def post_scrub(
     blocks: BlockClient, client: str, done: scrubbing.Scrubbed, quick: bool, warn: Callable[[str], None]
 ) -> None:
-    """Leave the outcome where status finds it."""
+    """Publish the result of a scrub in a register, where ``qunfs status`` reads it."""
     findings, now = blocks.findings(), time.time_ns()
     for held in done.servers:
         if held.trouble == scrubbing.WITHHOLDS:
@@ -102,14 +102,14 @@ async def post_scrub(
 
 
 async def post_collected(loaded: Cluster, client: str, done: collecting.Collected) -> None:
-    """Leave the room that only snapshots hold where status finds it."""
+    """Publish how many bytes only snapshots retain, in a register where ``qunfs status`` reads it."""
     with trio.move_on_after(_POST_S), suppress(QunfsError):
         async with open_registers(loaded, client=client) as registers:
             await notices.post(registers, collecting.REGISTER, client, {"bytes": done.pinned_bytes(loaded.b)})
 
 
 async def check_copies(core: QuClient, client: str, repair: bool, show: Callable[[str], None], report: Report) -> None:
-    """Add the faults of blocks to the report of fsck.  Whatever stops this, the rest of the report stands."""
+    """Add missing block copies to fsck's report.  If this check fails, report that too, and keep the other results."""
     try:
         async with surveying(core, client, show) as survey:
             scrubbing.add_to_report(report, await scrubbing.Scrub(survey, quick=True, dry_run=not repair).run())
@@ -118,7 +118,7 @@ async def check_copies(core: QuClient, client: str, repair: bool, show: Callable
 
 
 def require_replicated(loaded: Cluster) -> None:
-    """Raises LocalError for a cluster that cannot have snapshots."""
+    """Raise LocalError unless the cluster has replicated contents, which snapshots need."""
     if not loaded.replicates_contents:
         where = shlex.quote(str(loaded.directory))
         raise LocalError(
@@ -128,19 +128,22 @@ def require_replicated(loaded: Cluster) -> None:
 
 
 def snapshot_client(loaded: Cluster, name: str | None, changes: bool = False) -> str:
-    """Return the client to act as.  Raises LocalError unless it may read all snapshots, and take one if wanted."""
+    """Return the name of the client for a snapshot command.
+
+    Raises LocalError unless that client may read all snapshots and, with ``changes``, take one.
+    """
     require_replicated(loaded)
     return superuser_of(taken.checked(loaded), name, changes).name
 
 
 def catalog_of(blocks: BlockClient, client: str) -> Catalog:
-    """Return the catalog for a client that is connected."""
+    """Return the snapshot catalog, accessed through a running block client."""
     return Catalog(Holders(blocks), Seal(blocks.cluster.contents_key(client)))
 
 
 @asynccontextmanager
 async def open_catalog(loaded: Cluster, client: str, wait: float) -> AsyncIterator[Catalog]:
-    """Provide the catalog.  Raises LocalError when a read waits for block servers for longer than ``wait``."""
+    """Yield the snapshot catalog.  Raises LocalError if a read waits more than ``wait`` seconds for block servers."""
     blocks = BlockClient(loaded, client)
     async with blocks.running(connect_s=CONNECT_S), impatient(blocks, wait):
         yield catalog_of(blocks, client)

@@ -1,7 +1,8 @@
-"""Decide whether a server may start without its data.  Unlike the guard, this must let a new cluster start.
+"""Decide whether a server may start without its data.
 
-Such a server is rebuilt from a quorum of the others, and counts as faulty until then.  If too many start empty, none of
-them can be rebuilt, and the data that they had is not accepted any more, even if its disk was only not mounted.
+Such a server is rebuilt from a quorum of the others, and counts as faulty until then.  If too many start empty, none
+can be rebuilt, and their old data is no longer accepted, even if its disk was merely unmounted.  Unlike
+:mod:`qunfs.health.guard`, this check must let a new cluster start.
 """
 
 import shlex
@@ -18,7 +19,7 @@ from qunfs.protocol.model.quorum import mask_of
 from qunfs.scan.replica_status import Stage
 
 BEGIN_SECONDS_MAX: Final = 5.0
-"""Replicas that have just started may take so long to hear from each other."""
+"""Maximum time to wait for newly started replicas to hear from each other."""
 
 
 def has_data(loaded: Cluster, server: int) -> bool:
@@ -27,15 +28,15 @@ def has_data(loaded: Cluster, server: int) -> bool:
 
 
 def require_may_start_empty(loaded: Cluster, empty: Sequence[int]) -> list[int]:
-    """Return which of these empty servers have had data.  Raises LocalError if too many others are rebuilding.
+    """Return the servers in ``empty`` that have lost data.  Raises LocalError if too many others are rebuilding.
 
-    A server that no others remember is new, and starts at once.  So a whole cluster can start machine by machine.
+    A server that the others do not remember is new, and starts at once.  So a new cluster can start machine by machine.
     """
     until = time.monotonic() + BEGIN_SECONDS_MAX
     while True:
         try:
             status = status_of_others(loaded, empty[0])
-        except LocalError:  # it cannot start with these keys, and will say so itself
+        except LocalError:  # The server cannot start with these keys, and will report that itself.
             return []
         lost = [server for server in empty if _has_run(status, server)]
         if not lost:
@@ -47,7 +48,7 @@ def require_may_start_empty(loaded: Cluster, empty: Sequence[int]) -> list[int]:
 
 
 def require_spare(loaded: Cluster, fresh: Sequence[int], others: Sequence[int]) -> None:
-    """Raises LocalError when some servers cannot start empty as long as others are not ready."""
+    """Raise LocalError if no quorum remains when ``fresh`` servers start empty while ``others`` are not ready."""
     if _can_do_without(loaded, [*fresh, *others]):
         return
     who, limit = named("server", fresh), f"and the cluster tolerates {loaded.t} without data at a time"
@@ -81,5 +82,5 @@ def _can_do_without(loaded: Cluster, servers: Sequence[int]) -> bool:
 
 
 def _has_run(status: ClusterStatus, server: int) -> bool:
-    """Return whether more replicas know of an earlier start of a server than can lie."""
+    """Return whether enough replicas remember an earlier start of a server that at least one of them is correct."""
     return status.is_believed(set(status.those(lambda one: one.has_seen_start(server))) - {server})

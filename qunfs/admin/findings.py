@@ -1,7 +1,7 @@
-"""Report what scans find: clients that abandon objects ("litter"), and files that have lost bytes.
+"""Report scan results: clients that abandon objects ("litter"), and files that have lost bytes.
 
-Only a scan of all files finds lost bytes.  fsck and upkeep therefore save their list in ``DIR/run/lost-bytes.json``,
-and status asks the replicas about those files alone.  A register would disclose the paths to every client.
+Only a scan of all files finds lost bytes. fsck and upkeep therefore save their list in ``DIR/run/lost-bytes.json``, and
+status queries the replicas about those files alone.  A register would disclose the paths to every client.
 """
 
 import json
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 FILES_SHOWN: Final = 10
-"""Status and upkeep's log name only so many files."""
+"""Maximum number of files that status and upkeep's log list by name."""
 _BYTES_MAX: Final = 64 << 20
 _WAY_OUT: Final = "write it anew or remove it; to keep what it has: cp -p FILE NEW && mv NEW FILE"
 _NO_NAME: Final = "so it cannot be renamed or linked"
@@ -42,23 +42,23 @@ _CAUSES: Final[dict[int, tuple[str, str]]] = {
     nfsstat3.NFS3ERR_NOSPC: ("no-space", f"the disks were full, {_NO_NAME}"),
     nfsstat3.NFS3ERR_DQUOT: ("quota", f"a quota was used up, {_NO_NAME}"),
 }
-"""Each status of a note has a word for programs, and a clause for people."""
+"""Map from the status code of a data loss to its keyword in JSON and its explanation for users."""
 _OTHER_CAUSE: Final = ("io-error", f"storing them has failed, {_NO_NAME}")
 
 
 def litter_objects(loaded: Cluster, litter: Mapping[int, int]) -> list[dict[str, int | str | None]]:
-    """Return the litter as ``--json`` has it.  A client that was removed has no name."""
+    """Return each client's count of abandoned objects in ``--json`` form.  A removed client has no name."""
     names = {client.index: client.name for client in loaded.clients}
     return [{"client": index, "name": names.get(index), "objects": count} for index, count in _blamed(litter)]
 
 
 def _blamed(litter: Mapping[int, int]) -> list[tuple[int, int]]:
-    """Leave out the keys of a resize.  Their copies of removed objects look like objects that never held anything."""
+    """Return (client index, count) pairs without the resize keys, whose copies of removed objects look abandoned."""
     return [(index, count) for index, count in litter.items() if index < FIRST_KEY]
 
 
 def litter_lines(loaded: Cluster, litter: Mapping[int, int]) -> list[str]:
-    """Return a line for each client that has littered."""
+    """Return a report line for each client that has abandoned objects."""
     names, lines = {client.index: client.name for client in loaded.clients}, []
     for index, count in _blamed(litter):
         left = f"has left at least {counted(count, 'object')} unfinished or useless"
@@ -70,8 +70,9 @@ def litter_lines(loaded: Cluster, litter: Mapping[int, int]) -> list[str]:
 
 
 def littering(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
-    """Return the clients that b+1 replicas say have littered much of late, each with the count that so many have
-    reached.
+    """Return the clients that b+1 replicas report for recently abandoning many objects.
+
+    Each client index maps to the highest count that b+1 replicas confirm.
     """
     told: dict[int, dict[int, int]] = {client.index: {} for client in status.cluster.clients}
     for teller, one in status.replicas.items():
@@ -82,7 +83,7 @@ def littering(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
 
 
 def littering_lines(loaded: Cluster, litter: Mapping[int, int]) -> list[str]:
-    """Return two lines for each such client: what it does, and the remedy."""
+    """Return two report lines for each client that abandons many objects: the problem, and the remedy."""
     lines = []
     for one in litter_objects(loaded, litter):
         remove = shlex.join(["qunfs", "client", "remove", str(loaded.directory), str(one["name"])])
@@ -96,12 +97,12 @@ def _cause(file: NotedFile) -> tuple[str, str]:
 
 
 def as_objects(files: Iterable[NotedFile]) -> list[dict[str, str]]:
-    """Return the files as ``--json`` has them."""
+    """Return the files that have lost bytes in ``--json`` form."""
     return [{"object": f"{one.obj:x}", "path": one.path, "cause": _cause(one)[0], "remedy": _WAY_OUT} for one in files]
 
 
 def lines(files: Sequence[NotedFile], most: int | None = None) -> Iterator[str]:
-    """Yield a line for each file, or for the first few, and then the way out."""
+    """Yield a line for each file that has lost bytes, up to ``most`` files, and then the remedy."""
     for one in files[:most]:
         yield f"{one.path} has lost bytes: {_cause(one)[1]}"
     if most is not None and len(files) > most:
@@ -111,7 +112,7 @@ def lines(files: Sequence[NotedFile], most: int | None = None) -> Iterator[str]:
 
 
 def remember(loaded: Cluster, files: Sequence[NotedFile]) -> None:
-    """Replace this machine's list.  A check does not fail because it may not write to the cluster's directory."""
+    """Save this machine's list of files that have lost bytes.  Write errors are ignored, so that they fail no check."""
     path = _list_of(loaded)
     with suppress(OSError):
         if not files:
@@ -124,7 +125,7 @@ def remember(loaded: Cluster, files: Sequence[NotedFile]) -> None:
 
 
 def remembered(loaded: Cluster) -> list[NotedFile]:
-    """Return this machine's list, which is empty if it cannot be read."""
+    """Return the saved list of files that have lost bytes, or an empty list if it cannot be read."""
     try:
         rows = json.loads(read_small(_list_of(loaded), _BYTES_MAX))
         return [NotedFile(obj, str(path), int(loss)) for obj, path, loss in rows if type(obj) is int and is_file(obj)]
@@ -133,7 +134,7 @@ def remembered(loaded: Cluster) -> list[NotedFile]:
 
 
 def still_noted(loaded: Cluster, client: str | None, files: Sequence[NotedFile]) -> list[NotedFile]:
-    """Return those that have a note now, or all if the replicas do not tell in time."""
+    """Return the files that are still marked as having lost bytes, or all if the replicas do not reply in time."""
 
     async def ask(core: QuClient) -> list[NotedFile]:
         service, who = MetadataService(core, loaded.n, secrets.randbits), credentials_of(loaded.client(client))

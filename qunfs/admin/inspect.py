@@ -1,4 +1,4 @@
-"""Ask each replica separately about an object.  An ordinary query would repair the state to be inspected."""
+"""Query each replica separately about an object.  An ordinary query would repair the state to be inspected."""
 
 import os
 from collections import defaultdict
@@ -50,7 +50,7 @@ async def look_at(core: QuClient, client: Client, target: int | bytes) -> Sight:
 
 
 class _Asker:
-    """Query replicas directly.  A silent one is dropped, so that it costs one timeout for the whole path."""
+    """A sender of direct queries to replicas.  A silent replica is dropped, so it costs only one timeout per path."""
 
     def __init__(self, core: QuClient, client: Client) -> None:
         self._core, self._credentials = core, credentials_of(client)

@@ -26,7 +26,7 @@ Row = dict[str, Any]
 
 
 class Locks:
-    """The locks of a file system.  ``clients`` maps client numbers to names.  Methods raise LocalError."""
+    """Administrative access to the file locks.  ``clients`` maps client indexes to names.  Methods raise LocalError."""
 
     def __init__(
         self, service: MetadataService, claims: Claims, clients: Mapping[int, str], on_progress: Callable[[str], None]
@@ -34,7 +34,7 @@ class Locks:
         self._service, self._claims, self._clients, self._on_progress = service, claims, clients, on_progress
         self._files = 0
         self._claimed: dict[int, bytes] = {}
-        """One path for each file that has claims."""
+        """Map from the id of each file that has lock claims to one of its paths."""
 
     async def below(self, path: bytes) -> list[Row]:
         """Return the locks and waiters of a file, or of all files in a tree."""
@@ -78,6 +78,7 @@ class Locks:
         return obj, b"".join(b"/" + name for name in names)
 
     async def _scan(self, directory: int, path: bytes, directories: list[tuple[int, bytes]]) -> None:
+        """Record the files in a directory that have lock claims, and append its subdirectories to ``directories``."""
         cookie = 0
         while True:
             page = await self._service.readdir(SUPERUSER, directory, cookie, COOKIE_VERIFIER, _PAGE_BYTES)
@@ -95,7 +96,7 @@ class Locks:
             cookie = page.entries[-1].cookie
 
     async def _asked(self, obj: int) -> list[tuple[Claim, bool]]:
-        """Ask holders to narrow their claims to their real locks.  Return each claim and whether it was answered."""
+        """Ask holders to narrow their claims to their real locks.  Return each claim, and whether it got a reply."""
         (view,) = await self._claims.look_at([obj], SUPERUSER)
         asked = [(await self._claims.ask(obj, claim, SUPERUSER)).named(claim.name) for claim in view.claims]
         numbers = {claim.name: claim.asked for claim in asked if claim is not None}

@@ -1,7 +1,7 @@
-"""cluster.toml can change while operations go on.  This module has the checks before, and the order of the reloads.
+"""Apply membership changes to a running cluster: the checks beforehand, and the order of the reloads.
 
-A server whose keys change is out of reach until it and its callers use the same file.  So clients go first and do
-without it.  The other replicas follow, and that server comes last, when everybody knows its new keys.
+A server whose keys change is unreachable until it and its peers use the same cluster.toml.  So clients reload first,
+and work without that server.  The other replicas follow, and that server comes last, when all peers know its new keys.
 """
 
 import shlex
@@ -27,9 +27,9 @@ MOUNTS_SECONDS_MAX: Final = 15.0
 
 
 def reload_replicas(loaded: Cluster, pause_s: float, show: Callable[[str], None]) -> list[int]:
-    """Have this machine's running replicas reload the file one after the other, and return their numbers.
+    """Make this machine's running replicas reload cluster.toml one at a time, and return their indexes.
 
-    The one with the newest keys comes last.  Raises a LocalError that names those which did not reload.
+    The replica with the newest keys comes last.  Raises a LocalError that names the replicas that did not reload.
     """
     running = sorted(running_here(loaded), key=lambda server: _keys_made(loaded, server))
     refused: list[str] = []
@@ -49,18 +49,18 @@ def reload_replicas(loaded: Cluster, pause_s: float, show: Callable[[str], None]
 
 
 def _keys_made(loaded: Cluster, server: int) -> float:
-    """Return when a server got its keys, or 0 if that cannot be seen."""
+    """Return the modification time of a server's certificate, or 0 if it cannot be read."""
     try:
         return loaded.server_tls(server).certificate.stat().st_mtime
-    except (LocalError, OSError):  # it will say so itself
+    except (LocalError, OSError):  # The server will report the problem itself.
         return 0.0
 
 
 def await_mounts(loaded: Cluster, server: int | None, seconds_min: float) -> list[MountRecord]:
-    """Wait until the clients of this machine use the file, and have reached a server if one is given.
+    """Wait until this machine's mounts use the current cluster.toml, and have reached ``server`` if one is given.
 
-    Only mounts tell that, so other clients get ``seconds_min``.  Return the mounts that take too long.  They do without
-    what they do not reach.
+    Only mounts report their progress, so wait at least ``seconds_min`` for other clients.  Return the mounts that timed
+    out.  They keep working without the servers that they cannot reach.
     """
 
     def is_behind(record: MountRecord) -> bool:
@@ -76,22 +76,22 @@ def await_mounts(loaded: Cluster, server: int | None, seconds_min: float) -> lis
 
 
 def require_newest(directory: Path) -> None:
-    """Raise LocalError if replicas use a file that this machine has missed, since a change here would be a fork.
+    """Raise LocalError if replicas use a cluster.toml that this machine lacks, since a change here would fork it.
 
-    Replicas that cannot be asked refuse the fork when they get it.
+    Replicas that cannot be queried now will refuse the fork when they receive it.
     """
     loaded = taken.checked(load(directory))
     if len(running_here(loaded)) == loaded.n:
-        return  # what they use is known here
+        return  # All replicas run here, so the local check above covers them.
     try:
         status = cluster_status(loaded)
-    except LocalError:  # no client's keys are here
+    except LocalError:  # This machine has no client's keys.
         return
     require_newest_of(status)
 
 
 def require_newest_of(status: ClusterStatus) -> None:
-    """Do what :func:`require_newest` does, with a status that is at hand."""
+    """Check like :func:`require_newest`, using a status that was already fetched."""
     loaded, latest, forks = status.cluster, newest(status), forked(status)
     if latest > loaded.version:
         what = f"is version {loaded.version}, and replicas use version {latest}"
@@ -105,7 +105,7 @@ def require_newest_of(status: ClusterStatus) -> None:
 
 
 def require_others(loaded: Cluster, server: int, action: guard.Action = guard.Action.ROTATE) -> None:
-    """Raise LocalError unless a server can be spared to get other keys, or to be replaced."""
+    """Raise LocalError unless the cluster can spare a server while it gets new keys or is replaced."""
     view = collect_servers(loaded)
     require_newest_of(view.status)
     if view.status.replicas or running_here(loaded):
@@ -115,12 +115,12 @@ def require_others(loaded: Cluster, server: int, action: guard.Action = guard.Ac
 
 
 def _require_data_of_stopped(loaded: Cluster, server: int) -> None:
-    """Judge a stopped cluster by its files, since no server can be asked."""
+    """Check from local files that a stopped cluster could rebuild a replaced server.  Raises LocalError."""
     empty = {one for one in range(loaded.n) if loaded.is_here(one) and not has_data(loaded, one)}
     if len(empty) == loaded.n:
         if all(is_loopback(one.host) for one in loaded.servers):
-            return  # It has never run.
-        empty = set()  # qunfs init has left these folders, and the servers run elsewhere.
+            return  # The cluster has never run.
+        empty = set()  # qunfs init left these directories, and the servers run elsewhere.
     unsure = sorted(empty.union(one.index for one in loaded.servers if one.replacement) - {server})
     where = shlex.quote(str(loaded.directory))
     if len(unsure) >= loaded.t:

@@ -66,7 +66,7 @@ def source_naming(contents: Path) -> str:
 
 
 def folder_named_at(mountpoint: Path) -> Path | None:
-    """Return a mount's contents folder.  Its source names either that folder or the cluster's directory."""
+    """Return a mount's contents folder, or None.  The mount source names that folder or the cluster directory."""
     mountpoint = followed(mountpoint)
     source = mounts.source_at(mountpoint) or ""
     if source.startswith(_SOURCE):
@@ -83,7 +83,7 @@ def folder_named_at(mountpoint: Path) -> Path | None:
 
 
 def left_in(folder: Path) -> str | None:
-    """Return a warning if a folder that no mount is using holds unsent updates."""
+    """Return a warning if an unmounted contents folder holds unsent updates."""
     from qunfs.vfs.journal import NAME, JournalFile
 
     if not os.path.isfile(folder / NAME):
@@ -98,7 +98,7 @@ def left_in(folder: Path) -> str | None:
 
 
 def last_words(folder: Path) -> str | None:
-    """Return a warning if the mount that has just ended left updates unsent or had some refused."""
+    """Return a warning if the mount that has just ended left updates unsent, or if the replicas refused some."""
     from qunfs.vfs.write_errors import take_refused
 
     left = left_in(folder)
@@ -111,7 +111,7 @@ def last_words(folder: Path) -> str | None:
 def unsent_updates(
     loaded: "Cluster", running: Sequence[mounts.MountRecord], killed: Sequence[mounts.MountRecord]
 ) -> Iterator[str]:
-    """Yield a line for each known folder with updates that no mount is sending."""
+    """Yield a warning for each known contents folder that has unsent updates and no running mount."""
     folders = {followed(loaded.contents_directory(client.name)) for client in loaded.clients}
     folders |= {followed(Path(record.contents)) for record in killed}
     folders -= {followed(Path(record.contents)) for record in running}
@@ -119,7 +119,7 @@ def unsent_updates(
 
 
 def hand_over(folder: Path, loaded: "Cluster") -> Path:
-    """Assign a folder to a cluster, and return the folder's real path.  Raises LocalError."""
+    """Assign a contents folder to a cluster, and return the folder's real path.  Raises LocalError."""
     from qunfs.vfs import belonging
     from qunfs.vfs.folder import ContentStore, FolderInUse
 

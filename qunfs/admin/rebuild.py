@@ -22,18 +22,19 @@ from qunfs.scan.replica_status import ReplicaStatus
 
 LOOK_S: Final = 0.3
 SILENT_S_MAX: Final = 30.0
-"""A server that has not answered for so long is not waited for."""
+"""Time after which a server that does not reply is no longer waited for."""
 
 
 def discard(loaded: Cluster, server: int, force: bool) -> Path | None:
-    """Stop a server and set its data aside.  Return where that is now, if it had any.  Raises LocalError."""
+    """Stop a server and move its data aside.  Return the new path, or None if it had no data.  Raises LocalError."""
     from qunfs.server.store import set_aside
 
     if not loaded.is_here(server):
         raise LocalError(f"server {server} is not this machine's: use the same command where it is")
     require_redundancy(loaded, server)
     if force:
-        require_may_start_empty(loaded, [server])  # Otherwise it would be refused only when its data is gone.
+        # Check now, or the start would be refused only after the data is gone.
+        require_may_start_empty(loaded, [server])
     else:
         guard.require(collect_servers(loaded), guard.Action.REBUILD, server)
     units.stop(loaded, [server])
@@ -43,9 +44,9 @@ def discard(loaded: Cluster, server: int, force: bool) -> Path | None:
 async def await_ready(
     core: QuClient, quorums: QuorumSystem, server: int, show: Callable[[str], None]
 ) -> tuple[int, dict[int, int]]:
-    """Wait for a server, and settle the objects that it cannot.
+    """Wait until a server has rebuilt, and repair the half-updated objects that it cannot resolve by itself.
 
-    Return how many objects it has rebuilt, and who had littered.
+    Return the number of objects rebuilt, and the number of abandoned objects for each client.
     """
     rebuilt, heard = 0, trio.current_time()
     litter, others = Litter(core, quorums), [other for other in range(quorums.n) if other != server]
@@ -65,7 +66,7 @@ async def await_ready(
 
 
 def require_may_fill(loaded: Cluster, server: int, client: str) -> None:
-    """Raises LocalError unless a client can give a server its blocks again."""
+    """Raise LocalError unless a client can restore a rebuilt server's blocks."""
     if loaded.client(client).quota_bytes is not None:
         raise LocalError(f"its blocks would count against the quota of {client}: choose another client with --client")
     if processes.replica_pid(loaded, server) is not None:

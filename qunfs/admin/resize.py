@@ -1,6 +1,7 @@
 """Run the steps of a resize: copy, seal, finish, open, check (docs/internals/resize.md).
 
-Marker files beside its keys record the steps that cannot be repeated, so a resize can resume after a kill at any point.
+Marker files beside the resize keys record the steps that cannot be repeated, so a resize can resume after a crash at
+any point.
 """
 
 import fcntl
@@ -49,27 +50,27 @@ from qunfs.upkeep.scrubbing import Scrubbed
 from qunfs.upkeep.survey import Survey
 
 _SEALING: Final = "sealing"
-"""From the moment of this file on, old servers may be sealed."""
+"""Marker file written before sealing.  Once it exists, old servers may be sealed."""
 _DECIDED: Final = "decided"
-"""From the moment of this file on, new servers may be open."""
+"""Marker file written when the copy is complete.  Once it exists, new servers may be open."""
 _OPENED: Final = "opened"
-"""From the moment of this file on, clients can work with the new servers."""
+"""Marker file written once clients can work with the new servers."""
 
 _RESTS: Final = 1.0
-"""While mounts work, a pass rests for as long as it has worked."""
+"""Ratio of sleep time to work time in a copy pass, which throttles it while mounts are active."""
 _PASSES_MAX: Final = 12
 _FEW: Final = 200
-"""Once a pass has found fewer changes, the next is the one for which clients wait."""
+"""Number of changes in a pass below which the old servers are sealed for the final pass."""
 _PATIENCE_S: Final = 10.0
 _SEALED_PATIENCE_S: Final = 0.1
 _FOLLOWING_S: Final = 1.5
-"""Clients get so long to follow, before the last file has all processes of this machine compete with them."""
+"""Time for clients to switch servers, before the final cluster.toml makes all local processes reload at once."""
 _SETTLE_S: Final = 10.0
-"""Servers and clients of this machine get so long to start, and to notice the file."""
+"""Time allowed for this machine's servers and clients to start, and to notice the new cluster.toml."""
 
 
 class Waiting(LocalError):
-    """The operator has some steps to take, mostly on other machines."""
+    """Raised if the resize cannot continue until the operator takes some ``steps``, mostly on other machines."""
 
     def __init__(self, steps: Sequence[str]) -> None:
         super().__init__("; ".join(steps))
@@ -77,14 +78,14 @@ class Waiting(LocalError):
 
 
 class _Side(NamedTuple):
-    """These are the connections to one set of servers, made with one key."""
+    """The connections to one set of servers, made with one resize key."""
 
     core: QuClient
     blocks: BlockClient | None
 
 
 def require_no_registers(status: ClusterStatus) -> None:
-    """Raises LocalError if a server has users' registers.  One is enough, since some variants use no more."""
+    """Raise LocalError if any server has user registers.  One report suffices: some variants use only one server."""
     if holders := status.those(lambda one: one.count("users_registers")):
         raise LocalError(
             f"programs have written registers at {named('server', holders)}, and those cannot move; save their values "
@@ -94,7 +95,7 @@ def require_no_registers(status: ClusterStatus) -> None:
 
 @contextmanager
 def in_charge(cluster: Cluster) -> Iterator[Cluster]:
-    """Provide the cluster as it is once no other command works on its resize.  Raises LocalError."""
+    """Lock the resize against other commands, and yield the reloaded cluster.  Raises LocalError."""
     try:
         folder = os.open(cluster.resize_directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except FileNotFoundError as error:
@@ -112,35 +113,36 @@ def in_charge(cluster: Cluster) -> Iterator[Cluster]:
 
 
 class Resizing:
-    """This is one run of the command.  ``show`` gets progress, and ``say`` the steps.  Methods raise QunfsError."""
+    """One run of ``qunfs resize``.  ``show`` displays progress, and ``say`` prints steps.  Methods raise QunfsError."""
 
     def __init__(self, cluster: Cluster, show: Callable[[str], None], say: Callable[[str], None]) -> None:
         self._old, self._new = cluster.sets()
         self._show, self._say = show, say
         self.force = self.drop_registers = self.skip_check = False
         self.client: str | None = None
-        """This client checks the snapshots at the new servers."""
+        """Name of the client that checks the snapshots at the new servers."""
         self.pause_s: float | None = None
-        """Clients have waited so long, if all of the pause was in this run."""
+        """Duration of the pause for clients, or None unless this run saw all of it."""
         self.is_unchecked = False
-        """The resize was forced to end although snapshots may lack what the old servers have."""
+        """True if the snapshot check was skipped or overridden, so snapshots may lack blocks that old servers have."""
         self._sealed_at: float | None = None
 
     def makes_clients_wait(self) -> bool:
-        """Return whether the old servers may be sealed, and the new ones closed."""
+        """Return whether clients may be blocked: the old servers may be sealed, and the new ones not yet open."""
         return self._has_reached(_SEALING) and not self._has_reached(_OPENED)
 
     def may_cancel(self) -> bool:
-        """Return whether no new server can be open."""
+        """Return whether cancelling is still safe, because no new server can have been opened."""
         return self._old.resize_directory.exists() and not self._has_reached(_DECIDED)
 
     def run(self) -> Cluster:
-        """Take all steps that are left, and return the cluster with the new servers."""
+        """Run the remaining steps, and return the cluster with the new servers."""
         self._start_new_servers()
         if not self._has_reached(_SEALING):
             reload_replicas(self._old, 0.0, self._show)
             self._require_ready()
-        elif self._has_reached(_DECIDED) and _has_switched(self._old) is False:  # What they lost can still be copied.
+        # The new servers are still closed, so any data that they have lost can be copied again.
+        elif self._has_reached(_DECIDED) and _has_switched(self._old) is False:
             for step in (_OPENED, _DECIDED):
                 (self._old.resize_directory / step).unlink(missing_ok=True)
         if self.makes_clients_wait():
@@ -155,13 +157,14 @@ class Resizing:
         switched = resizing.end(self._old.directory, switch=True)
         try:
             self._clean_up(switched, self._old)
-        except LocalError as error:  # The switch stands, so there is nothing to go on with or to cancel.
+        except LocalError as error:  # The switch is committed, so there is nothing to resume or to cancel.
             self._say(f"see to this, and then run qunfs reload: {error}")
         return switched
 
     def cancel(self) -> Cluster:
-        """Return the cluster as it was."""
-        if not self.may_cancel() or _has_switched(self._old):  # This folder may be a copy from before the switch.
+        """Cancel the resize, delete the new servers' directories here, and return the cluster with the old servers."""
+        # Ask the servers too: this directory may be a copy from before the switch.
+        if not self.may_cancel() or _has_switched(self._old):
             raise LocalError("the switch has begun, so clients may be using the new servers; run this without --cancel")
         back = resizing.end(self._old.directory, switch=False)
         self._clean_up(back, self._new)
@@ -172,9 +175,10 @@ class Resizing:
             shutil.rmtree(folder, ignore_errors=True)
         return back
 
-    # ---- the steps
+    # ---- Steps
 
     async def _move(self) -> None:
+        """Copy all data to the new servers, unless an earlier run has done so, and then open them."""
         with closing(Notes(str(self._old.resize_directory / "notes.db"))) as notes:
             async with _connected(self._new, "copy") as new:
                 objects = ObjectMover(self._old.quorums, new.core, notes, self._show, self._old.protocol)
@@ -208,7 +212,7 @@ class Resizing:
                     await blocks.finish(sealed.blocks, _SEALED_PATIENCE_S)
 
     async def _copy_beside_mounts(self, objects: ObjectMover, blocks: BlockMover | None) -> None:
-        """Make passes until little is left, or until the mounts prove to be faster."""
+        """Run copy passes while mounts are active, until few changes remain or the mounts outpace the copy."""
         async with _connected(self._old, "copy") as old:
 
             async def one_pass(patience_s: float, rests: float) -> int:
@@ -228,7 +232,7 @@ class Resizing:
                 rests, before = rests if 2 * count < before else 0.0, count
 
     async def _open(self) -> None:
-        """Call all new servers with the key that opens.  The file that ends the resize opens those that are away."""
+        """Connect to all new servers with the open key.  The final cluster.toml opens any that are unreachable now."""
         new, opened = self._new, list[int]()
 
         async def call(server: int) -> None:
@@ -237,7 +241,8 @@ class Resizing:
                 opened.append(server)
                 if not was_quorum and new.quorums.contains_quorum(mask_of(opened)):
                     self.pause_s = None if self._sealed_at is None else time.monotonic() - self._sealed_at
-                    nursery.cancel_scope.deadline = trio.current_time() + _SETTLE_S  # One of the quorum may be a liar.
+                    # Wait a little for the rest, because a member of the quorum may be Byzantine.
+                    nursery.cancel_scope.deadline = trio.current_time() + _SETTLE_S
 
         async with _connected(new, "open", with_blocks=False) as side, trio.open_nursery() as nursery:
             for server in range(new.n):
@@ -250,6 +255,7 @@ class Resizing:
         return await check_snapshots(self._old, self.client, self._show, self._say)
 
     def _clean_up(self, stays: Cluster, leaves: Cluster) -> None:
+        """Delete the resize keys, reload the server set that stays, and retire the set that leaves."""
         shutil.rmtree(stays.resize_directory, ignore_errors=True)
         try:
             reload_replicas(stays, 0.0, self._show)
@@ -260,13 +266,14 @@ class Resizing:
         return (self._old.resize_directory / step).exists()
 
     def _reach(self, step: str) -> None:
+        """Durably write the marker file for a step."""
         keys.replace(self._old.resize_directory / step, "")
         sync_directory(self._old.resize_directory)
 
-    # ---- what must hold before the seal
+    # ---- Preconditions for sealing
 
     def _start_new_servers(self) -> None:
-        """Start those of this machine, with the durability of its old ones."""
+        """Start this machine's new servers, with the same ``--durability`` as its old ones."""
         new, running = self._new, running_here(self._new)
         here = [one for one in range(new.n) if new.is_here(one) and new.server_directory(one).is_dir()]
         pids = [processes.replica_pid(self._old, server) or 0 for server in running_here(self._old)[:1]]
@@ -276,7 +283,7 @@ class Resizing:
             start(new, missing, options[-1] if options else (), lambda _: None, self._say)
 
     def _require_ready(self) -> None:
-        """Raises Waiting with what the operator has to do first."""
+        """Wait briefly for servers and clients to be ready, or raise Waiting with the operator's remaining steps."""
         until = time.monotonic() + _SETTLE_S
         while True:
             now = Readiness(self._old)
@@ -293,6 +300,7 @@ class Resizing:
         self._require(steps, not (what_is_missing(now.old) or what_is_missing(now.new)))
 
     def _require(self, steps: Sequence[str], may_be_forced: bool) -> None:
+        """Raise Waiting if any steps remain, unless ``force`` is set and may override them."""
         if steps and not (self.force and may_be_forced):
             raise Waiting(steps)
         for step in steps:
@@ -301,7 +309,7 @@ class Resizing:
 
 @asynccontextmanager
 async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> AsyncIterator[_Side]:
-    """Provide connections with a key.  The block raises LocalError when operations wait for too long."""
+    """Connect to a server set with a resize key.  Raises LocalError in the block if operations wait too long."""
     cluster = as_key(cluster, key)
     core = QuClient(cluster, key, REGISTRY, OBJECTS_KEPT)
     core.use_view(View.REPLICAS)
@@ -310,7 +318,7 @@ async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> As
     async def keep(driver: Driver[Any], task_status: trio.TaskStatus[None]) -> None:
         async with driver.running(connect_s=0.0 if driver is core else 1.0):
             task_status.started()
-            while (waiting := driver.waiting(SILENT_MAX_S)) is None:  # noqa: ASYNC110 - no event tells of it
+            while (waiting := driver.waiting(SILENT_MAX_S)) is None:  # noqa: ASYNC110 - there is no event to wait for
                 await trio.sleep(1.0)
         raise LocalError(f"{'new' if cluster.is_new_set else 'old'} servers: {waiting}")
 
@@ -322,7 +330,7 @@ async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> As
 
 
 class _OldHolders(Holders):
-    """The check goes on however few of these answer, so that one missing block costs no other its pin."""
+    """The old block servers, used however few reply, so that one missing block does not leave the others unpinned."""
 
     def require_enough(self) -> None:
         pass
@@ -331,9 +339,9 @@ class _OldHolders(Holders):
 async def check_snapshots(
     cluster: Cluster, client: str | None, show: Callable[[str], None], say: Callable[[str], None]
 ) -> list[str]:
-    """Scrub the snapshots at the new servers, and return what the operator must do before the old ones may go.
+    """Scrub the snapshots at the new servers, and return the operator's steps before the old ones may be retired.
 
-    The switch does not wait for slow servers, and one of those may be the only correct one with a block or its pin.
+    The switch does not wait for slow servers, and one of those may be the only correct server with a block or its pin.
     """
     old, new = cluster.sets()
     source = _OldHolders(BlockClient(as_key(old, "seal")))
@@ -363,7 +371,7 @@ async def _scrub(new: Cluster, client: str, source: Holders, show: Callable[[str
 
 
 def _has_switched(cluster: Cluster) -> bool | None:
-    """Return whether the new servers admit a client of this machine.  False needs the word of all of them."""
+    """Return True if b+1 new servers admit a local client, False if all say that they are closed, or else None."""
     with suppress(LocalError):
         new = new_servers(cluster)
         if new.is_believed(new.replicas) or all(new.cause(server) == CLOSED for server in range(new.cluster.n)):
@@ -377,13 +385,13 @@ def _by_host(cluster: Cluster, servers: Sequence[int]) -> list[tuple[str, list[i
 
 
 def as_key(cluster: Cluster, name: str) -> Cluster:
-    """Return the cluster with a key of its resize as its only client.  Such a client heeds no other file."""
+    """Return the cluster with one resize key as its only client.  Such a client never reloads cluster.toml."""
     assert cluster.resize is not None
     return replace(cluster, clients=tuple(key for key in cluster.resize.keys if key.name == name), stamp=None)
 
 
 class Readiness:
-    """The state of both sets of servers, as seen with the key that copies."""
+    """The health of the old and new servers before sealing, queried with the copy key."""
 
     def __init__(self, cluster: Cluster) -> None:
         old, new = (collect_servers(as_key(one, "copy"), "copy") for one in cluster.sets())
@@ -391,7 +399,7 @@ class Readiness:
         self._faults = {"old": guard.obstacles(old, guard.Action.RESIZE), "new": guard.faults(new, guard.Action.JOIN)}
 
     def steps(self) -> Iterator[str]:
-        """Yield what is to be done before the servers are sealed, and where."""
+        """Yield the steps that the operator must take before the servers are sealed, each with its machine."""
         cluster = self.old.cluster
         where, file = shlex.quote(str(cluster.directory)), cluster.directory / FILE_NAME
         for host, some in _by_host(self.new.cluster, self.new.silent()):
@@ -405,7 +413,7 @@ class Readiness:
             yield f"bring {file} to {host}, and run there for old {named('server', some)}: qunfs reload DIR"
         for host, some in _by_host(cluster, sorted(set(self.old.silent()).difference(behind))):
             yield f"start old {named('server', some)} on {host}, or see why there is no answer: qunfs up DIR"
-        if behind:  # These servers cannot tell yet which clients lack the file.
+        if behind:  # These servers cannot yet report which clients lack the file.
             yield f"bring {file} to all machines with clients"
         for age, status in (("old", self.old), ("new", self.new)):
             faults = [one for one in self._faults[age] if one.server in status.replicas]
@@ -414,11 +422,12 @@ class Readiness:
             yield f"give new {named('server', lacking)} the types {', '.join(sorted(self._types()))}, and restart"
 
     def older_clients(self) -> list[int]:
-        """Return the connected clients that do not know the new servers, as more replicas say than can lie."""
+        """Return the connected clients that, according to b+1 old replicas, do not know the new servers."""
         told = {client for one in self.old.replicas.values() for client in one.older_clients}
         return sorted(c for c in told if self._is_believed(lambda one, c=c: c in one.older_clients))
 
     def _types(self) -> set[str]:
+        """Return the user-defined object types that b+1 old replicas report."""
         told = {name for one in self.old.replicas.values() for name in one.types}
         return {name for name in told if self._is_believed(lambda one, name=name: name in one.types)}
 

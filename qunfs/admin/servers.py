@@ -30,7 +30,7 @@ def running_here(loaded: Cluster) -> list[int]:
 
 
 def of_this_machine(loaded: Cluster) -> tuple[list[int], list[int]]:
-    """Return this machine's replicas, and those of them that run.  Raises LocalError if it has none."""
+    """Return this machine's replicas, and the subset that is running.  Raises LocalError if it has no replicas."""
     running = running_here(loaded)
     here = [server for server in range(loaded.n) if server in running or loaded.is_here(server)]
     if not here:
@@ -48,10 +48,10 @@ def start(
     on_listening: Callable[[int], None],
     warn: Callable[[str], None] = log.warning,
 ) -> list[int]:
-    """Start replicas of this machine, and return those that have lost their data and are rebuilt.
+    """Start replicas on this machine, and return those that have lost their data and are being rebuilt.
 
-    Those without data come last and are judged together, since each by itself could not know of the rest.  Raises
-    LocalError.
+    Replicas without data start last, and are checked together, because none of them could know that the others are
+    empty too.  Raises LocalError.
     """
 
     def launch(some: Sequence[int]) -> None:
@@ -75,14 +75,14 @@ def start(
 
 
 def _give_folder_to_owner(loaded: Cluster, server: int) -> None:
-    """Give the files that root has unpacked or made for a server to the user that its unit runs as."""
+    """Change the owner of a server's root-owned files to the user that its systemd unit runs as."""
     folder, owner = loaded.server_directory(server), loaded.directory.stat()
     if not is_root_visiting(loaded.directory) or folder.parent.is_symlink():
         return
     if all(path.lstat().st_uid != 0 for path in folder.glob("*")):
         return
     give_to_owner(folder.parent)
-    # That user controls these names, so no link of either kind may lead to another file of root's.
+    # That user controls these names, so never let a symbolic or hard link lead to another of root's files.
     top = os.open(folder.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
         for _, _, names, directory in os.fwalk(folder.name, dir_fd=top):
@@ -95,7 +95,7 @@ def _give_folder_to_owner(loaded: Cluster, server: int) -> None:
 
 
 def has_lost_data(directory: Path, server: int) -> str:
-    """Return what to say of a replica that :func:`start` has returned."""
+    """Return the warning for a replica that :func:`start` has found to have lost its data."""
     return (
         f"server {server} has no data any more and is rebuilt from the others; do not stop another one before: "
         f"qunfs rebuild {shlex.quote(str(directory))} --server {server}"
@@ -103,9 +103,9 @@ def has_lost_data(directory: Path, server: int) -> str:
 
 
 def start_upkeep(cluster: Cluster, metrics: str | None = None) -> str | None:
-    """Start upkeep unless it runs or has nothing to look after.  Return a warning if it cannot start.
+    """Start upkeep, unless it is running or contents are local. Return a warning if it cannot start.
 
-    Its metrics get the port after those of the replicas.
+    Upkeep serves its metrics on the port that follows the replicas' metrics ports.
     """
     if not cluster.replicates_contents:
         return None
@@ -123,15 +123,16 @@ def start_upkeep(cluster: Cluster, metrics: str | None = None) -> str | None:
 
 
 def stop_upkeep(cluster: Cluster) -> None:
-    """Stop upkeep, and return when it is gone.  Raises LocalError."""
+    """Stop upkeep, and wait until it has exited.  Raises LocalError."""
     units.control_upkeep(cluster, "stop")
     if (pid := upkeep_pid(cluster)) is not None:
-        processes.send_signal(-pid, signal.SIGKILL)  # with its children: a run may be cut off anywhere
+        # Kill its children too.  A job may safely be interrupted at any point.
+        processes.send_signal(-pid, signal.SIGKILL)
         processes.wait_gone([pid], processes.STOP_SECONDS_MAX)
 
 
 def restart_upkeep(cluster: Cluster) -> None:
-    """If upkeep runs, start it again with the options that it has.  Raises LocalError."""
+    """Restart upkeep with the same options, if it is running.  Raises LocalError."""
     if units.are_installed(cluster):
         units.control_upkeep(cluster, "try-restart")
     elif words := processes.arguments_of(upkeep_pid(cluster) or 0):
@@ -140,7 +141,7 @@ def restart_upkeep(cluster: Cluster) -> None:
 
 
 def upkeep_pid(cluster: Cluster) -> int | None:
-    """Return the process that :func:`start_upkeep` has started, if it runs."""
+    """Return the pid of the upkeep process that :func:`start_upkeep` spawned, or None if it is not running."""
     with suppress(OSError, ValueError), _opened(_upkeep_file(cluster), os.O_RDONLY) as file:
         if not _lock(file, fcntl.LOCK_SH) and _UPKEEP in processes.arguments_of(pid := int(file.read(32))):
             return pid
@@ -148,13 +149,13 @@ def upkeep_pid(cluster: Cluster) -> int | None:
 
 
 def _spawn_upkeep(cluster: Cluster, client: str, metrics: str) -> None:
-    """Start upkeep.  It inherits the lock on its pid file, so nobody has to wait for it to come up."""
+    """Spawn upkeep.  It inherits the lock on its pid file, so there is no need to wait for it to start."""
     with _opened(_upkeep_file(cluster), os.O_RDWR | os.O_CREAT) as file:
         if not _lock(file, fcntl.LOCK_EX):
             return
         with suppress(OSError):
             give_to_owner(_upkeep_file(cluster))
-        os.pwrite(file.fileno(), b"\n" * 8, 0)  # a full disk shows before there is a process that nobody finds
+        os.pwrite(file.fileno(), b"\n" * 8, 0)  # Detect a full disk now, before spawning a process whose pid is lost.
         with open_log(processes.log_directory(cluster) / "upkeep.log") as log:
             pid = processes.detached(
                 [sys.executable, "-m", _UPKEEP, str(cluster.directory), client, metrics], log, file
@@ -163,6 +164,7 @@ def _spawn_upkeep(cluster: Cluster, client: str, metrics: str) -> None:
 
 
 def _behind_replicas(cluster: Cluster, metrics: str) -> str:
+    """Return the address for upkeep's metrics, whose port follows those of the replicas."""
     host, port = address.parse(metrics.removesuffix("+") + "+", cluster.n)
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 

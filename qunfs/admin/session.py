@@ -21,7 +21,7 @@ from qunfs.scan.census import PATIENCE_S
 from qunfs.scan.walk import SUPERUSER
 
 OBJECTS_KEPT: Final = 16_384
-"""The size of the object cache, at about 3 KiB each.  It only has to hold what a scan has in flight."""
+"""Number of objects in the client's cache, at about 3 KiB each.  It only has to hold what a scan has in flight."""
 
 T = TypeVar("T")
 
@@ -42,7 +42,8 @@ def run_as(
 
     async def run() -> T | None:
         result: T | None = None
-        opened = open_client(loaded, name, REGISTRY, OBJECTS_KEPT, view, follows=False)  # A census counts servers.
+        # Do not follow a resize, because scans rely on one fixed set of servers.
+        opened = open_client(loaded, name, REGISTRY, OBJECTS_KEPT, view, follows=False)
         async with opened as core, trio.open_nursery() as nursery:
             nursery.start_soon(cancel_on_signal, nursery.cancel_scope, signal.SIGINT, signal.SIGTERM)
             service = MetadataService(core, loaded.n, secrets.randbits)

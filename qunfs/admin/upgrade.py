@@ -1,7 +1,7 @@
-"""Upgrade a cluster: find out who runs which release, and restart the servers one at a time.
+"""Upgrade a cluster: find out which release each server and client runs, and restart the servers one at a time.
 
-Replicas may lie about themselves and about clients.  A liar can so hold an upgrade up, until the operator forces it.
-It can neither hide an old client nor make one up.
+Replicas may lie about themselves and about clients.  A lying replica can delay an upgrade until the operator forces it,
+but it can neither hide an old client nor invent one.
 """
 
 import os
@@ -34,7 +34,7 @@ _VARIABLES_KEPT: Final = (LISTEN, TCP_ONLY, PURE, log_file.LIMIT_VARIABLE)
 
 
 class Program(NamedTuple):
-    """A connected program is a mount, an NFS server or a command.  It speaks protocols up to ``newest_protocol``."""
+    """A connected mount, NFS server or command, which supports protocols up to ``newest_protocol``."""
 
     client: str
     release: str
@@ -42,7 +42,7 @@ class Program(NamedTuple):
 
 
 class Releases:
-    """What the replicas say about their own releases and those of their clients."""
+    """The releases of the servers and their connected clients, as reported by the replicas."""
 
     def __init__(self, status: ClusterStatus) -> None:
         self.status, self.protocol = status, protocol_of(status)
@@ -67,7 +67,7 @@ class Releases:
         return [one for one in self.programs if one.newest_protocol < PROTOCOL]
 
     def against_finishing(self) -> Iterator[str]:
-        """Yield who would be shut out if the cluster got this program's protocol."""
+        """Yield a phrase for each server or client that a switch to this program's protocol could lock out."""
         for server in self.status.silent():
             yield f"server {server} does not answer ({self.status.cause(server)})"
         for server in self.old_servers():
@@ -76,7 +76,7 @@ class Releases:
             yield f"client {one.client} runs {one.release}"
 
     def as_object(self) -> dict[str, Any]:
-        """Return the releases as ``--json`` has them."""
+        """Return the releases in ``--json`` form."""
         servers = []
         for server in range(self.status.cluster.n):
             one = self.status.replicas.get(server)
@@ -88,8 +88,8 @@ class Releases:
 
 
 def require_may_finish(loaded: Cluster, client: str | None, force: bool) -> str | None:
-    """Raise LocalError unless the cluster may get this program's protocol.  Return a warning if that is forced."""
-    if loaded.protocol < OLDEST and force:  # this release cannot ask the servers of such a cluster
+    """Raise LocalError unless the cluster may move to this program's protocol.  Return a warning if that is forced."""
+    if loaded.protocol < OLDEST and force:  # This release cannot query the servers of so old a cluster.
         if running := running_here(loaded):
             raise LocalError(
                 f"nothing changed: to skip a protocol, first stop {named('server', running)} and all others"
@@ -110,7 +110,7 @@ def require_may_finish(loaded: Cluster, client: str | None, force: bool) -> str 
 
 
 def next_step(releases: Releases, release: str, directory: str) -> str:
-    """Return what the operator does next to bring the cluster to a release, which is that of this program."""
+    """Return the operator's next step in upgrading the cluster to ``release``, which is this program's release."""
     status = releases.status
     behind = status.those(lambda one: one.protocol < releases.protocol)
     other = status.those(lambda one: one.release != release)
@@ -136,7 +136,10 @@ def next_step(releases: Releases, release: str, directory: str) -> str:
 
 
 class Roll:
-    """Each wait takes ``seconds`` at most.  ``show`` hears what it is for, and ``warn`` what the operator must read."""
+    """A rolling restart of this machine's servers.
+
+    Each wait times out after ``seconds``.  ``show`` displays what is being waited for, and ``warn`` prints warnings.
+    """
 
     def __init__(
         self,
@@ -150,7 +153,7 @@ class Roll:
         self._directory = shlex.quote(str(loaded.directory))
 
     def servers_here(self, wanted: Sequence[int]) -> list[int]:
-        """Return the wanted servers, or all of this machine.  Raises LocalError if one cannot be restarted here."""
+        """Return the ``wanted`` servers, or all on this machine.  Raises LocalError if one cannot be restarted here."""
         here, running = of_this_machine(self._loaded)
         servers = list(dict.fromkeys(wanted or here))
         for server in servers:
@@ -159,23 +162,23 @@ class Roll:
             if server not in running:
                 raise LocalError(f"server {server} does not run; first start it: qunfs up {self._directory}")
             self._options(server)
-        collect_servers(self._loaded, self._client)  # this fails if the release cannot serve the cluster's protocol
+        collect_servers(self._loaded, self._client)  # Fail now if this release cannot serve the cluster's protocol.
         return servers
 
     def await_others(self, server: int | None = None, action: guard.Action = guard.Action.STOP) -> None:
-        """Return when a server, or any one, may stop.  Raises LocalError."""
+        """Wait until ``server``, or any one server if it is None, can safely stop.  Raises LocalError on timeout."""
         view = self._await("no server may stop", lambda view: guard.obstacles(view, action, server))
         for problem in guard.obstacles(view, guard.Action.STOP, server):
             self._warn(f"stop no other server yet: {problem}; {problem.remedy}")
 
     def await_back(self, server: int) -> ClusterView:
-        """Return when a server takes part again, and its clients have had the time to call it.  Raises LocalError."""
+        """Wait until a restarted server is back, and its clients have had time to reconnect.  Raises LocalError."""
         now = self._await(f"server {server} is not back", lambda view: guard.still_restarting(view, server))
         time.sleep(REDIAL_MAX_S)
         return now
 
     def restart(self, server: int) -> None:
-        """Stop a server, start it with this release and its old options, and await it.  Raises LocalError."""
+        """Stop a server, start it with this release and its old options, and wait for it.  Raises LocalError."""
         options, pid = self._options(server), processes.replica_pid(self._loaded, server) or 0
         for name in _VARIABLES_KEPT:
             os.environ.pop(name, None)
@@ -201,7 +204,7 @@ class Roll:
             )
 
     def _options(self, server: int) -> list[str]:
-        """Return the options of a running server.  That a loss was accepted once does not hold for the next start."""
+        """Return the options with which to restart a server.  ``--accept-loss`` is dropped: it applies to one start."""
         if units.are_installed(self._loaded):
             return []
         options = processes.options_of(processes.replica_pid(self._loaded, server) or 0)
@@ -213,6 +216,7 @@ class Roll:
         return [option for option in options if option != "--accept-loss"]
 
     def _await(self, failure: str, obstacles: Callable[[ClusterView], list[Problem]]) -> ClusterView:
+        """Poll the cluster until ``obstacles`` returns none, and return that view.  Raises LocalError on timeout."""
         end = time.monotonic() + self._seconds
         while obstacle := guard.describe(obstacles(now := collect_servers(self._loaded, self._client))):
             if time.monotonic() > end:
