@@ -1,5 +1,9 @@
 """The model of a cluster's health that all commands share.
 
-:mod:`.collect` does the I/O and returns a :class:`.view.ClusterView`.  The rest is pure: :mod:`.problems` turns a view
-into problems, and :mod:`.guard` decides from those whether a server can be spared.  Read :mod:`.codes` first.
+:mod:`.collect` queries the cluster, and returns a :class:`.view.ClusterView`.  The rules are pure functions of that
+view: :mod:`.problems` derives a list of :class:`.codes.Problem`, and :mod:`.guard` decides from those whether a server
+can be spared.  Read :mod:`.codes` first.
+
+``asking.py`` and ``dial.py`` fetch the replicas' status replies, ``replicas.py`` interprets them, and ``probe.py``
+tests a real read and write.
 """

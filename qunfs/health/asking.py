@@ -1,4 +1,4 @@
-"""Query the replicas through a client, for programs that have one."""
+"""Query the replicas' status through a Q/U client."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, TypeVar
@@ -16,24 +16,24 @@ from qunfs.protocol.model.errors import LocalError
 ANSWER_SECONDS_MAX: Final = 3.0
 CLOCK_SECONDS_MAX: Final = 1.0
 _STATUS_SECONDS: Final = 2.0
-"""A replica has so long to answer, on top of the time for connecting."""
+"""Timeout for a replica's status reply, in addition to the time for connecting."""
 
 T = TypeVar("T")
 
 
 def cluster_status(loaded: Cluster, client: str | None = None) -> ClusterStatus:
-    """Ask for the status through a new client.  Raises LocalError if that client's keys are not here."""
+    """Fetch the cluster's status through a new client.  Raises LocalError if that client's keys are not here."""
     why: dict[int, str] = {}
     return ClusterStatus(loaded, ask(loaded, client, why), why)
 
 
 async def status_through(core: QuClient, seconds: float = ANSWER_SECONDS_MAX) -> ClusterStatus:
-    """Ask for the status through a running client, without waiting for replicas that it has failed to reach."""
+    """Fetch the status through a running client, without waiting for replicas that it has failed to reach."""
     return ClusterStatus(core.cluster, await ask_all(core, seconds), core.why_unreached())
 
 
 def ask(loaded: Cluster, client: str | None, why: dict[int, str] | None = None) -> list[dict[str, Any] | None]:
-    """Return each replica's answer, or None if it comes too late.  The known reasons for that are put into ``why``."""
+    """Return each replica's status reply, or None for a timeout.  Store the known connection errors in ``why``."""
 
     async def run(core: QuClient) -> list[dict[str, Any] | None]:
         answers = await answers_of(core, range(loaded.n), _STATUS_SECONDS)
@@ -46,12 +46,12 @@ def ask(loaded: Cluster, client: str | None, why: dict[int, str] | None = None) 
 
 
 async def ask_all(core: QuClient, seconds: float = ANSWER_SECONDS_MAX) -> list[dict[str, Any] | None]:
-    """Return each replica's answer to a running client, without waiting for those that it has failed to reach."""
+    """Return each replica's status reply, or None.  Skip the replicas that the running client has failed to reach."""
     return await answers_of(core, set(range(core.cluster.n)).difference(core.why_unreached()), seconds)
 
 
 async def answers_of(core: QuClient, servers: Iterable[int], seconds: float) -> list[dict[str, Any] | None]:
-    """Ask only some replicas, and return None for the others."""
+    """Query ``servers`` concurrently, and return a list of status replies by index, with None for all others."""
     answers: list[dict[str, Any] | None] = [None] * core.cluster.n
 
     async def one(server: int) -> None:
@@ -64,7 +64,7 @@ async def answers_of(core: QuClient, servers: Iterable[int], seconds: float) -> 
 
 
 def with_client(loaded: Cluster, client: str | None, work: Callable[[QuClient], Awaitable[T]]) -> T:
-    """Run work with a new client.  An error is raised as itself, and not in a group."""
+    """Run ``work`` with a new client, and return its result.  An exception group is unwrapped to its main error."""
 
     async def run() -> T:
         async with open_client(loaded, client, REGISTRY, view=View.REPLICAS, follows=False) as core:
@@ -77,13 +77,13 @@ def with_client(loaded: Cluster, client: str | None, work: Callable[[QuClient], 
 
 
 async def ask_for_clocks(core: QuClient) -> list[str]:
-    """Return warnings about clocks, judging by the replicas that are reached and answer soon."""
+    """Return warnings about clock skew, based on the connected replicas that reply promptly."""
     reached = set(range(core.cluster.n)).difference(core.unreached())
     return clock_warnings(ClusterStatus(core.cluster, await answers_of(core, reached, CLOCK_SECONDS_MAX)))
 
 
 def clocks_of(loaded: Cluster) -> list[str]:
-    """Return those warnings for a command that has no client, or none if no client's keys are here."""
+    """Return warnings about clock skew through a new client, or an empty list if no client's keys are here."""
     try:
         return with_client(loaded, None, ask_for_clocks)
     except LocalError:

@@ -6,7 +6,7 @@ from typing import Any
 
 
 class Severity(IntEnum):
-    """How bad a problem is.  The worst one decides the verdict of ``status --check``."""
+    """The severity of a problem.  The worst one decides the verdict of ``status --check``."""
 
     NOTICE = 0
     UNKNOWN = 1
@@ -15,15 +15,15 @@ class Severity(IntEnum):
 
 
 class Impact(Flag):
-    """What a server with a problem cannot be relied on for."""
+    """The roles in which a server with a problem cannot be relied on."""
 
     NONE = 0
     VOTES = auto()
-    """Taking part in operations."""
+    """Taking part in the quorums of operations."""
     METADATA = auto()
     BLOCKS = auto()
     CONFIG = auto()
-    """Having, and being reached with, the newest cluster.toml."""
+    """Using the newest cluster.toml, and being reachable with it."""
 
 
 NOTICE, UNKNOWN, WARNING, CRITICAL = Severity
@@ -52,7 +52,7 @@ class Code(Enum):
     BLOCK_SERVER_DOWN = WARNING, VOTES | BLOCKS, "check the network, and the log of its replica"
     BLOCK_SERVER_FAILING = WARNING, VOTES | BLOCKS, "check its disk, and the log of its replica"
     BLOCKS_LOST = WARNING, BLOCKS, "see its log, and run: qunfs contents scrub DIR --quick"
-    # A full block server still serves its blocks, and new ones go to the others.
+    # A full block server still serves its blocks, and new blocks go to the other servers.
     BLOCK_DISK_FULL = WARNING, NONE, "add space, or remove files and run: qunfs contents gc DIR"
     BLOCK_SPACE_LOW = WARNING, NONE, "to free space, remove files and run: qunfs contents gc DIR"
     SNAPSHOTS_HOLD_SPACE = WARNING, NONE, "the servers' operators can free it: qunfs snapshot drop DIR --before TIME"
@@ -93,16 +93,16 @@ class Problem:
     summary: str
     """The line of ``status --check``, which scripts may match."""
     detail: str = ""
-    """A longer form of the summary, with figures."""
+    """A longer form of the summary, with numbers."""
     remedy: str = ""
     peers: tuple[int, ...] = ()
-    """The other ends of broken links."""
+    """For a broken link, the servers at its other end."""
 
     def __str__(self) -> str:
         return self.detail or self.summary
 
     def as_object(self) -> dict[str, Any]:
-        """Return the problem as ``--json`` has it."""
+        """Return the problem in ``--json`` form."""
         impact = [str(one.name).lower() for one in self.code.impact]
         kind = {"code": self.code.name, "severity": self.code.severity.name.lower(), "impact": impact}
         return kind | {"server": self.server, "summary": str(self), "remedy": self.remedy}

@@ -1,4 +1,4 @@
-"""Collect a view of the cluster.  Independent questions are asked at once, so that their timeouts do not add up."""
+"""Collect a view of the cluster.  Independent queries run concurrently, so that their timeouts do not add up."""
 
 import time
 from contextlib import suppress
@@ -31,7 +31,7 @@ from qunfs.upkeep.schedule import jobs_on
 
 
 def collect(cluster: Cluster, client: str | None = None, seconds: float = 0.0, probe: bool = False) -> ClusterView:
-    """Return all that this machine can learn about the servers in use.  With ``probe``, also try to read and write.
+    """Return all that this machine can find out about the active servers.  With ``probe``, also try to read and write.
 
     Raises LocalError if the machine has no usable keys.
     """
@@ -53,19 +53,20 @@ def collect(cluster: Cluster, client: str | None = None, seconds: float = 0.0, p
 
 
 def collect_servers(cluster: Cluster, client: str | None = None, seconds: float = 0.0) -> ClusterView:
-    """Return the part of :func:`collect` that needs no quorum, for one set of servers.  The guard needs no more."""
+    """Return the part of :func:`collect` that needs no quorum, for one server set.  This is enough for the guard."""
     view = ClusterView(ClusterStatus(cluster, ()), time.time())
     _fill(view, dial.keys_here(cluster, client), seconds, None)
     return view
 
 
 def new_servers(cluster: Cluster, client: str | None = None, seconds: float = 0.0) -> ClusterStatus:
-    """Call the new servers of a resize.  They answer a client only after the switch."""
+    """Return the status of the new servers of a resize.  They reply to a client only after the switch."""
     new = cluster.sets()[-1]
     return dial.status_as(new, new.client_tls(client), range(new.n), seconds)
 
 
 def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | None) -> None:
+    """Query the servers, and fill in ``view``.  If ``client`` is None, skip the registers and the snapshot checks."""
     cluster, seconds = view.cluster, seconds or dial.TIMEOUT_S
     if view.probe and cluster.client(client).rights != "rw":
         raise LocalError(f"{client} may only read: check with a --client that may write")
@@ -73,7 +74,8 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
     def ask_replicas() -> None:
         if not view.status.replicas:
             view.status = dial.status_as(cluster, keys, range(cluster.n), seconds)
-        if any(cut_off(view.status)) and not view.probe:  # That client may just have been exiting.
+        # Query again: a client that seems cut off may have been exiting.
+        if any(cut_off(view.status)) and not view.probe:
             view.status = dial.status_as(cluster, keys, range(cluster.n), seconds)
 
     async def ask_blocks() -> None:
@@ -92,7 +94,7 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
             try:
                 with trio.move_on_after(seconds):
                     await _inspect_snapshots(view, client, listings)
-            except* QunfsError:  # Other problems cover a missing root and a resize.
+            except* QunfsError:  # A missing root or a resize causes this, and those are reported as other problems.
                 pass
 
     try:
@@ -100,7 +102,8 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
     except BaseExceptionGroup as group:
         raise main_error(group) from None
     for server in view.blocks.keys() & view.status.those(lambda one: one.newest_protocol > RESIZING):
-        view.blocks[server].is_up = view.blocks[server].usage is not None  # Only older releases hang up on a server.
+        # Only older releases close a connection made with a server's keys, so a newer one must have replied.
+        view.blocks[server].is_up = view.blocks[server].usage is not None
     view.rows, (view.mounts, killed) = view.status.rows(), mounts.running_and_abandoned(cluster)
     view.killed_mounts = [(record, mounts.ending(Path(record.mountpoint))) for record in killed]
 
@@ -128,12 +131,15 @@ def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> 
 
 
 async def _inspect_snapshots(view: ClusterView, client: str, listings: list[Listing]) -> None:
-    """Note whether the newest snapshot is crash-consistent, and whether only snapshots know of any file."""
+    """Record in ``view`` whether the newest snapshot is crash-consistent, and whether the namespace was lost.
+
+    The namespace counts as lost if the replicas have never had a file, but a snapshot has some.
+    """
     blocks, seal = BlockClient(view.cluster, client), Seal(view.cluster.contents_key(client))
     blocks.wait_for_no_last_copy()
 
     async def head_of(listing: Listing) -> Head | None:
-        with suppress(OSError):  # A scrub reports lost heads.
+        with suppress(OSError):  # A scrub reports snapshots whose head block is lost.
             return parse_head_untrusted(seal.open((await blocks.get([listing.name]))[0]))
         return None
 
@@ -152,7 +158,11 @@ async def _inspect_snapshots(view: ClusterView, client: str, listings: list[List
 
 
 async def _read_records(cluster: Cluster, client: str, seconds: float, found: Records, is_check: bool) -> None:
-    """Read the registers.  A check skips the mounts, and starts the first period of each upkeep job."""
+    """Read the registers with the scrub, gc, upkeep and mount records into ``found``.
+
+    With ``is_check``, skip the mounts, and create the record of each upkeep job that has none, starting its first
+    period.
+    """
     unread = {one.name for one in cluster.clients if one.rights == "rw"}
 
     async def read_mounts(name: str) -> None:

@@ -1,4 +1,4 @@
-"""Query servers directly, with the keys of a client or of a server."""
+"""Query servers over direct connections, without a Q/U client, using the keys of a client or of a server."""
 
 import time
 from collections import defaultdict
@@ -28,7 +28,10 @@ def server_keys(cluster: Cluster) -> TlsIdentity | None:
 
 
 def keys_here(cluster: Cluster, client: str | None) -> TlsIdentity:
-    """Return a client's keys if possible, because replicas mistake a caller with a server's keys for that server."""
+    """Return a client's keys, or a local server's if no client was named and the default client's are unusable.
+
+    Client keys are preferred, because replicas mistake a connection with a server's keys for that server.
+    """
     try:
         return cluster.client_tls(client)
     except LocalError:
@@ -38,17 +41,17 @@ def keys_here(cluster: Cluster, client: str | None) -> TlsIdentity:
 
 
 def status_of_others(cluster: Cluster, server: int) -> ClusterStatus:
-    """Ask the other replicas with a server's keys.  Raises LocalError if those are unusable."""
+    """Return the other replicas' status, queried with a server's keys.  Raises LocalError if those are unusable."""
     return status_as(cluster, cluster.server_tls(server), set(range(cluster.n)) - {server})
 
 
 def status_as(cluster: Cluster, keys: TlsIdentity, servers: Iterable[int], seconds: float = 0.0) -> ClusterStatus:
-    """Ask some replicas for their status."""
+    """Return the status of the given replicas, queried with ``keys``."""
 
     def parse(server: int, payload: bytes) -> dict[str, Any] | None:
         try:
             reply = parse_reply_untrusted(payload)[1]
-        except MalformedMessage:  # A request to the server whose keys these are.  It will be repeated.
+        except MalformedMessage:  # This is a request meant for the server whose keys we use.  The sender will retry it.
             return None
         if not isinstance(reply, StatusReply):
             return None
@@ -62,7 +65,7 @@ def status_as(cluster: Cluster, keys: TlsIdentity, servers: Iterable[int], secon
 
 
 class Calls:
-    """The same requests to several servers at once.  ``parse`` returns None for a frame that is no reply."""
+    """A batch of requests, sent to several servers concurrently.  ``parse`` returns None for a frame to ignore."""
 
     def __init__(self, requests: Sequence[bytes], parse: Callable[[int, bytes], Any], seconds: float) -> None:
         self._requests, self._parse, self._seconds = requests, parse, seconds or TIMEOUT_S
@@ -71,10 +74,10 @@ class Calls:
         self.connected_at: dict[int, float] = {}
         self.replies: defaultdict[int, list[Any]] = defaultdict(list)
         self.why: dict[int, str] = {}
-        """Why connections failed.  A timeout has no entry."""
+        """Map from server to the reason why its connection failed.  A timeout has no entry."""
 
     def run(self, cluster: Cluster, keys: TlsIdentity, servers: Iterable[int], to_blocks: bool) -> None:
-        """Return when each server has replied, failed or timed out."""
+        """Send the requests, and wait until each server has replied, failed or timed out."""
         with closing(Reactor(self, keys, cluster.peers, messages.LIMITS if to_blocks else DEFAULT_LIMITS)) as reactor:
             self._undialled = sorted(servers)
             self._deadlines = dict.fromkeys(self._undialled, time.monotonic() + self._seconds)
@@ -114,7 +117,7 @@ class Calls:
         self.on_dial_failed(connection.peer, reason)
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
-        """Stop waiting for a server, unless only the handshake has timed out and the caller has more patience."""
+        """Record the failure and stop waiting for the server, or reconnect if only the handshake has timed out."""
         if cause_of(reason) == "time-out" and peer.index not in self.connected_at:
             self._undialled.append(peer.index)
         elif self._deadlines.pop(peer.index, None) is not None:

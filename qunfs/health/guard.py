@@ -1,4 +1,4 @@
-"""The one rule for commands that stop or empty a server: at most t servers may be faulty, including that one.
+"""The safety rule for commands that stop or wipe a server: at most t servers may be faulty, including that one.
 
 A lying server can report problems that it does not have, so each such command also has ``--force``.
 """
@@ -14,16 +14,16 @@ from qunfs.protocol.model.errors import LocalError
 
 
 class Action(Enum):
-    """What a command does to a server, what the others must be good for meanwhile, and the problems that it ignores."""
+    """An operation on a server: its refusal text, the roles that other servers must fill, and ignored problems."""
 
-    # The previous release hides its losses from other servers, which must not prevent an upgrade from it.
+    # The previous release does not report lost blocks to other servers, and that must not block an upgrade from it.
     STOP = "cannot stop now", VOTES | METADATA | BLOCKS, Code.BLOCKS_UNKNOWN
     ROTATE = "cannot get other keys now", VOTES | METADATA | BLOCKS | CONFIG
     REBUILD = "cannot start empty now", VOTES | METADATA | BLOCKS
     REPLACE = "cannot be replaced now", VOTES | METADATA | BLOCKS | CONFIG
-    # A resize tolerates liars, and is a way to get rid of one.
+    # A resize tolerates lying servers, and is a way to get rid of one.
     RESIZE = "cannot be retired now", VOTES | METADATA | BLOCKS, Code.SERVER_LIES
-    # Waiting for a server that has just started.  Only a client can give it its blocks, and only afterwards.
+    # Wait for a newly started server.  Ignore its blocks, because only a client can restore them, and only afterwards.
     JOIN = "is not ready", VOTES | METADATA
 
     def __init__(self, refusal: str, needs: Impact, *ignored: Code) -> None:
@@ -38,11 +38,12 @@ def faults(view: ClusterView, action: Action) -> list[Problem]:
 def obstacles(view: ClusterView, action: Action, server: int | None = None) -> list[Problem]:
     """Return the problems that forbid an action on a server, or on a healthy one if ``server`` is None.
 
-    With t = 0 operations wait in any case, and it is enough that nothing else is wrong.  A resize tolerates no other
+    With t = 0, operations stall in any case, so it is enough that nothing else is wrong.  A resize tolerates no other
     fault, because it retires all servers at once.
     """
     others = [one for one in faults(view, action) if server is None or one.server != server]
-    if action is Action.REPLACE:  # A server that stays needs its links to come back.
+    # Ignore broken links to a server that is being replaced.  A server that stays needs its links to come back.
+    if action is Action.REPLACE:
         others = [one for one in others if one.peers != (server,)]
     if action is Action.RESIZE or len({one.server for one in others} - {None}) >= view.cluster.t:
         return others
@@ -57,12 +58,12 @@ def require(view: ClusterView, action: Action, server: int) -> None:
 
 
 def faults_left(view: ClusterView) -> int:
-    """Return how many more servers may fail, with the loss of their disks."""
+    """Return how many more server failures, including the loss of their disks, the cluster can tolerate."""
     return max(0, view.cluster.t - len({one.server for one in faults(view, Action.REBUILD)}))
 
 
 def still_restarting(view: ClusterView, server: int) -> list[Problem]:
-    """Return a server's problems that keep it from counting as back.  Those that no restart cures do not."""
+    """Return the problems that show that a server has not finished restarting.  Ignore those that no restart cures."""
     lasting = (Code.DISK_FULL, Code.DATA_DAMAGED, Code.CLOCK_WRONG, Code.SERVER_LIES)
     return [one for one in faults(view, Action.JOIN) if one.server == server and one.code not in lasting]
 

@@ -1,4 +1,4 @@
-"""Read and write through the cluster, without leaving anything behind that grows."""
+"""Test the cluster with a real read and write, without accumulating data."""
 
 import errno
 import os
@@ -23,12 +23,12 @@ from qunfs.protocol.model.errors import LocalError, NoRoom
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 
 COUNTER: Final = RESERVED_MAX
-"""All checks write this one object.  A file would not do, because a removed one leaves its history."""
+"""Id of the counter that all probes increment.  A temporary file would leave its history behind each time."""
 _BLOCK: Final = b"qunfs status --check"
 
 
 async def run_probe(cluster: Cluster, client: Client, seconds: float, result: Probe) -> None:
-    """Probe the replicas and the block servers at once."""
+    """Probe the replicas and the block servers concurrently, and store the outcome in ``result``."""
 
     async def blocks() -> None:
         result.block_failures = await probe_blocks(cluster, client, seconds)
@@ -60,14 +60,15 @@ async def probe_names(core: QuClient, client: Client, seconds: float) -> str | N
 
 
 async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[int, str]:
-    """Write and read a block at each block server, and return what went wrong at each.  Raises LocalError."""
+    """Write and read a block at each block server, and return the failures by server.  Raises LocalError."""
     blocks = BlockClient(loaded, client.name)
     faults: dict[int, str | None] = dict.fromkeys(range(loaded.n), "time-out")
     over_quota = []
 
     async def probe(server: int) -> None:
         with trio.move_on_after(seconds):
-            while faults[server] == "time-out":  # The client's own timeouts may be shorter than ``seconds``.
+            # Retry, because the client's own timeouts may be shorter than ``seconds``.
+            while faults[server] == "time-out":
                 try:
                     faults[server] = await _probe_server(blocks, server, is_keeper(client))
                 except OSError as error:
@@ -87,7 +88,7 @@ async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[
 
 
 async def _probe_server(blocks: BlockClient, server: int, may_delete: bool) -> str | None:
-    """Probe one block server.  A client that may not delete its block sends the same one each time."""
+    """Probe one block server, and return the failure, if any.  A client that may not delete reuses one fixed block."""
     if (await blocks.usage(server)).free < SEALED_BYTES_MAX:
         return "disk full"
     block = _BLOCK + (os.urandom(16) if may_delete else b"")

@@ -29,7 +29,7 @@ _UNACKNOWLEDGED: Final = "serves, but too few others have noted how recent its d
 
 
 class Health(IntEnum):
-    """The verdict of a check, which is also its exit code, as monitoring plug-ins have them."""
+    """The verdict of ``status --check``.  Its value is the exit code, as is usual for monitoring plug-ins."""
 
     HEALTHY = 0
     DEGRADED = 1
@@ -52,7 +52,8 @@ def problems(view: ClusterView) -> list[Problem]:
     def with_remedy(one: Problem) -> Problem:
         values = {"DIR": where, "I": str(one.server)}
         remedy = re.sub(r"(?<= )(DIR|I)\b", lambda match: values[match[0]], one.remedy or one.code.remedy)
-        return one if one.code is Code.MOUNT_KILLED else replace(one, remedy=remedy)  # That one has a user's path.
+        # The remedy for a killed mount contains a user's path, so do not substitute in it.
+        return one if one.code is Code.MOUNT_KILLED else replace(one, remedy=remedy)
 
     found = [*_of_resize(view), *_of_service(view), *_of_replicas(view), *_of_links(view.status), *_of_clients(view)]
     if view.cluster.replicates_contents:
@@ -67,7 +68,7 @@ def verdict(view: ClusterView) -> Verdict:
     if not found:
         blocks = f" and {counted(n, 'block server')}" if view.cluster.replicates_contents else ""
         return Verdict(Health.HEALTHY, f"reads and writes work, with {counted(n, 'replica')}{blocks}")
-    if found[0].code is Code.RESIZE_PAUSED:  # That every server is sealed is no news.
+    if found[0].code is Code.RESIZE_PAUSED:  # Omit the other lines, which only say that every server is sealed.
         return Verdict(Health.DOWN, _line(found[0]))
     if found[0].code.severity is CRITICAL:
         return Verdict(Health.DOWN, found[0].summary, lines)
@@ -76,12 +77,12 @@ def verdict(view: ClusterView) -> Verdict:
 
 
 def _line(one: Problem) -> str:
-    """Return a line of the check.  Scripts match these, so the short ones stay without a remedy."""
+    """Format a problem for ``status --check``.  Scripts match these lines, so the short ones get no remedy."""
     return f"{one.summary}; {one.remedy}" if one.server is None or one.code is Code.BLOCKS_LOST else one.summary
 
 
 def date(seconds: float) -> str:
-    """Format a time as local time."""
+    """Format a Unix timestamp as local date and time."""
     return time.strftime("%Y-%m-%d %H:%M", time.localtime(min(seconds, 2**33)))
 
 
@@ -104,7 +105,7 @@ def _of_resize(view: ClusterView) -> Iterator[Problem]:
 
 
 def _of_service(view: ClusterView) -> Iterator[Problem]:
-    """Yield what keeps operations from working.  A real attempt outranks what the replicas say."""
+    """Yield cluster-wide problems of availability.  A probe's result takes precedence over the replicas' reports."""
     status = view.status
     if view.probe and view.probe.failure:
         yield Problem(Code.UNAVAILABLE, None, view.probe.failure)
@@ -122,6 +123,7 @@ def _of_service(view: ClusterView) -> Iterator[Problem]:
 
 
 def _silent(code: Code, noun: str, server: int, reason: str | None, view: ClusterView) -> Problem:
+    """Return the problem for a replica or block server that does not reply, with its cause and remedy."""
     cause = replicas.cause_of(reason)
     is_stopped = bool(view.rows) and view.rows[server]["state"] == replicas.NOT_RUNNING
     remedy = "start what does not run: qunfs up DIR" if is_stopped else REMEDIES.get(cause, "")
@@ -158,7 +160,10 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
 
 
 def _of_links(status: ClusterStatus) -> Iterator[Problem]:
-    """Yield a problem for each replica that reports a broken link.  So a liar can only make itself count as faulty."""
+    """Yield a problem for each replica that reports a broken link.
+
+    The reporter is blamed, so that a lying replica can only make itself count as faulty.
+    """
     alike: dict[tuple[int, str, bool], list[int]] = {}
     for link in replicas.broken_links(status):
         alike.setdefault((link.server, link.cause, link.confirmed), []).append(link.cannot_reach)
@@ -215,7 +220,10 @@ def _of_block_servers(view: ClusterView) -> Iterator[Problem]:
 
 
 def _of_quotas(view: ClusterView) -> Iterator[Problem]:
-    """Yield the clients whose quota is used up, if servers exempt a whole quota of garbage and much is pinned."""
+    """Yield a problem for each client whose quota is used up while snapshots retain many removed files.
+
+    It applies only if the servers already exempt a whole quota's worth of garbage, and snapshots pin over half a quota.
+    """
     cluster, usages = view.cluster, [one.usage for one in view.blocks.values() if one.usage]
     pinned = view.records.gc["bytes"] / copies(cluster.quorums) if view.records.gc and view.snapshots() else 0
     for client in cluster.clients:
@@ -242,7 +250,7 @@ def _of_scrub(view: ClusterView) -> Iterator[Problem]:
 
 
 def _of_upkeep(view: ClusterView) -> Iterator[Problem]:
-    """Yield the jobs that fail or are late.  A cluster that has just started gets time to catch up."""
+    """Yield the problems of upkeep jobs and snapshots.  A cluster that has just started gets time to catch up."""
     status, now = view.status, view.now
     uptimes = [0.0] * len(status.silent()) + [one.count("uptime_s") for one in status.replicas.values()]
     up_s = sorted(uptimes)[len(uptimes) // 2]

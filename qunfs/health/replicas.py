@@ -1,6 +1,7 @@
 """The replicas' status replies, and the facts that follow from them.
 
-A replica may lie.  What it says about others counts only if more replicas say so than can lie.
+A replica may lie.  Its reports about others count only if enough replicas agree that one of them must be correct (b+1
+in a threshold system).
 """
 
 import errno
@@ -23,22 +24,22 @@ from qunfs.protocol.model.quorum import ThresholdQuorums, completing, mask_of, s
 from qunfs.scan.replica_status import ReplicaStatus
 
 Answers = Sequence[Mapping[str, Any] | None]
-"""Each replica's answer, or None if it has not answered."""
+"""Each replica's status reply, or None if it has not replied."""
 Row = dict[str, Any]
 
 NOT_RUNNING: Final = "not running"
-"""The state of a replica of this machine that has no process.  One elsewhere that does not answer is silent."""
+"""State of a local replica that has no process.  Any other replica that does not reply is "silent"."""
 REFUSED_S: Final = DEFAULT_LIMITS.client_time_window_ns / 1e9
-"""A correct replica refuses the updates of a client whose clock is further off."""
+"""Clock skew beyond which a correct replica refuses a client's updates."""
 WORTH_TELLING_S: Final = 5.0
-"""The smallest clock skew that is reported.  A busy machine replies some seconds late."""
+"""Smallest clock skew that is reported.  Less could be just the delay of a busy machine's reply."""
 STARTING: Final = "is starting, and waits until enough others have answered it"
 _NOBODY: Final = os.strerror(errno.ECONNREFUSED)
 Suspect = dict[str, Any]
 _UNLESS: Final = "; unless who tells it lies"
 _LATEST_NS: Final = 1 << 62
 _GROUNDS: Final = {ground.value: ground for ground in (Ground.WRONG_DATA, Ground.MALFORMED)}
-"""A replica can see these things of another."""
+"""The kinds of misbehaviour that one replica can observe in another, by name."""
 
 CLOCK: Final = "clock"
 OTHER_RELEASE: Final = "another release"
@@ -56,7 +57,7 @@ _SIGNS: Final = {
     "unknown host": "cannot look up the name",
     "malformed reply": "malformed message",
 }
-"""Each cause has a pattern, which matches the reason for which a connection has failed."""
+"""Map from each cause of a failed connection to a pattern that matches its error messages."""
 REMEDIES: Final = {
     SEALED: "a resize is switching to other servers, or has done so",
     CLOSED: "it is a new server of a resize, and lacks the last cluster.toml",
@@ -70,12 +71,12 @@ REMEDIES: Final = {
 
 
 def cause_of(reason: str | None) -> str:
-    """Return the cause of a server's silence.  Without a reason, the connection or the question is still waiting."""
+    """Classify a connection error as a short cause.  None means that a reply is still pending: a timeout."""
     return next((cause for cause, sign in _SIGNS.items() if re.search(sign, reason or "no answer")), _OTHER)
 
 
 class ClusterStatus:
-    """The replies of all replicas.  ``why`` has the known reasons for which some have not answered."""
+    """The status replies of all replicas.  ``why`` maps silent replicas to their connection errors, where known."""
 
     def __init__(self, cluster: Cluster, answers: Answers, why: Mapping[int, str] | None = None) -> None:
         self.cluster, self.why = cluster, dict(why or {})
@@ -83,21 +84,21 @@ class ClusterStatus:
         ahead = {server: one.clock_ahead_s for server, one in self.replicas.items() if one.clock_ahead_s is not None}
         ordered = sorted(ahead.values()) or [0.0]
         self.clock_ahead_s = (ordered[len(ordered) // 2] + ordered[(len(ordered) - 1) // 2]) / 2
-        """Most replicas' clocks are so far ahead of this machine's."""
+        """Median number of seconds by which the replicas' clocks are ahead of this machine's."""
         self.clocks_off_s = {server: seconds - self.clock_ahead_s for server, seconds in ahead.items()}
         self.wrong_clocks = [server for server, off in self.clocks_off_s.items() if abs(off) > REFUSED_S]
-        """These replicas refuse the updates of a client whose clock agrees with most."""
+        """Replicas whose clocks are so far from the median that they refuse updates from clients with good clocks."""
 
     def those(self, test: Callable[[ReplicaStatus], object]) -> list[int]:
-        """Return the replicas that have answered and pass a test."""
+        """Return the indexes of the replicas whose status reply satisfies ``test``."""
         return [server for server, one in self.replicas.items() if test(one)]
 
     def is_believed(self, servers: Iterable[int]) -> bool:
-        """Return whether these are more servers than can lie."""
+        """Return whether ``servers`` must include a correct one, because they cannot all be Byzantine."""
         return self.cluster.quorums.exceeds_malevolent(mask_of(list(servers)))
 
     def highest(self, claims: Mapping[int, int]) -> int:
-        """Return the highest number that more servers claim, or exceed, than can lie.  That is 0 if too few have."""
+        """Return the highest number that at least one correct server must have claimed or exceeded, or else 0."""
         server = completing(self.cluster.quorums.exceeds_malevolent, sorted(claims, key=lambda one: -claims[one]))
         return 0 if server is None else claims[server]
 
@@ -106,18 +107,18 @@ class ClusterStatus:
         return [server for server in range(self.cluster.n) if server not in self.replicas]
 
     def cause(self, server: int) -> str | None:
-        """Return in a word or two why a replica takes no part."""
+        """Return why a replica takes no part in operations, or None if it replies and its clock is right."""
         if server not in self.replicas:
             return cause_of(self.why.get(server))
         return CLOCK if server in self.wrong_clocks else None
 
     def unreached(self, server: int) -> dict[int, str]:
-        """Return the servers that a replica cannot reach, with causes in place of its own untrusted words."""
+        """Return the servers that a replica cannot reach, each with a fixed cause in place of its untrusted text."""
         told = self.replicas[server].unreached if server in self.replicas else {}
         return {other: cause_of(told[other]) for other in range(self.cluster.n) if other in told and other != server}
 
     def rows(self) -> list[Row]:
-        """Return the replicas as ``status --json`` has them.  This looks for their processes on this machine."""
+        """Return a row for each replica in ``status --json`` form.  This also looks up their local processes."""
         rows = []
         for server, address in enumerate(self.cluster.servers):
             one, pid = self.replicas.get(server), replica_pid(self.cluster, server)
@@ -136,7 +137,10 @@ class ClusterStatus:
 
 
 def what_is_missing(status: ClusterStatus) -> str | None:
-    """Return what operations wait for, or None if a quorum is ready and has the right time."""
+    """Return a phrase that names the replicas that operations wait for, or None if a quorum is usable.
+
+    A replica is usable if it is ready and its clock is right.
+    """
     quorums = status.cluster.quorums
     usable = mask_of(status.those(lambda one: one.is_ready)) & ~mask_of(status.wrong_clocks)
     if not (needed := quorums.lacking(usable)):
@@ -148,13 +152,14 @@ def what_is_missing(status: ClusterStatus) -> str | None:
 
 
 def progress(server: int, status: ReplicaStatus) -> str:
-    """Return a line that says how far a replica is that is not ready."""
+    """Return a progress line for a replica that is starting or rebuilding."""
     if status.is_starting:
         return f"server {server} {STARTING}"
     done, part, size = map(status.count, ("objects_learnt", "learnt_part", "synced_bytes"))
     if part >= 1:
         far = f"{done:,.0f} objects, {int(status.count('objects_unsettled')):,} left that clients have left half done"
-    elif done and (share := part_of_files(part * 2**64)):  # an estimate, from how far it is in the order of ids
+    # Estimate the total from the fraction of the id space that has been covered.
+    elif done and (share := part_of_files(part * 2**64)):
         digits = 0 if done / share < 10_000 else -3
         far = f"{round(done, digits):,.0f} of about {round(done / share, digits):,.0f} objects"
     else:
@@ -163,7 +168,7 @@ def progress(server: int, status: ReplicaStatus) -> str:
 
 
 def skewed_clocks(status: ClusterStatus) -> dict[int | None, str]:
-    """Describe each clock that differs from those of most replicas.  None stands for this machine."""
+    """Return a description of each skewed clock, by replica.  The key None stands for this machine."""
     usual, found = status.clock_ahead_s, dict[int | None, str]()
     if abs(usual) > WORTH_TELLING_S:
         refused = "; replicas refuse what is changed from here" if abs(usual) > REFUSED_S else ""
@@ -197,7 +202,7 @@ class BrokenLink(NamedTuple):
 
 
 def broken_links(status: ClusterStatus) -> list[BrokenLink]:
-    """Return a link for each end that tells of it.  Links to a silent replica are left out, since they are no news."""
+    """Return each broken link once per end that reports it.  Links to silent replicas are omitted as redundant."""
     causes = {
         (server, other): cause
         for server in status.replicas
@@ -219,7 +224,7 @@ def is_upgrading(status: ClusterStatus) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Older:
-    """Somebody who needs the newest cluster.toml.  ``version`` is None if nobody knows which one it has."""
+    """A machine, mount, replica or client with an outdated cluster.toml.  ``version`` is None if it is unknown."""
 
     who: str
     version: int | None
@@ -227,13 +232,13 @@ class Older:
 
 
 def newest(status: ClusterStatus) -> int:
-    """Return the newest version that certainly exists: this machine's, or one that more replicas have than can lie."""
+    """Return the newest cluster.toml version that surely exists: this machine's, or one that b+1 replicas have."""
     told = {server: one.file_version for server, one in status.replicas.items() if one.file_version}
     return max(status.cluster.version, status.highest(told))
 
 
 def forked(status: ClusterStatus) -> list[int]:
-    """Return the replicas whose file differs from the one with the same version in this machine's history."""
+    """Return the replicas whose cluster.toml differs from the same version in this machine's history."""
     known = {*status.cluster.history, link_of(status.cluster)}
     versions = {version for version, _ in known}
     return status.those(
@@ -242,7 +247,7 @@ def forked(status: ClusterStatus) -> list[int]:
 
 
 def older_here(status: ClusterStatus, records: Sequence[MountRecord]) -> list[Older]:
-    """Return this machine and its mounts if they need the newest file.  Removed clients never use it."""
+    """Return this machine and its mounts, if their cluster.toml is outdated.  Skip the mounts of removed clients."""
     cluster, names = status.cluster, {client.name for client in status.cluster.clients}
     users = [("this machine", cluster.version, f"{cluster.directory} has")]
     users += [(one.mountpoint, one.file_version, f"{one.mountpoint} uses") for one in records if one.client in names]
@@ -250,7 +255,7 @@ def older_here(status: ClusterStatus, records: Sequence[MountRecord]) -> list[Ol
 
 
 def older(status: ClusterStatus, records: Sequence[MountRecord]) -> list[Older]:
-    """Return the machine, mounts, replicas and clients that need the newest file."""
+    """Return entries for the machine, mounts, replicas and clients whose cluster.toml is outdated or forked."""
     latest, forks, found = newest(status), forked(status), older_here(status, records)
     for server, one in status.replicas.items():
         version = one.file_version
@@ -268,7 +273,7 @@ def older(status: ClusterStatus, records: Sequence[MountRecord]) -> list[Older]:
 
 
 def cut_off(status: ClusterStatus) -> Iterator[tuple[str, int]]:
-    """Yield each connected client that misses some running replicas, with a bitmap of those."""
+    """Yield the name of each connected client that does not reach some running replicas, and a bitmap of those."""
     answering = mask_of(list(status.replicas))
     for client in status.cluster.clients:
         served = mask_of([server for server, one in status.replicas.items() if client.index in one.clients])
@@ -277,7 +282,7 @@ def cut_off(status: ClusterStatus) -> Iterator[tuple[str, int]]:
 
 
 def as_suspect(finding: Finding) -> Suspect:
-    """Return a finding as mounts publish it, with times in seconds since the epoch."""
+    """Convert a finding against a server to the form that mounts publish, with times in seconds since the epoch."""
     return {
         "server": finding.server,
         "evidence": finding.ground.value,
@@ -290,23 +295,24 @@ def as_suspect(finding: Finding) -> Suspect:
 
 
 def of_blocks(finding: Finding) -> Finding:
-    """Reword a finding against a block server, so that nobody takes it for one against the replica beside it."""
+    """Reword a finding against a block server, so that it is not mistaken for one against the server's replica."""
     return finding._replace(text=f"its block server: {finding.text}")
 
 
 def hearsay(told: Sequence[Suspect], teller: str) -> list[Suspect]:
-    """Return what a client has published, but not as proof, since that client may be malevolent itself."""
+    """Mark the suspects that a client has published as unproven, since that client may itself be Byzantine."""
     return [{**one, "proof": False, "text": one["text"] + _UNLESS, "told_by": teller} for one in told]
 
 
 def suspects(status: ClusterStatus, records: Sequence[MountRecord], others: Sequence[Suspect] = ()) -> list[Suspect]:
-    """Return the evidence against replicas, by replica and with proof first.  This machine's mounts are believed."""
+    """Return the evidence against replicas, sorted by replica with proofs first.  This machine's mounts are trusted."""
     told = [{**suspect, "told_by": record.mountpoint} for record in records for suspect in record.suspects]
     told += [*_told_by_replicas(status), *others]
     return sorted(told, key=lambda suspect: (suspect["server"], not suspect["proof"]))
 
 
 def _told_by_replicas(status: ClusterStatus) -> Iterator[Suspect]:
+    """Yield the replicas' accusations of each other, merged by accused server and kind of evidence."""
     stories: dict[tuple[int, Ground], dict[int, tuple[int, int, int]]] = {}
     for teller, one in status.replicas.items():
         for server, name, times, first, last in one.suspects:

@@ -17,7 +17,7 @@ from qunfs.upkeep.schedule import Record
 
 @dataclass
 class BlockServer:
-    """A block server's answers.  Those of protocol 13 and earlier greet another server, but tell it nothing."""
+    """The status of a block server.  Up to protocol 13, it accepts a server's keys but reports nothing to them."""
 
     is_up: bool
     reason: str | None = None
@@ -27,13 +27,13 @@ class BlockServer:
 
     @property
     def is_full(self) -> bool:
-        """True if it has no space for another block."""
+        """True if the block server has no space for another block."""
         return self.usage is not None and self.usage.free < SEALED_BYTES_MAX
 
 
 @dataclass
 class Records:
-    """What clients have recorded in registers, which only a client can read."""
+    """The scrub, gc, upkeep and mount records that clients keep in registers.  Only a client can read them."""
 
     is_complete: bool = False
     """True if the outcomes of scrubs and upkeep could be read and verified."""
@@ -48,7 +48,7 @@ class Records:
 
 @dataclass
 class Probe:
-    """What went wrong in a real read and write."""
+    """The failures of a test read and write, and the servers that were proven to lie during it."""
 
     failure: str | None = None
     block_failures: dict[int, str] = field(default_factory=dict)
@@ -61,12 +61,12 @@ class Stage(StrEnum):
     COPYING = "copying"
     SEALED = "sealed"
     SWITCHED = "switched"
-    """The new servers are open, and this machine lacks the file that has them alone."""
+    """The new servers are open, but this machine lacks the final cluster.toml, which lists only them."""
     UNKNOWN = "unknown"
 
 
 class Resize(NamedTuple):
-    """The progress of a resize.  ``absent`` has the new servers that cannot be reached."""
+    """The progress of a resize.  ``absent`` lists the new servers that cannot be reached."""
 
     stage: Stage
     absent: list[int]
@@ -74,12 +74,12 @@ class Resize(NamedTuple):
 
 @dataclass
 class ClusterView:
-    """The facts from which problems are derived."""
+    """The collected state of a cluster, from which its problems are derived."""
 
     status: ClusterStatus
     now: float
     rows: list[dict[str, Any]] = field(default_factory=list)
-    """The replicas with their local processes, as ``status --json`` has them."""
+    """A row for each replica in ``status --json`` form, including its local process."""
     blocks: dict[int, BlockServer] = field(default_factory=dict)
     mounts: list[MountRecord] = field(default_factory=list)
     killed_mounts: list[tuple[MountRecord, str]] = field(default_factory=list)
@@ -94,7 +94,7 @@ class ClusterView:
 
     @property
     def cluster(self) -> Cluster:
-        """The cluster, with the set of servers that was asked."""
+        """The cluster, with the server set that was queried."""
         return self.status.cluster
 
     def snapshots(self) -> list[Listing] | None:
