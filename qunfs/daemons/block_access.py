@@ -1,4 +1,4 @@
-"""Connects the process of a mount or an NFS server to the block servers, if the cluster has any."""
+"""Connect a mount or an NFS server to the block servers, if the cluster has any."""
 
 import contextlib
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -13,7 +13,7 @@ from qunfs.vfs.replication import BlockAccess
 
 
 class _Drawing(NamedTuple):
-    """The servers, for puts that may use their reserve."""
+    """A block client wrapper whose puts may use the servers' reserved space, as far as ``draw`` permits."""
 
     client: BlockClient
     draw: Draw
@@ -30,7 +30,10 @@ class _Drawing(NamedTuple):
 async def block_access(
     cluster: Cluster, client: str, cache_bytes: int = DISK_BYTES
 ) -> AsyncIterator[tuple[BlockClient | None, BlockAccess | None]]:
-    """Usable until the end of the block, even if that is cancelled.  Raises LocalError."""
+    """Yield a running block client and the file layer's access to it, or (None, None) with local contents.
+
+    Both stay usable until the ``with`` block exits, even if it is cancelled.  Raises LocalError.
+    """
     if not cluster.replicates_contents:
         yield None, None
         return

@@ -1,4 +1,4 @@
-"""What the processes of mounts and of NFS servers have in common: signals, the first operation, their record."""
+"""Code shared by mount and NFS server processes: signals, the wait for a quorum, and the status record."""
 
 import dataclasses
 import logging
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from qunfs.driver.client import QuClient
 
 RECORD_SECONDS: Final = 1.0
-"""How often the record is brought up to date: what operations wait for is known within this time."""
+"""Interval between updates of the status record, and so the delay until status shows why operations are waiting."""
 
 log = logging.getLogger("qunfs.mount")
 Announce = Callable[..., None]
@@ -42,12 +42,15 @@ Announce = Callable[..., None]
 
 @contextmanager
 def client_daemon(cluster: Cluster, announce: Announce) -> Iterator[Throttle]:
-    """Around such a process's ``trio.run``: its log, one error for the user, and the end of its record."""
+    """Wrap the ``trio.run`` of a mount or an NFS server.
+
+    Set up logging, reduce an exception group to one error for the user, and remove the status record on exit.
+    """
     throttle = log_to_standard_error()
     whereabouts.hold(cluster.run_directory)
     try:
         yield throttle
-    except BaseExceptionGroup as group:  # except* would wrap the LocalError in a group again
+    except BaseExceptionGroup as group:  # except* would wrap the LocalError in a group again.
         error = expected_error(group)
         announce(FAILED, str(error))
         raise error from group
@@ -57,7 +60,7 @@ def client_daemon(cluster: Cluster, announce: Announce) -> Iterator[Throttle]:
 
 
 def expected_error(group: BaseExceptionGroup[BaseException]) -> LocalError:
-    """The one error to tell the user of.  Raises the group if a bug is in it."""
+    """Return the group's main error as a LocalError for the user.  Re-raise the group if it has an unexpected error."""
     expected, others = group.split(lambda error: isinstance(error, LocalError | OSError | MemoryError))
     if expected is None or others is not None:
         raise group
@@ -65,10 +68,13 @@ def expected_error(group: BaseExceptionGroup[BaseException]) -> LocalError:
 
 
 async def stop_on_signals(scope: trio.CancelScope, doing: str, *, on_hangup: bool = True) -> None:
-    """Stop at the first signal; others that follow, as from a terminal that closes, must not cut that short."""
-    hangs_up = on_hangup and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN  # it does not under nohup(1)
+    """Cancel ``scope`` at the first termination signal, and ignore later ones so that shutdown can finish.
+
+    A closing terminal, for example, sends several.
+    """
+    hangs_up = on_hangup and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN  # nohup(1) ignores SIGHUP.
     ending = (signal.SIGTERM, signal.SIGINT, *((signal.SIGHUP,) if hangs_up else ()))
-    for number in ending:  # what the receiver restores when it is done
+    for number in ending:  # The signal receiver restores these handlers when it exits.
         signal.signal(number, signal.SIG_IGN)
     log.info("%s: %s", (await cancel_on_signal(scope, *ending)).name, doing)
 
@@ -80,10 +86,10 @@ async def keep_record(
     blocks: "BlockClient | None" = None,
     metrics: str | None = None,
 ) -> None:
-    """Publish what operations wait for, whom the client suspects and its counters.
+    """Keep the process's status record up to date with its waits, suspected servers and counters.
 
-    ``own`` gives the rest of the record.  The client logs the waiting itself.  With replicated contents, other
-    machines get to see it too.  ``metrics`` is where to serve it to Prometheus.
+    ``own`` returns the rest of the record.  The client logs its waits itself.  With replicated contents, the record is
+    also published to other machines.  ``metrics`` is the address at which to serve it to Prometheus.
     """
     latest, page = own(), None
     if metrics is not None:
@@ -135,7 +141,7 @@ async def _keep_local_record(
         if now != shown:
             try:
                 mounts.write_record(cluster, now)
-            except OSError as error:  # a full disk must not end the mount
+            except OSError as error:  # A full disk must not end the mount.
                 if recorded:
                     log.warning("%s: status will show what was so before: %s", cluster.run_directory, error)
                 recorded = False
@@ -146,7 +152,10 @@ async def _keep_local_record(
 
 
 async def keep_folder_clean(core: "QuClient", folder: Path) -> None:
-    """Delete the local contents of files that other clients have removed.  A start does not pay for loading that."""
+    """Periodically delete the local contents of files that other clients have removed.
+
+    The import is delayed, so that it does not slow down start-up.
+    """
     await trio.sleep(minute_or(core.cluster.times.gc_every_s))
     from qunfs.upkeep.local_garbage import keep_clean
 
@@ -154,14 +163,14 @@ async def keep_folder_clean(core: "QuClient", folder: Path) -> None:
 
 
 async def tell_counts(throttle: Throttle) -> None:
-    """How often it came since, of each line that has not come for a while."""
+    """Periodically log the repeat counts of suppressed log lines that have stopped recurring."""
     while True:
         await trio.sleep(QUIET_SECONDS)
         throttle.tell()
 
 
 def _log_suspects(findings: Sequence[Finding], logged: set[tuple[int, Ground, bool]]) -> None:
-    """Say once of each replica what kind of thing speaks against it, and once more when it has become proof."""
+    """Log each kind of evidence against a server once, and once more when it becomes proof."""
     for finding in findings:
         kind = (finding.server, finding.ground, finding.proof)
         if kind not in logged:
@@ -173,7 +182,7 @@ def _log_suspects(findings: Sequence[Finding], logged: set[tuple[int, Ground, bo
 async def await_quorum(
     core: "QuClient", service: MetadataService, client: str, seconds: float, announce: Announce
 ) -> None:
-    """One operation straight to the replicas: without a quorum nothing is mounted that would hang."""
+    """Read the root from the replicas before serving, so that a mount without a quorum fails instead of hanging."""
     taken.take(core.cluster)
     uid, gid = os.getuid(), os.getgid()
     try:

@@ -1,4 +1,4 @@
-"""Where a server listens, if not at the address that others call, and when that address will not do."""
+"""Warn about servers whose host name resolves to loopback, where other machines cannot reach them."""
 
 import socket
 from collections.abc import Iterable, Iterator
@@ -7,7 +7,7 @@ from qunfs.cluster.model import Cluster, is_loopback
 
 
 def loopback_warnings(cluster: Cluster, servers: Iterable[int]) -> Iterator[str]:
-    """For each whose name means loopback here, as a machine's own does in Debian's /etc/hosts."""
+    """Yield a warning for each server whose host name resolves to loopback, as with Debian's default /etc/hosts."""
     for server in servers:
         host = cluster.listen_host(server)
         if not is_loopback(host) and is_loopback(address := _address_of(host)):
@@ -18,7 +18,7 @@ def loopback_warnings(cluster: Cluster, servers: Iterable[int]) -> Iterator[str]
 
 
 def named_like_this_machine(cluster: Cluster) -> list[int]:
-    """Those servers; the names of others need not exist yet, and looking them up may take long."""
+    """Return the servers with this machine's host name.  Other names may not exist yet, and be slow to resolve."""
     own = socket.gethostname().partition(".")[0].lower()
     return [server.index for server in cluster.servers if server.host.partition(".")[0].lower() == own]
 
@@ -26,5 +26,5 @@ def named_like_this_machine(cluster: Cluster) -> list[int]:
 def _address_of(host: str) -> str:
     try:
         return str(socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0][4][0])
-    except (OSError, UnicodeError):  # whoever tries to listen there says so
+    except (OSError, UnicodeError):  # The server reports the error when it tries to listen.
         return ""

@@ -1,4 +1,4 @@
-"""What follows -o: our own options, and those that every file system takes."""
+"""Parse and validate ``-o`` mount options, both those of qunfs and the generic ones."""
 
 import re
 from collections.abc import Sequence
@@ -9,7 +9,7 @@ from qunfs.protocol.model.errors import LocalError
 
 TIMEOUT_SECONDS_MAX: Final = 86400.0
 TIMEO: Final = 600
-"""Tenths of a second, the default of nfs(5)."""
+"""Default ``timeo`` in tenths of a second, as in nfs(5)."""
 
 KERNEL_FLAGS: Final = ("ro", "noexec", "noatime", "sync", "dirsync")
 OPTION_TYPES: Final = {
@@ -33,20 +33,20 @@ OPTION_TYPES: Final = {
     **dict.fromkeys(KERNEL_FLAGS, bool),
 }
 WRITEBACK: Final = "async"
-"""What :func:`typed_options` calls ``writeback`` in any of its spellings, as it did in the releases."""
+"""Key under which :func:`typed_options` returns any spelling of ``writeback``, kept from earlier releases."""
 _SPELLINGS: Final = {"writeback": WRITEBACK, "async_updates": WRITEBACK}
 _OPTION: Final = re.compile(r'[^,=]*="[^"]*"(?![^,])|[^,]+')
-"""As for mount(8), a value in double quotes may have commas."""
+"""Pattern for one option.  As in mount(8), a value in double quotes may contain commas."""
 _UNDOES: Final = {"rw": "ro", "exec": "noexec", "atime": "noatime", "hard": "soft"}
 _WITHOUT_EFFECT: Final = re.compile(
     r"defaults|default_permissions|_netdev|nofail|comment|silent|loud|[xX]-.*"
     r"|(no)?(auto|users?|owner|group|suid|dev|diratime|relatime|strictatime|lazytime|iversion|mand)"
 )
-"""Meant for mount(8) or systemd, or about something that is the same for all our mounts."""
+"""Pattern for ignored options: those for mount(8) or systemd, and settings that are fixed for all qunfs mounts."""
 
 
 def parse_options(texts: Sequence[str]) -> dict[str, str | None]:
-    """``-o a=1,b -o c`` by name; a later value replaces an earlier one, as ``rw`` does ``ro``."""
+    """Parse ``-o a=1,b -o c`` into a dict.  A later option overrides an earlier one, as ``rw`` does ``ro``."""
     given: dict[str, str | None] = {}
     for text in texts:
         for part in filter(None, (part.strip() for part in _OPTION.findall(text))):
@@ -59,7 +59,7 @@ def parse_options(texts: Sequence[str]) -> dict[str, str | None]:
 
 
 def as_words(given: dict[str, str | None]) -> list[str]:
-    """What :func:`parse_options` reads back."""
+    """Format options as ``name`` or ``name=value`` strings, which :func:`parse_options` reads back."""
     return [name if value is None else f"{name}={_quoted(value)}" for name, value in given.items()]
 
 
@@ -68,7 +68,10 @@ def _quoted(value: str) -> str:
 
 
 def typed_options(given: dict[str, str | None], also: Sequence[str] = ()) -> dict[str, float | bool]:
-    """The values of -o options; the caller has taken out those in ``also``.  Raises LocalError for a bad one."""
+    """Validate options, and convert their values to numbers or booleans.  Raises LocalError for a bad option.
+
+    ``also`` names options that the caller has already removed.  They are only listed in error messages.
+    """
     for name in given:
         if name not in OPTION_TYPES:
             raise _unknown(name, [*OPTION_TYPES, *also])

@@ -1,4 +1,4 @@
-"""The process behind a mount: client, service and FUSE loop together, and what it reports meanwhile."""
+"""The process behind a FUSE mount: it runs the client, the metadata service and the FUSE loop."""
 
 import contextlib
 import dataclasses
@@ -43,7 +43,7 @@ log = logging.getLogger("qunfs.mount")
 
 
 def serve(request: MountRequest, report_to: int) -> None:
-    """Serve a mount and tell the descriptor ``report_to`` how it goes; the terminal if it is negative."""
+    """Serve a mount, and report its progress to the descriptor ``report_to``, or to stderr if that is negative."""
     if report_to < 0:
         serve_here(request, Announcer(None))
         return
@@ -52,14 +52,14 @@ def serve(request: MountRequest, report_to: int) -> None:
 
         def announce(word: str, text: str = "") -> None:
             if word == READY and os.getpgrp() != os.getpid():
-                os.setsid()  # signals for whoever has mounted are not for the mount
+                os.setsid()  # Detach, so that signals for the caller's process group do not reach the mount.
             tell(word, text)
 
         serve_here(request, announce)
 
 
 def serve_here(request: MountRequest, announce: Announce) -> None:
-    """Serve a mount until it is unmounted, SIGTERM or SIGINT.  Raises LocalError when it could not be mounted."""
+    """Serve a mount until it is unmounted, or until SIGTERM or SIGINT.  Raises LocalError if mounting fails."""
     with client_daemon(request.cluster, announce) as throttle:
         if not trio.run(_serve_snapshot if "snapshot" in request.options else _serve, request, announce, throttle):
             raise LocalError(f"{request.mountpoint}: a signal came before it was mounted")
@@ -87,7 +87,7 @@ def _fuse_options(request: MountRequest) -> "MountOptions":
 
 
 async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) -> bool:
-    """Whether it was mounted at all before a signal ended it."""
+    """Serve the live file system, and return False if a signal arrived before it was mounted."""
     import qunfs.fuse_client.mount
     from qunfs.daemons.block_access import block_access
     from qunfs.daemons.trace_source import serve_tracers
@@ -109,7 +109,9 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         block_access(request.cluster, request.client, _cache_bytes(request)) as (blocks, access),
         trio.open_nursery() as nursery,
     ):
-        spreads = options.delegations is not Mode.ASYNC  # a chain ends where the preferred quorum changes
+        # Do not spread objects over quorums with write-back: a chain of updates ends where the preferred quorum
+        # changes.
+        spreads = options.delegations is not Mode.ASYNC
         service = MetadataService(core, request.cluster.n, secrets.randbits, spreads=spreads)
         nursery.start_soon(stop_on_signals, nursery.cancel_scope, "unmounting")
         nursery.start_soon(_keep_record, request, core, counters, blocks)
@@ -145,7 +147,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
 
 
 async def _serve_snapshot(request: MountRequest, announce: Announce, throttle: Throttle) -> bool:
-    """Do as :func:`_serve` does, for a snapshot."""
+    """Serve a snapshot, and return False if a signal arrived before it was mounted."""
     import qunfs.fuse_client.mount
     from qunfs.daemons.snapshot_access import ALL, open_snapshot
 
@@ -200,7 +202,7 @@ def _record_of(request: MountRequest) -> mounts.MountRecord:
 
 
 def _fuse_descriptor() -> int | None:
-    """On which this process, having one mount, gets its requests from the kernel."""
+    """Return this process's descriptor for /dev/fuse, or None.  The process has only one mount."""
     for link in Path("/proc/self/fd").iterdir():
         with contextlib.suppress(OSError):
             if str(link.readlink()) == "/dev/fuse":
@@ -221,7 +223,10 @@ async def _keep_record(
 
 
 async def _try_mountpoint(request: MountRequest, core: "QuClient | BlockClient", announce: Announce) -> None:
-    """An operation through the kernel.  Raises LocalError, which unmounts, when it fails or takes too long."""
+    """Test the mount through the kernel, and announce that it is ready.
+
+    Raises LocalError, which unmounts it, if the test times out, and OSError if it fails.
+    """
 
     def look() -> None:
         os.stat(request.mountpoint)

@@ -1,4 +1,4 @@
-"""What the process behind a mount tells whoever started it: one word a line, and a text."""
+"""Progress reports from a mount process to its parent.  Each line has a keyword and a text."""
 
 import contextlib
 import sys
@@ -8,21 +8,21 @@ READY: Final = "ready"
 FAILED: Final = "failed"
 WAITING: Final = "waiting"
 NOTE: Final = "note"
-"""Something to know about a mount that works."""
+"""Keyword for an informational message about a working mount."""
 ANY_PATH: Final = "surrogateescape"
-"""How reports name paths that are not UTF-8."""
+"""Encoding error handler that lets reports contain paths that are not UTF-8."""
 
 
 class Announcer:
-    """Tells whoever started the mount how it goes: the parent through a pipe, a person on the terminal."""
+    """A reporter of a mount's progress, to the parent process through a pipe, or to stderr if ``pipe`` is None."""
 
     def __init__(self, pipe: IO[str] | None) -> None:
         self._pipe = pipe
 
     def __call__(self, word: str, text: str = "") -> None:
         if self._pipe is None:
-            if word != FAILED:  # that one ends the program, which prints it
+            if word != FAILED:  # A failure ends the program, which prints the error itself.
                 print(text if word in (WAITING, NOTE) else f"{word} {text}".rstrip(), file=sys.stderr, flush=True)
             return
-        with contextlib.suppress(BrokenPipeError):  # the parent was interrupted
+        with contextlib.suppress(BrokenPipeError):  # The parent was interrupted.
             self._pipe.write(f"{word} {text}\n")

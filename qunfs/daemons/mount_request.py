@@ -1,4 +1,4 @@
-"""What a mount is asked for: checked before anything starts, and written for the process that serves it."""
+"""The parameters of a mount: validate them up front, and pass them to the mount process as a command line."""
 
 import os
 import re
@@ -22,7 +22,7 @@ from qunfs.protocol.model.errors import LocalError
 
 @dataclass(frozen=True, slots=True)
 class MountRequest:
-    """What to mount where; ``options`` are the values given with -o, by name, still as text (None: no value)."""
+    """The parameters of a mount.  ``options`` maps each ``-o`` name to its unparsed value, or to None for a flag."""
 
     cluster: Cluster
     mountpoint: Path
@@ -33,13 +33,14 @@ class MountRequest:
 
     @property
     def log(self) -> Path:
-        """The log of the mount when it runs in a process of its own."""
+        """Path of the mount's log file, used when it runs in the background."""
         slug = re.sub(r"[^A-Za-z0-9]+", "-", str(self.mountpoint)).strip("-")[-100:]
         return processes.log_directory(self.cluster) / f"mount-{slug}.log"
 
     def hides_files(self) -> bool:
-        """Whether the mount point has files in it, and nobody has said that it may."""
-        if "nonempty" in self.options or mounts.filesystem_at(self.mountpoint) == "autofs":  # a look would set it off
+        """Return whether mounting would hide files in the mount point, and ``nonempty`` was not given."""
+        # Listing an autofs mount point would trigger it.
+        if "nonempty" in self.options or mounts.filesystem_at(self.mountpoint) == "autofs":
             return False
         try:
             with os.scandir(self.mountpoint) as entries:
@@ -48,7 +49,7 @@ class MountRequest:
             return False
 
     def arguments(self) -> list[str]:
-        """The command line that serves this mount in the foreground, independent of the current directory."""
+        """Return the arguments that serve this mount in the foreground, independent of the current directory."""
         pairs = as_words(self.options)
         return [
             "mount",
@@ -70,11 +71,11 @@ def prepare(
     options: Sequence[str],
     wait_seconds: float,
 ) -> MountRequest:
-    """Check all that can be checked before a mount is tried.  Raises LocalError."""
+    """Validate a mount's parameters as far as possible without mounting, and return the request.  Raises LocalError."""
     loaded = cluster.load(directory)
     name = loaded.client(client).name
     mountpoint = processes.followed(mountpoint)
-    kind = mounts.filesystem_at(mountpoint)  # before anything looks at it: a dead mount would answer with an error
+    kind = mounts.filesystem_at(mountpoint)  # Check the mount table first, because stat fails on a dead mount.
     if kind is not None and kind.startswith("fuse"):
         raise LocalError(f"{mountpoint}: something is mounted there; first: {mounts.ending(mountpoint)}")
     _require_directory(mountpoint)
@@ -92,16 +93,16 @@ def _require_directory(mountpoint: Path) -> None:
         status = mountpoint.stat()
     except (FileNotFoundError, NotADirectoryError) as error:
         raise LocalError(f"{mountpoint}: no such directory; make it with: mkdir -p {mountpoint}") from error
-    except OSError as error:  # it lies in a dead mount, or where this user may not look
+    except OSError as error:  # The path is inside a dead mount, or this user lacks permission.
         raise LocalError(f"{mountpoint}: {error.strerror}; choose another place") from error
     if not stat.S_ISDIR(status.st_mode):
         raise LocalError(f"{mountpoint}: not a directory; choose another place or make one with: mkdir -p PATH")
 
 
 def read_back(words: Sequence[str]) -> tuple[MountRequest, int] | None:
-    """What :meth:`MountRequest.arguments` has written and where to report, checked anew; None for other words.
+    """Parse and revalidate the output of :meth:`MountRequest.arguments`, followed by ``--report-to FD``.
 
-    Raises LocalError like :func:`prepare`.
+    Return the request and the descriptor, or None for any other command line.  Raises LocalError like :func:`prepare`.
     """
     match words:
         case ["mount", directory, mountpoint, client, contents, wait, *options, "--foreground", "--report-to", pipe]:

@@ -1,7 +1,7 @@
-"""Which cluster.toml the replicas go by, as a mount needs to know it: to say that its own is older, and to judge.
+"""Track which version of cluster.toml each replica uses, on behalf of a mount.
 
-Servers that go by different files may know different keys of each other.  Then each finds the other's MACs bad, and
-neither lies.
+The mount warns if its own file is outdated.  It also avoids false accusations: servers with different versions may have
+different keys for each other, and then reject each other's MACs although neither lies.
 """
 
 import logging
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from qunfs.driver.client import QuClient
 
 LOOK_EVERY_S: Final = 60.0
-"""How often replicas are asked: a few hundred bytes each."""
+"""Interval between status queries to the replicas, which cost a few hundred bytes each."""
 _ANSWER_S: Final = 2.0
 _DISAGREEMENTS: Final = (Ground.BAD_MACS, Ground.COMPLAINTS)
 
@@ -28,22 +28,22 @@ log = logging.getLogger("qunfs.mount")
 
 
 class FileVersions:
-    """What the replicas say about that."""
+    """The version of cluster.toml that each replica has last reported."""
 
     def __init__(self, core: "QuClient") -> None:
         self._core = core
         self._versions: dict[int, int] = {}
         self._judged: set[tuple[int, Ground, tuple[int, ...]]] = set()
-        """The disagreements for which they have been asked."""
+        """The findings of disagreement that have already triggered a status query."""
         self._caught_up: set[tuple[int, int]] = set()
-        """Servers with the version that they have come to: once each, or a liar would have all forgotten for ever."""
+        """The (server, version) pairs already reconciled.  Each counts once, or a liar could keep erasing evidence."""
         self._told = 0
         self._next_look = -math.inf
 
     async def judged(self, findings: Sequence[Finding]) -> list[Finding]:
-        """The same; what different keys may explain is no proof.
+        """Return the findings, with those that differing keys could explain marked as unproven.
 
-        To be called every second or so: it asks the replicas when that is due.
+        Call this about once a second.  It queries the replicas when a poll is due, or when a new disagreement appears.
         """
         new = {(f.server, f.ground, f.others) for f in findings if f.ground in _DISAGREEMENTS} - self._judged
         if new or trio.current_time() >= self._next_look:
@@ -61,6 +61,7 @@ class FileVersions:
         return finding._replace(proof=False, text=finding.text + why)
 
     async def _look(self) -> None:
+        """Poll the replicas' versions, reconcile those that have caught up, and warn if our own file is outdated."""
         cluster = self._core.cluster
         reached = set(range(cluster.n)).difference(self._core.unreached())
         status = ClusterStatus(cluster, await answers_of(self._core, reached, _ANSWER_S))

@@ -1,4 +1,4 @@
-"""The process of an NFS server: client, service and connections together, and what it tells its operator."""
+"""The NFS server process: it runs the client, the metadata service and the listener, and warns the operator."""
 
 import contextlib
 import ipaddress
@@ -72,7 +72,7 @@ _STANDBY_LOOK_S: Final = 0.2
 
 @dataclass(frozen=True, slots=True)
 class NfsRequest:
-    """What to serve where."""
+    """The parameters of an NFS server."""
 
     cluster: Cluster
     client: str
@@ -91,8 +91,8 @@ class NfsRequest:
 
 
 def serve(request: NfsRequest) -> None:
-    """Until SIGTERM or SIGINT.  Raises LocalError."""
-    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # It must not kill a server that is starting or stopping.
+    """Run an NFS server until SIGTERM or SIGINT.  Raises LocalError."""
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # SIGHUP must not kill a server that is starting or stopping.
     key = load_key(request.cluster.directory)
     with client_daemon(request.cluster, Announcer(None)) as throttle:
         raise_descriptor_limit()
@@ -103,7 +103,7 @@ def serve(request: NfsRequest) -> None:
 
 
 async def _run_snapshot(request: NfsRequest, name: str, key: bytes, throttle: Throttle) -> None:
-    """Serve a snapshot.  Ids are the same in all snapshots, so each has its own key for handles."""
+    """Serve a snapshot.  Object ids repeat across snapshots, so each snapshot gets its own key for file handles."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_handle_signals, request, nursery)
         nursery.start_soon(tell_counts, throttle)
@@ -166,7 +166,8 @@ async def _handle_signals(request: NfsRequest, nursery: trio.Nursery) -> None:
             else:
                 request.exports.update(exports.given)
                 _warn_of_exports(request)
-                log.info("exports reloaded (version %d)", next(versions))  # The log holds back equal lines.
+                # Number the reloads, because the log suppresses identical lines.
+                log.info("exports reloaded (version %d)", next(versions))
 
 
 def _bounds() -> Bounds:
@@ -178,6 +179,7 @@ def _bounds() -> Bounds:
 
 
 async def _contents(request: NfsRequest) -> ContentStore:
+    """Open the contents folder.  If it is in use, wait in standby mode, or else raise LocalError."""
     has_said = False
     while True:
         try:
@@ -198,7 +200,7 @@ async def _contents(request: NfsRequest) -> ContentStore:
 async def _tend(
     request: NfsRequest, core: HoldingClient, server: NfsServer, blocks: BlockClient | None, record: mounts.MountRecord
 ) -> None:
-    """Keep the record and the contents folder of a server of the live files."""
+    """Run the background tasks of a live (non-snapshot) server: update its status record and clean its folder."""
 
     def own() -> mounts.MountRecord:
         return replace(
@@ -234,7 +236,7 @@ async def _serve(request: NfsRequest, server: NfsServer, tend: Callable[[mounts.
 
 
 async def _warn(request: NfsRequest, server: NfsServer) -> None:
-    """Of what the operator may not have meant."""
+    """Warn about a listening address or exports that the operator may not have intended."""
     if not ipaddress.ip_address(request.host).is_loopback:
         log.warning(
             "%s is not loopback: NFS is not encrypted, and AUTH_SYS believes whichever user a client names; "
@@ -269,7 +271,10 @@ def _is_for_loopback(export: Export) -> bool:
 
 
 def mount_command(exports: Exports, host: str, port: int, has_portmapper: bool) -> str:
-    """For another machine if any can mount, or else for this one, whose kernel cannot use our locks."""
+    """Return an example mount command, for a remote client if any may mount, or else for this machine.
+
+    A mount on this machine gets ``nolock``, because its kernel cannot use this server's lock manager.
+    """
     address = ipaddress.ip_address(host)
     every = [export for same in exports.by_path.values() for export in same]
     reachable = [export for export in every if host == "::" or export.network.version == address.version]
@@ -282,6 +287,7 @@ def mount_command(exports: Exports, host: str, port: int, has_portmapper: bool) 
         name = f"[{host}]" if is_ipv6 else host
     options = f"vers=3,{'proto=tcp6' if is_ipv6 else 'tcp'},port={port},mountport={port},nosuid,nodev"
     source = shlex.quote(f"{name}:{export.path.decode(errors='replace')}")
-    # A lock refreshes no names in Linux's client, which would overlook the journal that a dead holder has left.
+    # Linux's client does not refresh cached names when it takes a lock.  With negative lookups cached, it would
+    # overlook the journal file that a crashed lock holder has left.
     locks = "lookupcache=positive" if has_portmapper and remote else "nolock"
     return f"mount -t nfs -o {options},{locks} {source} /mnt"

@@ -1,4 +1,4 @@
-"""The process of one block server.  Replicas start it, with directory, label, durability and their own number."""
+"""The block server process.  Its replica starts it with the cluster directory, label, durability and parent pid."""
 
 import signal
 import socket
@@ -14,9 +14,12 @@ from qunfs.host.task_dump import dump_on_signal
 
 
 def main(directory: str, server: str, durability: str, parent: str, asked: str = "") -> int | str:
-    """The exit code, or what went wrong.  ``asked``: its figures are asked for on standard input."""
+    """Run a block server, and return the exit code or an error message.
+
+    If ``asked`` is not empty, standard input is a socket on which the replica requests metrics.
+    """
     supervisor.end_with(int(parent))
-    for number in (signal.SIGINT, signal.SIGHUP):  # a terminal means the replica
+    for number in (signal.SIGINT, signal.SIGHUP):  # Signals from the terminal are meant for the replica.
         signal.signal(number, signal.SIG_IGN)
     dump_on_signal()
     log_to_standard_error()

@@ -1,4 +1,4 @@
-"""The process of one replica."""
+"""The replica process, which also supervises its block server."""
 
 import logging
 import os
@@ -25,7 +25,7 @@ _BLOCKS_AWAITED_S: Final = 30.0
 
 @dataclass(frozen=True, slots=True)
 class ServeRequest:
-    """Which replica of which cluster to be, and how."""
+    """The parameters of a replica process."""
 
     directory: Path
     server: int
@@ -35,7 +35,7 @@ class ServeRequest:
 
 
 def read_back(words: Sequence[str]) -> ServeRequest | None:
-    """The plain command line of "up" and of most people, understood without the parser; None for any other."""
+    """Parse the most common ``serve`` command lines without loading the full parser.  Return None for any other."""
     match words:
         case [directory, "--server", server, *rest] if not directory.startswith("-") and _is_number(server):
             where, number = Path(directory), int(server)
@@ -56,7 +56,7 @@ def _is_number(word: str) -> bool:
 
 
 class _Blocks:
-    """The block server beside a replica, from the moment that the cluster has replicated contents."""
+    """The replica's block server, which is started as soon as the cluster has replicated contents."""
 
     def __init__(self, request: ServeRequest, line: socket.socket | None = None) -> None:
         self._request, self._line = request, line
@@ -74,7 +74,10 @@ class _Blocks:
 
 
 def _tell_when_ready(cluster: "Cluster", server: int) -> None:
-    """Ready means listening.  To wait for a quorum would be to wait for servers that may be started after this one."""
+    """Notify systemd once the replica and its block server are listening.
+
+    Do not wait for a quorum, because the other servers may be started only after this one.
+    """
     from qunfs.block_server.supervisor import block_pid
     from qunfs.host import processes
 
@@ -82,7 +85,7 @@ def _tell_when_ready(cluster: "Cluster", server: int) -> None:
         time.sleep(_LOOK_S)
     end = time.monotonic() + _BLOCKS_AWAITED_S
     while cluster.replicates_contents and block_pid(cluster, server) is None:
-        if time.monotonic() > end:  # names are served all the same
+        if time.monotonic() > end:  # The replica serves metadata even without its block server.
             notifying.tell_ready(f"server {server} listens, but its block server does not: see the log")
             time.sleep(_BLOCKS_AWAITED_S)
         time.sleep(_LOOK_S)
@@ -107,7 +110,7 @@ def _load_types(cluster: "Cluster", server: int) -> None:
 
 
 def be_replica(request: ServeRequest) -> int:
-    """Be a replica until SIGTERM or SIGINT; the exit code."""
+    """Run a replica until SIGTERM or SIGINT, and return the exit code."""
     from qunfs import cluster
     from qunfs.admin import empty_start
     from qunfs.cluster import taken
@@ -121,10 +124,10 @@ def be_replica(request: ServeRequest) -> int:
         if request.server < loaded.n and not (folder := loaded.server_directory(request.server)).exists():
             status += f", unless the new one is to run here: then {folder} is missing"
         logging.getLogger("qunfs.server").warning("%s", status)
-        notifying.tell_ready(status)  # or systemd would count the exit as a failure, and restart it for ever
+        notifying.tell_ready(status)  # Otherwise systemd would count the exit as a failure, and restart us for ever.
         return 0
     loaded = processes.set_to_serve(loaded, request.server)
-    loaded.data_directory(request.server)  # refuses a number that the cluster does not have
+    loaded.data_directory(request.server)  # This raises LocalError if the cluster has no such server.
     with processes.registered(loaded, request.server):
         from qunfs.server import service
 
@@ -134,7 +137,7 @@ def be_replica(request: ServeRequest) -> int:
         if not empty_start.has_data(loaded, request.server):
             has_lost_data = empty_start.require_may_start_empty(loaded, [request.server])
             if has_lost_data and loaded.replicates_contents:
-                loaded.blocks_marker(request.server).touch()  # It may have been on the same disk.
+                loaded.blocks_marker(request.server).touch()  # The marker may have been lost with the same disk.
         _load_types(loaded, request.server)
         for warning in loopback_warnings(loaded, [request.server]):
             logging.getLogger("qunfs.server").warning("%s", warning)
@@ -144,7 +147,8 @@ def be_replica(request: ServeRequest) -> int:
         blocks = _Blocks(request, metrics.blocks.far_end if metrics else None)
 
         def on_service(started: "Service") -> None:
-            taken.remember(started.cluster, request.server)  # only now: its data and keys fit the file
+            # Record the file only now that the data and keys are known to match it.
+            taken.remember(started.cluster, request.server)
             if metrics:
                 metrics.follow(started)
 

@@ -1,4 +1,4 @@
-"""This module gives the process of a mount or an NFS server a snapshot in place of the replicas."""
+"""Open a snapshot for a mount or an NFS server to serve in place of the live file system."""
 
 import contextlib
 import dataclasses
@@ -33,7 +33,7 @@ REFRESH_S: Final = 10.0
 
 @dataclasses.dataclass
 class Opened:
-    """All that a front end needs to show one snapshot, or all if ``snapshot`` is None."""
+    """The resources for serving one snapshot, or all snapshots if ``snapshot`` is None."""
 
     snapshot: Snapshot | None
     listed: list[Snapshot]
@@ -41,19 +41,20 @@ class Opened:
     blocks: BlockClient
     access: BlockAccess
     folder: Path
-    """This contents folder is temporary.  The client's own has today's local files, which are not the snapshot's."""
+    """A temporary contents folder.  The client's own holds current local files, which are not part of the snapshot."""
 
     def __str__(self) -> str:
         return f"snapshot {self.snapshot}" if self.snapshot else "all snapshots"
 
     @property
     def has_expired(self) -> bool:
-        """True if the one snapshot is no longer listed."""
+        """True if a single snapshot is served, and the catalog no longer lists it."""
         return self.snapshot is not None and all(one.id != self.snapshot.id for one in self.listed)
 
     async def run(self, record: mounts.MountRecord) -> None:
-        """Follow the catalog, and keep the record that status reads."""
-        poller = BlockClient(self.blocks.cluster, record.client)  # Its waits must not show as those of reads.
+        """Poll the snapshot catalog, and keep the status record up to date, until cancelled."""
+        # Use a separate client, so that status does not report a waiting poll as a waiting read.
+        poller = BlockClient(self.blocks.cluster, record.client)
         poller.follows = True
         async with poller.running(), trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_record, record)
@@ -89,7 +90,7 @@ class Opened:
 async def open_snapshot(
     cluster: Cluster, client: str, name: str, warn: Callable[[str], None], cache_bytes: int = DISK_BYTES
 ) -> AsyncIterator[Opened]:
-    """Provide the snapshot with an id or a label, the latest, or all.  Raises LocalError."""
+    """Open the snapshot that ``name`` selects: an id, a label, "latest" or "all".  Raises LocalError."""
     snapshot_client(cluster, client)
     async with block_access(cluster, client, cache_bytes) as (blocks, access):
         assert blocks is not None

@@ -1,7 +1,8 @@
-"""A mount's side of ``qunfs trace``.
+"""The mount's side of ``qunfs trace``.
 
-The tracer sends the number of the process whose descendants it wants, or 0 for all.  The mount sends lines of JSON: an
-empty one when it has begun, one for each operation, and the totals when the tracer has closed its direction.
+The tracer sends the pid of the process to trace with its descendants, or 0 for all processes.  The mount replies with
+JSON lines: an empty object when tracing starts, one for each operation, and the totals after the tracer has shut down
+its side of the connection.
 """
 
 import contextlib
@@ -28,17 +29,17 @@ from qunfs.protocol.model.operation import Call
 log = logging.getLogger("qunfs.mount")
 
 _BACKLOG_MAX: Final = 10_000
-"""Operations that wait for a slow tracer; more are counted and dropped, so that the mount never waits."""
+"""Maximum number of events queued for a slow tracer.  More are counted and dropped, so that the mount never waits."""
 _ANCESTORS_MAX: Final = 64
 _NAMES_IN: Final = {
     **dict.fromkeys(("lookup", "find", "create", "mkdir", "symlink", "mknod", "link", "remove", "rmdir"), 1),
     "rename": 2,
 }
-"""How many of the first strings in the argument of a directory's method are names."""
+"""Map from a directory method to the number of leading strings in its argument that are file names."""
 
 
 async def serve_tracers(mountpoint: Path, core: QuClient, of_blocks: Callable[[], dict[str, int]]) -> None:
-    """Until cancelled, for this user and root."""
+    """Accept ``qunfs trace`` connections from this user and root, until cancelled."""
 
     async def serve(stream: trio.SocketStream) -> None:
         with contextlib.suppress(trio.BrokenResourceError, ValueError):
@@ -57,6 +58,8 @@ async def serve_tracers(mountpoint: Path, core: QuClient, of_blocks: Callable[[]
 
 
 class _Tracer:
+    """One tracer's connection: its process filter and its queue of events."""
+
     def __init__(self, ancestor: int) -> None:
         self._ancestor = ancestor
         self._backlog: list[dict[str, Any]] = [{}]
@@ -90,7 +93,10 @@ class _Tracer:
             self._left_out["of others"] += 1
 
     def _program(self, thread: int) -> tuple[str, bool]:
-        """Its name, and whether it is traced.  What is done for nobody in particular may be due to it."""
+        """Return the name of a thread's program, and whether it is traced.
+
+        An operation with no known requester is always traced, because the traced program may have caused it.
+        """
         first = None
         for pid, name in _lineage(thread):
             first = first or name
@@ -100,7 +106,10 @@ class _Tracer:
 
 
 def _lineage(pid: int) -> Iterator[tuple[int, str]]:
-    """A process and its ancestors, with their names.  Unlike stat, status can be read while a process is in exec."""
+    """Yield the pid and name of a process and of each ancestor.
+
+    This reads /proc/PID/status, which unlike /proc/PID/stat can be read while the process is in exec.
+    """
     with contextlib.suppress(OSError, ValueError):
         for _ in range(_ANCESTORS_MAX):
             status = Path(f"/proc/{pid}/status").read_bytes()
@@ -121,7 +130,7 @@ def _event(operation: Observed) -> dict[str, Any]:
 
 
 def _subject(call: Call) -> str:
-    """The names that a call is about, or else its object."""
+    """Return the file names in a call's argument, or else the id of its object."""
     names = []
     if call.method.startswith("dir.") and (count := _NAMES_IN.get(call.method.removeprefix("dir."))):
         argument = msgpack.unpackb(call.argument)
@@ -136,5 +145,5 @@ def _result(operation: Observed) -> str:
         return type(outcome).__name__
     try:
         return parse_answer(outcome if isinstance(outcome, bytes) else outcome[0].value).status.name.partition("_")[2]
-    except (ValueError, TypeError, LookupError):  # not a method of the namespace
+    except (ValueError, TypeError, LookupError):  # The method is not one of the file system's.
         return "-"

@@ -1,7 +1,7 @@
-"""The process that waits for gc, scrub and snapshots to be due.
+"""The upkeep scheduler, which waits until gc, scrub or a snapshot is due.
 
-It has no connections.  For each look at a job's record it starts a child, which also does the job.  So memory goes back
-after each run, and each goes by the newest cluster.toml.
+It opens no connections to the servers.  To check a job it starts a child process, which also runs the job if it is due.
+So memory is freed after each run, and each run uses the newest cluster.toml.
 """
 
 import json
@@ -34,26 +34,26 @@ from qunfs.upkeep.schedule import JOBS, Record, minute_or
 log = logging.getLogger("qunfs.upkeep")
 
 _LOOK_MAX_S: Final = 600.0
-"""How soon other times in cluster.toml, and what other machines have done, are known here."""
+"""Maximum interval between checks of a job, and so the delay in noticing new settings or other machines' runs."""
 _QUOTA_LOOK_S: Final = 60.0
-"""How soon gc runs when a quota is used up."""
+"""Interval between checks of gc while any client has a quota, so that gc runs soon after one is used up."""
 _TICK_S: Final = 2.0
 _ALONE_MAX_S: Final = 60.0
-"""Longer than a replica is away for a restart."""
+"""Time without local replicas after which upkeep exits.  It is longer than a replica's restart takes."""
 
 
 class _Job:
-    """One job, as this machine last saw it."""
+    """The schedule and last known record of one upkeep job."""
 
     def __init__(self, loaded: Cluster, client: str, name: str) -> None:
         self._run_directory, self._client, self.name = loaded.run_directory, client, name
         self.every_s, self._seen = period_of(loaded, name), loaded.stamp
         self.record = Record(int(time.time()))
         self.is_stuck = False
-        """Whether the last look failed.  The record cannot tell of that."""
+        """True if the last check of the job failed, which the job's record cannot show."""
 
     def follow(self) -> None:
-        """For ever.  The first look comes late, so that it costs nothing to start a cluster for a moment."""
+        """Check the job periodically, for ever.  The first check is delayed, so that a short-lived cluster skips it."""
         wait_s = minute_or(self.every_s)
         while True:
             self._sleep(wait_s)
@@ -62,6 +62,7 @@ class _Job:
             wait_s = min(max(ahead_s, minute_or(self.every_s) / 4), self.every_s, _LOOK_MAX_S)
 
     def _sleep(self, wait_s: float) -> None:
+        """Sleep for ``wait_s`` seconds, but wake early to check quotas or to apply a new snapshot schedule."""
         step_s = _TICK_S if self.name == SNAPSHOT else _QUOTA_LOOK_S
         while wait_s > 0 or (self.name == SNAPSHOT and math.isinf(self.every_s)):
             time.sleep(min(wait_s, step_s) if wait_s > 0 else step_s)
@@ -70,7 +71,7 @@ class _Job:
                 return
 
     def _has_new_schedule(self) -> bool:
-        """Return whether cluster.toml has changed and has a schedule of snapshots, or had one."""
+        """Return whether cluster.toml has changed, and has or had a snapshot schedule."""
         if self.name == SNAPSHOT:
             with suppress(LocalError, OSError):
                 directory = whereabouts.now(self._run_directory).parent
@@ -90,6 +91,7 @@ class _Job:
         return False
 
     def _look(self) -> bool:
+        """Check the job in a child process, which runs it if it is due.  Return whether the child reported a record."""
         try:
             words = [str(whereabouts.now(self._run_directory).parent), self._client, self.name, str(os.getpid())]
             command = [sys.executable, "-m", "qunfs.daemons.upkeep_run", *words]
@@ -107,12 +109,14 @@ class _Job:
 
 
 def keep(loaded: Cluster, client: str, metrics: str | None, with_replicas: bool = False) -> None:
-    """Run the jobs until SIGTERM or SIGINT, or ``with_replicas`` until this machine's replicas have ended.
+    """Run the jobs until SIGTERM or SIGINT, or with ``with_replicas`` until this machine's replicas have exited.
 
-    Raises ProgramTooOld when the cluster's protocol is raised beyond this release, so that a unit starts the new one.
+    Raises ProgramTooOld if the cluster's protocol is raised beyond this release, so that systemd starts the new
+    release.
     """
     ending = {signal.SIGTERM, signal.SIGINT}
-    signal.pthread_sigmask(signal.SIG_BLOCK, ending)  # children inherit this: the kernel kills them with this process
+    # Children inherit this mask.  The kernel kills them when this process exits.
+    signal.pthread_sigmask(signal.SIG_BLOCK, ending)
     log_to_standard_error()
     priority.lower_process()
     whereabouts.hold(run_directory := loaded.run_directory)
@@ -138,13 +142,13 @@ def keep(loaded: Cluster, client: str, metrics: str | None, with_replicas: bool 
 
 
 def _refreshed(loaded: Cluster, run_directory: Path) -> Cluster:
-    """Return the cluster as its file has it now, or as it was if that cannot be read.  Raises ProgramTooOld."""
+    """Return the cluster, reloaded if its file has changed and is readable.  Raises ProgramTooOld."""
     try:
         loaded = replace(loaded, directory=whereabouts.now(run_directory).parent)
         return cluster.load(loaded.directory) if has_changed(loaded) else loaded
     except ProgramTooOld:
         raise
-    except (OSError, LocalError):  # it may be half copied
+    except (OSError, LocalError):  # The file may be half copied.
         return loaded
 
 

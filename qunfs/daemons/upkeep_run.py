@@ -1,4 +1,4 @@
-"""One look at a job of upkeep, and the run if it is due.  It prints period and record for its parent."""
+"""Upkeep's child process: check one job, run it if it is due, and print its period and record for the parent."""
 
 import json
 import logging
@@ -60,7 +60,10 @@ T = TypeVar("T")
 
 
 def look(loaded: Cluster, client: str, job: str) -> Record:
-    """The record as it is afterwards.  Raises QunfsError, in groups too, when that cannot be read or written."""
+    """Run a job if it is due and this client can claim it, and return the job's record afterwards.
+
+    Raises QunfsError, possibly in a group, if the record cannot be read or written.
+    """
     every_s = period_of(loaded, job)
     if math.isinf(every_s):
         return Record(int(time.time()))
@@ -102,7 +105,10 @@ def look(loaded: Cluster, client: str, job: str) -> Record:
 
 
 def _has_losses(loaded: Cluster, client: str) -> bool:
-    """Return whether a scrub is urgent.  Repeating one by hand that found losses makes them show in the metrics."""
+    """Return whether a scrub is urgent, because blocks were lost or the last scrub's result is bad or unverified.
+
+    Repeating a manual scrub that found losses also makes them show in upkeep's metrics.
+    """
     view = health.collect(loaded, client, SILENT_S)
     codes = {problem.code for problem in problems(view)}
     if Code.BLOCKS_LOST in codes or view.records.is_scrub_unverified:
@@ -112,7 +118,10 @@ def _has_losses(loaded: Cluster, client: str) -> bool:
 
 
 def _look_at_snapshots(loaded: Cluster, client: str, every_s: float) -> Record:
-    """Take a snapshot if one is due.  The catalog is the record, since any admin client can write a register."""
+    """Take a snapshot if one is due, and return the job's record.
+
+    The record is derived from the snapshot catalog and not from a register, which any admin client could write.
+    """
 
     async def list_own() -> list[Snapshot]:
         async with open_catalog(loaded, client, _WAIT_S) as catalog:
@@ -149,7 +158,11 @@ def _look_at_snapshots(loaded: Cluster, client: str, every_s: float) -> Record:
 
 
 async def _require_same_file(core: QuClient) -> None:
-    """With an older file a run could ignore a longer grace, and with a newer one a commit could outlast a shorter."""
+    """Raise LocalError if b+1 replicas use a different version of cluster.toml.
+
+    With an older file, gc could ignore a longer grace period.  With a newer one, it could apply a shorter grace period
+    than commits still rely on.
+    """
     status = ClusterStatus(core.cluster, await answers_of(core, range(core.cluster.n), PATIENCE_S))
     others = status.those(lambda one: one.file_version not in (None, core.cluster.version))
     if core.cluster.quorums.exceeds_malevolent(mask_of(others)):
@@ -160,8 +173,10 @@ async def _require_same_file(core: QuClient) -> None:
 
 
 async def _collect(survey: Survey, shortage: Shortage, last: Record) -> str:
+    """Run gc, and return a description of what was left undone, or an empty string."""
     await _require_same_file(survey.core)
-    if await schedule.has_never_had_files(survey.core):  # Blocks that are there belong to a dump.
+    # Any existing blocks belong to a dump that has yet to be loaded.
+    if await schedule.has_never_had_files(survey.core):
         log.info("gc: 0 files, and there never were any: no block is taken for garbage")
         return ""
     times = survey.core.cluster.times
@@ -169,7 +184,8 @@ async def _collect(survey: Survey, shortage: Shortage, last: Record) -> str:
     done = await collect(survey, int(grace_s * 1e9))
     client = next(one.name for one in survey.core.cluster.clients if one.index == survey.core.index)
     await post_collected(survey.core.cluster, client, done)
-    if time.time() // times.gc_every_s != last.since // times.gc_every_s:  # A shortage makes runs far more frequent.
+    # Do this only once per period: a shortage of space makes gc run far more often.
+    if time.time() // times.gc_every_s != last.since // times.gc_every_s:
         await end_nameless(survey.core, survey.core.index, survey.absent)
     freed, waiting = sum(one.deleted_bytes for one in done.servers), sum(one.waiting_bytes for one in done.servers)
     log.info("gc: %s; %s deleted, %s wait for the grace", counted(done.files, "file"), size(freed), size(waiting))
@@ -179,6 +195,7 @@ async def _collect(survey: Survey, shortage: Shortage, last: Record) -> str:
 
 
 async def _scrub(survey: Survey, client: str) -> str:
+    """Run a scrub, and return a description of what was left undone, or an empty string."""
     done = await scrub_all(survey)
     await post_scrub(survey.holders.blocks, client, done, quick=False, warn=log.warning)
     log.info("scrub: %s in %s; %d repaired", counted(done.files, "file"), counted(done.blocks, "block"), done.mended)
@@ -203,14 +220,15 @@ def _cause(error: Exception) -> str:
 
 
 def main(directory: str, client: str, job: str, parent: str) -> int:
-    """The exit code."""
+    """Check one job, print the result as JSON, and return the exit code."""
     end_with(int(parent))
-    signal.pthread_sigmask(signal.SIG_SETMASK, [signal.SIGINT])  # a terminal means the parent
+    signal.pthread_sigmask(signal.SIG_SETMASK, [signal.SIGINT])  # Ctrl-C in a terminal is meant for the parent.
     dump_on_signal()
     log_to_standard_error()
     try:
         loaded = taken.checked(cluster.load(directory))
-        if all(one.name != client for one in loaded.clients):  # After a break-in, upkeep must not go with its client.
+        # Upkeep must keep running if its client is removed, as after a break-in.
+        if all(one.name != client for one in loaded.clients):
             client = keeper_here(loaded) or client
         print(json.dumps([period_of(loaded, job), look(loaded, client, job)]))
     except Exception as error:
