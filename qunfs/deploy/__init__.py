@@ -1,1 +1,9 @@
-"""Files for service managers, containers and monitoring, and what fills them in for a cluster."""
+"""Generate a cluster's configuration files for service managers, containers and monitoring.
+
+Each generator fills in templates from this package's subdirectories, and returns a :class:`.templates.Deployment`: the
+files, and the operator's next steps.  Read ``templates.py`` first.
+
+* ``machine.py``: systemd and logrotate.
+* ``containers.py``: Docker Compose and Kubernetes.
+* ``watching.py``: Prometheus and Grafana.
+"""

@@ -1,4 +1,4 @@
-"""Files for compose and Kubernetes.  None of them holds a key."""
+"""Generate files for Docker Compose and Kubernetes.  None of them contains a private key."""
 
 import contextlib
 import json
@@ -23,16 +23,17 @@ _ABOUT: Final = {
 
 
 def compose(cluster: Cluster, image: str, client: str | None = None) -> Deployment:
-    """All servers and upkeep on a bridge of this machine.  Raises LocalError."""
+    """Return Compose files that run all servers and upkeep on a local bridge network.  Raises LocalError."""
     directory, owner, subnet = plain(cluster.directory.resolve()), cluster.directory.stat(), _subnet(cluster)
     servers, steps = "", ["docker compose up -d"]
     for server in cluster.servers:
-        cluster.server_tls(server.index)  # the engine would put an empty directory in place of a missing one
+        cluster.server_tls(server.index)  # Check the keys now, or Docker would mount an empty directory in their place.
         own = {"index": server.index, "label": cluster.label(server.index), "host": server.host}
         servers += filled("compose/server.part", directory=directory, **own)
     if cluster.replicates_contents and (keeper := keeper_here(cluster, cluster.client(client).name)):
         used = {server.host for server in cluster.servers}
-        host = max(one for one in subnet.hosts() if str(one) not in used)  # the engine might choose a server's
+        # Assign upkeep a fixed address, or Docker might give it one that belongs to a server.
+        host = max(one for one in subnet.hosts() if str(one) not in used)
         servers += filled("compose/upkeep.part", directory=directory, client=keeper, host=host)
     elif cluster.replicates_contents:
         steps.append(_NO_KEEPER)
@@ -43,7 +44,7 @@ def compose(cluster: Cluster, image: str, client: str | None = None) -> Deployme
 
 
 def kubernetes(cluster: Cluster, image: str, client: str | None = None) -> Deployment:
-    """A Service and a StatefulSet for each server, for the NFS server and for upkeep.  Raises LocalError."""
+    """Return a Service and a StatefulSet for each server, for the NFS server and for upkeep.  Raises LocalError."""
     names, sets, steps = _service_names(cluster), "", ["bring the image to where the nodes find it"]
 
     def add(part: str, name: str, whose: str, ports: dict[str, int], storage: str, **values: object) -> None:
@@ -84,7 +85,7 @@ def kubernetes(cluster: Cluster, image: str, client: str | None = None) -> Deplo
 def _with_image(image: str, files: dict[str, str], steps: list[str]) -> Deployment:
     if not re.fullmatch(r"\w[\w./:@-]*", image, re.ASCII):
         raise LocalError(f"--image {image!r}: not the name of an image; give NAME:TAG")
-    python = f"{sys.version_info.major}.{sys.version_info.minor}"  # that of the wheel at hand
+    python = f"{sys.version_info.major}.{sys.version_info.minor}"  # Match the Python version of the local wheel.
     own = {name: filled(f"container/{name}", image=image, python=python) for name in ("Containerfile", ".dockerignore")}
     build = f"with a wheel or sdist of qunfs beside them: docker build -f Containerfile -t {image} ."
     return Deployment(files | own, [build, *steps])

@@ -1,4 +1,4 @@
-"""Files for this machine's systemd and logrotate."""
+"""Generate systemd units and a logrotate configuration for this machine."""
 
 import contextlib
 import grp
@@ -22,9 +22,10 @@ _TIMERS: Final = {"gc": "*-*-* 02:00", "scrub": "Sun *-*-* 04:00"}
 
 
 def unit_prefix(cluster: Cluster, name: str | None, folder: Path, force: bool, warn: Callable[[str], None]) -> str:
-    """Return how the names of new units in a folder begin.  Without ``name``, existing units keep theirs.
+    """Return the name prefix for the cluster's units in ``folder``.  Without ``name``, existing units keep theirs.
 
-    Raises LocalError if the cluster would get two sets of units, or without ``force`` those of another cluster.
+    Raises LocalError if the cluster would get two sets of units, or would overwrite another cluster's without
+    ``force``.
     """
     present = prefix_in(folder, cluster)
     prefix = (present or DEFAULT_PREFIX) if name is None else f"{DEFAULT_PREFIX}-{name}"
@@ -69,7 +70,7 @@ def systemd(cluster: Cluster, client: str | None, prefix: str = DEFAULT_PREFIX) 
 
 
 def logrotate(cluster: Cluster) -> Deployment:
-    """For the logs of "up" and "mount".  Raises LocalError."""
+    """Return a logrotate configuration for the logs of ``qunfs up`` and ``qunfs mount``.  Raises LocalError."""
     logs = log_directory(cluster)
     user, group = _owner(logs if logs.exists() else cluster.directory)
     text = filled("logrotate/qunfs", directory=plain(cluster.directory.resolve()), user=user, group=group)
@@ -77,7 +78,7 @@ def logrotate(cluster: Cluster) -> Deployment:
 
 
 def _timers(values: dict[str, str]) -> dict[str, str]:
-    """Runs at set hours, or by hand.  Upkeep needs none, but set-up scripts for earlier releases enable them."""
+    """Return services and timers for gc and scrub.  Upkeep needs none, but set-up scripts for old releases use them."""
     files, prefix = {}, values["prefix"]
     for job, when in _TIMERS.items():
         options = f"{job.upper()}_OPTIONS"
@@ -87,7 +88,7 @@ def _timers(values: dict[str, str]) -> dict[str, str]:
 
 
 def _mounts(cluster: Cluster) -> str:
-    """The units that systemd makes of the cluster's lines in fstab."""
+    """Return the names of the mount units that systemd generates from the cluster's lines in fstab."""
     units = []
     with contextlib.suppress(FileNotFoundError):
         for line in FSTAB.read_bytes().splitlines():
@@ -110,7 +111,8 @@ def _values(cluster: Cluster, servers: list[int], client: str, prefix: str) -> d
         "client": client,
         "contents": plain(contents),
         "other_disks": "".join(f' "{plain(disk)}"' for disk in disks),
-        "writable_disks": "".join(f' "-{plain(disk)}"' for disk in disks),  # after a resize they may be gone
+        # The "-" lets a disk be missing, as after a resize.
+        "writable_disks": "".join(f' "-{plain(disk)}"' for disk in disks),
         "program": _program(),
         "local_servers": "".join(f" {prefix}-server@{server}.service" for server in servers),
         "sandbox": filled(
@@ -120,7 +122,7 @@ def _values(cluster: Cluster, servers: list[int], client: str, prefix: str) -> d
 
 
 def _program() -> str:
-    """This very installation, whatever the PATH has."""
+    """Return the command that runs this installation of qunfs, regardless of PATH."""
     python = Path(sys.executable)
     script = python.with_name("qunfs")
     return f'"{plain(script)}"' if script.exists() else f'"{plain(python)}" -m qunfs.cli.main'

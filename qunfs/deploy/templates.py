@@ -1,4 +1,4 @@
-"""Fills in the files of this package, where ``@NAME@`` stands for a value, and writes them out."""
+"""Fill in this package's templates, in which ``@NAME@`` is a placeholder, and write the results."""
 
 import re
 from dataclasses import dataclass
@@ -13,20 +13,24 @@ FOLDER: Final = Path(__file__).parent
 
 @dataclass(frozen=True, slots=True)
 class Deployment:
-    """Texts by file name, and what the operator does with them."""
+    """Generated files (a map from name to text), and the steps that the operator must take with them."""
 
     files: dict[str, str]
     steps: list[str]
 
 
 def filled(template: str, /, **values: object) -> str:
-    """The text of a template."""
+    """Return a template's text, with each ``@NAME@`` replaced by the value of the argument ``name``."""
     text = (FOLDER / template).read_text("utf-8")
     return re.sub(r"@([A-Z_]+)@", lambda found: str(values[found[1].lower()]).rstrip("\n"), text)
 
 
 def write(files: dict[str, str], folder: Path, force: bool) -> None:
-    """Raises LocalError, before anything is written, if a file is there and differs: it may have been edited."""
+    """Write files to a directory.
+
+    Without ``force``, raise LocalError before writing anything if an existing file differs, since it may have been
+    edited.
+    """
     wanted = {folder / name: text.encode() for name, text in files.items()}
     try:
         for path, content in wanted.items():

@@ -1,4 +1,4 @@
-"""Files for Prometheus and Grafana."""
+"""Generate configuration files for Prometheus and Grafana."""
 
 import json
 import re
@@ -12,13 +12,14 @@ FIRST_PORT: Final = 9470
 
 
 def monitoring(cluster: Cluster) -> Deployment:
-    """The dashboard, the alert rules, and a configuration that scrapes all servers."""
+    """Return the Grafana dashboard, the alert rules, and a Prometheus configuration that scrapes all servers."""
     files = {name: filled(f"monitoring/{name}") for name in ("alerts.yml", "dashboard.json")}
     hosts = [f"[{server.host}]" if ":" in server.host else server.host for server in cluster.servers]
     targets = [f"{host}:{port}" for port, host in enumerate(hosts, FIRST_PORT)]
     is_local, upkeep_port = all(is_loopback(server.host) for server in cluster.servers), FIRST_PORT + cluster.n
     mounts, upkeep = [], [f"{hosts[0]}:{upkeep_port}"] * is_local
-    if re.fullmatch(r"qunfs-0(\..+\.svc(\..+)?)?", hosts[0]):  # as for Kubernetes, whose files have these two
+    # These are Kubernetes host names, and that deployment has NFS and upkeep Services.
+    if re.fullmatch(r"qunfs-0(\..+\.svc(\..+)?)?", hosts[0]):
         mounts, upkeep = ([f"{hosts[0].replace('0', role, 1)}:{upkeep_port}"] for role in ("nfs", "upkeep"))
     lists = {"targets": targets, "mounts": mounts, "upkeep": upkeep * cluster.replicates_contents}
     files["prometheus.yml"] = filled("prometheus.yml", **{name: json.dumps(one) for name, one in lists.items()})
