@@ -20,8 +20,8 @@ from qunfs.scan.replica_status import HELD, ReplicaStatus
 
 BURIAL_PASSES: Final = 3
 """Maximum reaping passes: one to close the object, one to confirm that a quorum has, and one for late replicas."""
-_ASK_EVERY_S: Final = 0.1
-_ANSWER_S: Final = 2.0
+_POLL_S: Final = 0.1
+_REPLY_TIMEOUT_S: Final = 2.0
 _TIMEOUT_S_MIN: Final = 5.0
 """The shortest timeout.  It must exceed a replica's pause between two rewrites."""
 _TIMED_OUT: Final = "takes longer than --wait allows, and goes on by itself"
@@ -81,27 +81,27 @@ class Chores:
 
     async def look(self) -> None:
         """Refresh the replicas' statuses, except for replicas that have never replied."""
-        servers = {*self.statuses, *self._taking_part()}
-        for server, answer in enumerate(await answers_of(self._core, servers, _ANSWER_S)):
+        servers = {*self.statuses, *self._remaining()}
+        for server, answer in enumerate(await answers_of(self._core, servers, _REPLY_TIMEOUT_S)):
             if answer:
                 self.statuses[server] = ReplicaStatus(answer)
             elif server not in self.statuses:
-                self.left.setdefault(server, self._silence(server))
+                self.left.setdefault(server, self._no_reply_reason(server))
 
     async def bury(self) -> None:
         """Replace removed objects with tombstones, where they are old enough."""
         for number in range(1, BURIAL_PASSES + 1):
-            await self._together(Chore.BURY, f"burying, pass {number} of at most {BURIAL_PASSES}")
-            if not any(self.statuses[server].count("dead_objects") for server in self._taking_part()):
+            await self._run_on_all(Chore.BURY, f"burying, pass {number} of at most {BURIAL_PASSES}")
+            if not any(self.statuses[server].count("dead_objects") for server in self._remaining()):
                 return
 
     async def rest(self) -> None:
         """Prune the old versions of idle objects."""
-        await self._together(Chore.REST, "putting objects to rest")
+        await self._run_on_all(Chore.REST, "putting objects to rest")
 
     async def rewrite(self) -> None:
         """Rewrite the databases, one replica at a time.  Progress restarts the timeout."""
-        for server in self._taking_part():
+        for server in self._remaining():
             with trio.move_on_after(self._wait_s) as timeout:
                 await self._rewrite(server, timeout)
             if timeout.cancelled_caught:
@@ -117,14 +117,14 @@ class Chores:
                 reached, timeout.deadline = percent, trio.current_time() + self._wait_s
             self._show(f"replica {server} rewrites its database: {reached}%")
 
-        await self._follow(server, Chore.REWRITE, on_status)
+        await self._run_on(server, Chore.REWRITE, on_status)
 
-    async def _together(self, chore: Chore, doing: str) -> None:
+    async def _run_on_all(self, chore: Chore, doing: str) -> None:
         """Run a task on all replicas, b+1 at a time, because it delays requests and b replicas may never finish.
 
         Once all unfinished replicas could be Byzantine, they get a deadline: the time elapsed so far, plus the timeout.
         """
-        busy, running, began = set(self._taking_part()), list[int](), trio.current_time()
+        busy, running, began = set(self._remaining()), list[int](), trio.current_time()
 
         def on_status(_: ReplicaStatus) -> None:
             self._show(f"{doing}: waiting for {named('replica', sorted(busy))}")
@@ -132,7 +132,7 @@ class Chores:
                 nursery.cancel_scope.deadline = 2 * trio.current_time() - began + self._wait_s
 
         async def one(server: int) -> None:
-            await self._follow(server, chore, on_status)
+            await self._run_on(server, chore, on_status)
             busy.remove(server)
             running.remove(server)
 
@@ -140,19 +140,19 @@ class Chores:
         async with trio.open_nursery() as nursery:
             for server in sorted(busy):
                 while quorums.exceeds_malevolent(mask_of(running)):  # noqa: ASYNC110 - the tasks poll anyway
-                    await trio.sleep(_ASK_EVERY_S)
+                    await trio.sleep(_POLL_S)
                 running.append(server)
                 nursery.start_soon(one, server)
         self.left.update(dict.fromkeys(busy, _TIMED_OUT))
 
-    async def _follow(self, server: int, chore: Chore, on_status: Callable[[ReplicaStatus], None]) -> None:
+    async def _run_on(self, server: int, chore: Chore, on_status: Callable[[ReplicaStatus], None]) -> None:
         """Start a task on a replica, and poll until it is done or the replica has to be skipped."""
         try:
             first = status = await self._begin(server, chore)
             while not _is_done(chore, first, status):
                 _require_able(chore, status)
                 on_status(status)
-                await trio.sleep(_ASK_EVERY_S)
+                await trio.sleep(_POLL_S)
                 before, status = status, await self._ask(server, Chore.NONE)
                 if status.count("uptime_s") < before.count("uptime_s"):
                     raise _Skipped("has started again meanwhile")
@@ -167,22 +167,22 @@ class Chores:
         while (status := await self._ask(server, chore)).count("chore") != chore:
             if trio.current_time() > until:
                 raise _Skipped("ignores this client; check that it has the newest cluster.toml")
-            await trio.sleep(_ASK_EVERY_S)
+            await trio.sleep(_POLL_S)
         return status
 
     async def _ask(self, server: int, chore: Chore) -> ReplicaStatus:
         until = trio.current_time() + self._wait_s / 2
-        while (status := await self._core.server_status(server, _ANSWER_S, chore)) is None:
+        while (status := await self._core.server_status(server, _REPLY_TIMEOUT_S, chore)) is None:
             if server in self._core.why_unreached() or trio.current_time() > until:
-                raise _Skipped(self._silence(server))
+                raise _Skipped(self._no_reply_reason(server))
         self.statuses[server] = ReplicaStatus(status)
         return self.statuses[server]
 
-    def _taking_part(self) -> list[int]:
+    def _remaining(self) -> list[int]:
         """Return the replicas that have not been skipped."""
         return [server for server in range(self._core.cluster.n) if server not in self.left]
 
-    def _silence(self, server: int) -> str:
+    def _no_reply_reason(self, server: int) -> str:
         return f"does not answer ({cause_of(self._core.why_unreached().get(server))})"
 
 

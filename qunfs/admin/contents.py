@@ -76,10 +76,10 @@ async def impatient(blocks: BlockClient, wait: float) -> AsyncIterator[None]:
         nursery.cancel_scope.cancel()
 
 
-async def note_success(loaded: Cluster, client: str, job: str, began: float) -> None:
+async def note_success(cluster: Cluster, client: str, job: str, began: float) -> None:
     """Record a manual gc or scrub as if upkeep had run it.  If this fails, the next run merely comes sooner."""
     with trio.move_on_after(_POST_S), suppress(QunfsError):
-        async with open_registers(loaded, client=client) as registers:
+        async with open_registers(cluster, client=client) as registers:
             await records.note_end(registers, job, client, began)
 
 
@@ -101,11 +101,11 @@ async def post_scrub(
     warn("status will not know of this scrub: the replicas did not take its outcome")
 
 
-async def post_collected(loaded: Cluster, client: str, done: collecting.Collected) -> None:
+async def post_collected(cluster: Cluster, client: str, done: collecting.Collected) -> None:
     """Publish how many bytes only snapshots retain, in a register where ``qunfs status`` reads it."""
     with trio.move_on_after(_POST_S), suppress(QunfsError):
-        async with open_registers(loaded, client=client) as registers:
-            await notices.post(registers, collecting.REGISTER, client, {"bytes": done.pinned_bytes(loaded.b)})
+        async with open_registers(cluster, client=client) as registers:
+            await notices.post(registers, collecting.REGISTER, client, {"bytes": done.pinned_bytes(cluster.b)})
 
 
 async def check_copies(core: QuClient, client: str, repair: bool, show: Callable[[str], None], report: Report) -> None:
@@ -117,23 +117,23 @@ async def check_copies(core: QuClient, client: str, repair: bool, show: Callable
         report.faults.append(Fault(Kind.COPIES, 0, text=f"they cannot be counted: {main_error(errors)}", path="blocks"))
 
 
-def require_replicated(loaded: Cluster) -> None:
+def require_replicated(cluster: Cluster) -> None:
     """Raise LocalError unless the cluster has replicated contents, which snapshots need."""
-    if not loaded.replicates_contents:
-        where = shlex.quote(str(loaded.directory))
+    if not cluster.replicates_contents:
+        where = shlex.quote(str(cluster.directory))
         raise LocalError(
             "snapshots need replicated contents, and this cluster's are local; "
             f"turn them on with: qunfs contents enable {where} && qunfs contents push {where}"
         )
 
 
-def snapshot_client(loaded: Cluster, name: str | None, changes: bool = False) -> str:
+def snapshot_client(cluster: Cluster, name: str | None, changes: bool = False) -> str:
     """Return the name of the client for a snapshot command.
 
     Raises LocalError unless that client may read all snapshots and, with ``changes``, take one.
     """
-    require_replicated(loaded)
-    return superuser_of(taken.checked(loaded), name, changes).name
+    require_replicated(cluster)
+    return superuser_of(taken.checked(cluster), name, changes).name
 
 
 def catalog_of(blocks: BlockClient, client: str) -> Catalog:
@@ -142,8 +142,8 @@ def catalog_of(blocks: BlockClient, client: str) -> Catalog:
 
 
 @asynccontextmanager
-async def open_catalog(loaded: Cluster, client: str, wait: float) -> AsyncIterator[Catalog]:
+async def open_catalog(cluster: Cluster, client: str, wait: float) -> AsyncIterator[Catalog]:
     """Yield the snapshot catalog.  Raises LocalError if a read waits more than ``wait`` seconds for block servers."""
-    blocks = BlockClient(loaded, client)
+    blocks = BlockClient(cluster, client)
     async with blocks.running(connect_s=CONNECT_S), impatient(blocks, wait):
         yield catalog_of(blocks, client)

@@ -68,17 +68,17 @@ def rebuilding(status: ClusterStatus) -> list[int]:
     return status.those(lambda one: one.stage in (Stage.ANNOUNCING, Stage.REBUILDING))
 
 
-def require_redundancy(loaded: Cluster, server: int) -> None:
+def require_redundancy(cluster: Cluster, server: int) -> None:
     """Raise LocalError if the cluster could never rebuild a server."""
-    if not _can_do_without(loaded, [server]):
+    if not _can_do_without(cluster, [server]):
         raise LocalError(
             f"server {server} cannot be rebuilt: the cluster has no server to spare (t = 0), so all files would be "
             "lost; move its data, or make a new cluster and load a dump into it"
         )
 
 
-def _can_do_without(loaded: Cluster, servers: Sequence[int]) -> bool:
-    return loaded.quorums.contains_quorum((1 << loaded.n) - 1 & ~mask_of(servers))
+def _can_do_without(cluster: Cluster, servers: Sequence[int]) -> bool:
+    return cluster.quorums.contains_quorum((1 << cluster.n) - 1 & ~mask_of(servers))
 
 
 def _has_run(status: ClusterStatus, server: int) -> bool:

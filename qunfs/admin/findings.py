@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 FILES_SHOWN: Final = 10
 """Maximum number of files that status and upkeep's log list by name."""
 _BYTES_MAX: Final = 64 << 20
-_WAY_OUT: Final = "write it anew or remove it; to keep what it has: cp -p FILE NEW && mv NEW FILE"
+_REMEDY: Final = "write it anew or remove it; to keep what it has: cp -p FILE NEW && mv NEW FILE"
 _NO_NAME: Final = "so it cannot be renamed or linked"
 _CAUSES: Final[dict[int, tuple[str, str]]] = {
     CUT_SHORT: ("killed-mount", "a mount was killed before it had stored them, so it cannot replace another file"),
@@ -46,21 +46,23 @@ _CAUSES: Final[dict[int, tuple[str, str]]] = {
 _OTHER_CAUSE: Final = ("io-error", f"storing them has failed, {_NO_NAME}")
 
 
-def litter_objects(loaded: Cluster, litter: Mapping[int, int]) -> list[dict[str, int | str | None]]:
+def litter_objects(cluster: Cluster, litter: Mapping[int, int]) -> list[dict[str, int | str | None]]:
     """Return each client's count of abandoned objects in ``--json`` form.  A removed client has no name."""
-    names = {client.index: client.name for client in loaded.clients}
-    return [{"client": index, "name": names.get(index), "objects": count} for index, count in _blamed(litter)]
+    names = {client.index: client.name for client in cluster.clients}
+    return [
+        {"client": index, "name": names.get(index), "objects": count} for index, count in _without_resize_keys(litter)
+    ]
 
 
-def _blamed(litter: Mapping[int, int]) -> list[tuple[int, int]]:
+def _without_resize_keys(litter: Mapping[int, int]) -> list[tuple[int, int]]:
     """Return (client index, count) pairs without the resize keys, whose copies of removed objects look abandoned."""
     return [(index, count) for index, count in litter.items() if index < FIRST_KEY]
 
 
-def litter_lines(loaded: Cluster, litter: Mapping[int, int]) -> list[str]:
+def litter_lines(cluster: Cluster, litter: Mapping[int, int]) -> list[str]:
     """Return a report line for each client that has abandoned objects."""
-    names, lines = {client.index: client.name for client in loaded.clients}, []
-    for index, count in _blamed(litter):
+    names, lines = {client.index: client.name for client in cluster.clients}, []
+    for index, count in _without_resize_keys(litter):
         left = f"has left at least {counted(count, 'object')} unfinished or useless"
         if index in names:
             lines.append(f"client {names[index]} {left}; crashes and contention leave some, else: qunfs client remove")
@@ -74,19 +76,19 @@ def littering(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
 
     Each client index maps to the highest count that b+1 replicas confirm.
     """
-    told: dict[int, dict[int, int]] = {client.index: {} for client in status.cluster.clients}
-    for teller, one in status.replicas.items():
+    reports: dict[int, dict[int, int]] = {client.index: {} for client in status.cluster.clients}
+    for reporter, one in status.replicas.items():
         for client, objects, until in one.litter:
-            if client in told and until > now_ns:
-                told[client][teller] = objects
-    return {client: count for client, counts in told.items() if (count := status.highest(counts))}
+            if client in reports and until > now_ns:
+                reports[client][reporter] = objects
+    return {client: count for client, counts in reports.items() if (count := status.highest(counts))}
 
 
-def littering_lines(loaded: Cluster, litter: Mapping[int, int]) -> list[str]:
+def littering_lines(cluster: Cluster, litter: Mapping[int, int]) -> list[str]:
     """Return two report lines for each client that abandons many objects: the problem, and the remedy."""
     lines = []
-    for one in litter_objects(loaded, litter):
-        remove = shlex.join(["qunfs", "client", "remove", str(loaded.directory), str(one["name"])])
+    for one in litter_objects(cluster, litter):
+        remove = shlex.join(["qunfs", "client", "remove", str(cluster.directory), str(one["name"])])
         lines.append(f"client {one['name']} has littered {one['objects']:,} unused ids; replicas limit that")
         lines.append(f"  fix the program that uses this name, or: {remove}")
     return lines
@@ -98,7 +100,7 @@ def _cause(file: NotedFile) -> tuple[str, str]:
 
 def as_objects(files: Iterable[NotedFile]) -> list[dict[str, str]]:
     """Return the files that have lost bytes in ``--json`` form."""
-    return [{"object": f"{one.obj:x}", "path": one.path, "cause": _cause(one)[0], "remedy": _WAY_OUT} for one in files]
+    return [{"object": f"{one.obj:x}", "path": one.path, "cause": _cause(one)[0], "remedy": _REMEDY} for one in files]
 
 
 def lines(files: Sequence[NotedFile], most: int | None = None) -> Iterator[str]:
@@ -108,12 +110,12 @@ def lines(files: Sequence[NotedFile], most: int | None = None) -> Iterator[str]:
     if most is not None and len(files) > most:
         yield f"{counted(len(files) - most, 'more file')} with lost bytes; qunfs fsck lists all"
     if files:
-        yield f"if a file has lost bytes, {_WAY_OUT}"
+        yield f"if a file has lost bytes, {_REMEDY}"
 
 
-def remember(loaded: Cluster, files: Sequence[NotedFile]) -> None:
+def remember(cluster: Cluster, files: Sequence[NotedFile]) -> None:
     """Save this machine's list of files that have lost bytes.  Write errors are ignored, so that they fail no check."""
-    path = _list_of(loaded)
+    path = _list_path(cluster)
     with suppress(OSError):
         if not files:
             path.unlink(missing_ok=True)
@@ -124,27 +126,27 @@ def remember(loaded: Cluster, files: Sequence[NotedFile]) -> None:
             give_to_owner(draft)
 
 
-def remembered(loaded: Cluster) -> list[NotedFile]:
+def remembered(cluster: Cluster) -> list[NotedFile]:
     """Return the saved list of files that have lost bytes, or an empty list if it cannot be read."""
     try:
-        rows = json.loads(read_small(_list_of(loaded), _BYTES_MAX))
+        rows = json.loads(read_small(_list_path(cluster), _BYTES_MAX))
         return [NotedFile(obj, str(path), int(loss)) for obj, path, loss in rows if type(obj) is int and is_file(obj)]
     except (OSError, ValueError, TypeError, OverflowError, RecursionError):
         return []
 
 
-def still_noted(loaded: Cluster, client: str | None, files: Sequence[NotedFile]) -> list[NotedFile]:
+def still_noted(cluster: Cluster, client: str | None, files: Sequence[NotedFile]) -> list[NotedFile]:
     """Return the files that are still marked as having lost bytes, or all if the replicas do not reply in time."""
 
     async def ask(core: QuClient) -> list[NotedFile]:
-        service, who = MetadataService(core, loaded.n, secrets.randbits), credentials_of(loaded.client(client))
+        service, who = MetadataService(core, cluster.n, secrets.randbits), credentials_of(cluster.client(client))
         with trio.move_on_after(ANSWER_SECONDS_MAX), suppress(QunfsError):
             present = await service.attributes_of(who, {one.obj for one in files})
             return [one._replace(loss=now.loss) for one in files if (now := present[one.obj]) and now.loss]
         return list(files)
 
-    return with_client(loaded, client, ask)
+    return with_client(cluster, client, ask)
 
 
-def _list_of(loaded: Cluster) -> Path:
-    return loaded.run_directory / "lost-bytes.json"
+def _list_path(cluster: Cluster) -> Path:
+    return cluster.run_directory / "lost-bytes.json"

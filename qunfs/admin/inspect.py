@@ -37,9 +37,9 @@ class Sight(NamedTuple):
 
 async def look_at(core: QuClient, client: Client, target: int | bytes) -> Sight:
     """Collect the replicas' reports on an object, given by id or by path.  Raises LocalError."""
-    asker = _Asker(core, client)
-    obj = target if isinstance(target, int) else await asker.resolve(target)
-    results = await asker.ask(obj, "attr.getattr" if is_valid(obj) else None)
+    querier = _DirectQuerier(core, client)
+    obj = target if isinstance(target, int) else await querier.resolve(target)
+    results = await querier.ask(obj, "attr.getattr" if is_valid(obj) else None)
     histories = {s: shown for s, one in sorted(results.items()) if (shown := one.histories[0].history) is not None}
     why = core.why_unreached()
     silent = {s: cause_of(why.get(s)) for s in range(core.cluster.n) if s not in results}
@@ -49,7 +49,7 @@ async def look_at(core: QuClient, client: Client, target: int | bytes) -> Sight:
     return Sight(obj, histories, {server: results[server].answer for server in histories}, silent)
 
 
-class _Asker:
+class _DirectQuerier:
     """A sender of direct queries to replicas.  A silent replica is dropped, so it costs only one timeout per path."""
 
     def __init__(self, core: QuClient, client: Client) -> None:
@@ -79,10 +79,10 @@ class _Asker:
             if not is_directory(obj):
                 raise LocalError(f"{walked}: not a directory (symbolic links are not followed)")
             walked += f"/{plain(os.fsdecode(name))}"
-            obj = self._bound(walked, await self.ask(obj, "dir.find", name[: NAME_MAX + 1]))
+            obj = self._agreed_lookup(walked, await self.ask(obj, "dir.find", name[: NAME_MAX + 1]))
         return obj
 
-    def _bound(self, path: str, results: dict[int, QueryResult]) -> int:
+    def _agreed_lookup(self, path: str, results: dict[int, QueryResult]) -> int:
         """Return the most common result of a lookup, provided that at least one correct replica reports it."""
         votes: defaultdict[int | str, int] = defaultdict(int)
         for server, result in results.items():

@@ -16,10 +16,10 @@ from qunfs.scan.walk import SUPERUSER
 
 ANSWER_S: Final = 3.0
 """The timeout for a holder to report its exact locks."""
-_LOOK_AGAIN_S: Final = 0.1
+_POLL_S: Final = 0.1
 _PAGE_BYTES: Final = 256 * 1024
-_FILES_TOGETHER: Final = 256
-_AT_ONCE: Final = 16
+_FILES_PER_BATCH: Final = 256
+_PARALLEL_DIRECTORIES: Final = 16
 _KINDS: Final = {Kind.RECORD: "fcntl", Kind.FLOCK: "flock"}
 
 Row = dict[str, Any]
@@ -44,14 +44,14 @@ class Locks:
         directories = [(obj, path)] if is_directory(obj) else []
         while directories:
             async with trio.open_nursery() as nursery:
-                for _ in range(min(_AT_ONCE, len(directories))):
+                for _ in range(min(_PARALLEL_DIRECTORIES, len(directories))):
                     nursery.start_soon(self._scan, *directories.pop(), directories)
         rows: list[Row] = []
-        limit = trio.CapacityLimiter(_FILES_TOGETHER)
+        limit = trio.CapacityLimiter(_FILES_PER_BATCH)
 
         async def add(obj: int, path: bytes) -> None:
             async with limit:
-                rows.extend(self._rows(obj, path, await self._asked(obj)))
+                rows.extend(self._rows(obj, path, await self._narrowed_claims(obj)))
 
         async with trio.open_nursery() as nursery:
             for claimed in self._claimed.items():
@@ -63,7 +63,7 @@ class Locks:
         obj, path = await self._resolve(path)
         if is_directory(obj):
             raise LocalError(f"{os.fsdecode(path) or '/'} is a directory: give --break the path of a locked file")
-        holders = [(claim, answers) for claim, answers in await self._asked(obj) if claim.held]
+        holders = [(claim, answers) for claim, answers in await self._narrowed_claims(obj) if claim.held]
         for claim, _ in holders:
             await self._claims.revoke(obj, claim, SUPERUSER)
         return [row for row in self._rows(obj, path, holders) if row["state"] != "waiting"]
@@ -85,17 +85,17 @@ class Locks:
             named = [(one, path + b"/" + one.name) for one in page.entries if one.name not in (b".", b"..")]
             directories += [(one.fileid, where) for one, where in named if one.type is ftype3.NF3DIR]
             files = [(one.fileid, where) for one, where in named if one.type is ftype3.NF3REG]
-            for start in range(0, len(files), _FILES_TOGETHER):
-                some = files[start : start + _FILES_TOGETHER]
-                views = await self._claims.look_at([obj for obj, _ in some], SUPERUSER)
-                self._claimed.update(file for file, view in zip(some, views, strict=True) if view.claims)
-                self._files += len(some)
+            for start in range(0, len(files), _FILES_PER_BATCH):
+                batch = files[start : start + _FILES_PER_BATCH]
+                views = await self._claims.look_at([obj for obj, _ in batch], SUPERUSER)
+                self._claimed.update(file for file, view in zip(batch, views, strict=True) if view.claims)
+                self._files += len(batch)
                 self._on_progress(f"{self._files:,} files read")
             if page.eof or not page.entries:
                 return
             cookie = page.entries[-1].cookie
 
-    async def _asked(self, obj: int) -> list[tuple[Claim, bool]]:
+    async def _narrowed_claims(self, obj: int) -> list[tuple[Claim, bool]]:
         """Ask holders to narrow their claims to their real locks.  Return each claim, and whether it got a reply."""
         (view,) = await self._claims.look_at([obj], SUPERUSER)
         asked = [(await self._claims.ask(obj, claim, SUPERUSER)).named(claim.name) for claim in view.claims]
@@ -106,7 +106,7 @@ class Locks:
             claims = [(claim, claim.answered >= numbers.get(claim.name, 0)) for claim in view.claims]
             if all(answers and claim.is_exact for claim, answers in claims) or trio.current_time() >= deadline:
                 return claims
-            await trio.sleep(_LOOK_AGAIN_S)
+            await trio.sleep(_POLL_S)
 
     def _rows(self, obj: int, path: bytes, claims: list[tuple[Claim, bool]]) -> Iterator[Row]:
         for claim, answers in claims:

@@ -26,37 +26,37 @@ from qunfs.protocol.model.errors import LocalError
 MOUNTS_SECONDS_MAX: Final = 15.0
 
 
-def reload_replicas(loaded: Cluster, pause_s: float, show: Callable[[str], None]) -> list[int]:
+def reload_replicas(cluster: Cluster, pause_s: float, show: Callable[[str], None]) -> list[int]:
     """Make this machine's running replicas reload cluster.toml one at a time, and return their indexes.
 
     The replica with the newest keys comes last.  Raises a LocalError that names the replicas that did not reload.
     """
-    running = sorted(running_here(loaded), key=lambda server: _keys_made(loaded, server))
+    running = sorted(running_here(cluster), key=lambda server: _keys_mtime(cluster, server))
     refused: list[str] = []
     for place, server in enumerate(running):
         show(f"{place} of {len(running)} replicas have reloaded it")
         try:
-            word = reloading.reload(loaded, server)
+            reply = reloading.reload(cluster, server)
         except LocalError as error:
             refused.append(str(error))
             continue
-        if word is not None and word.refused:
-            refused.append(f"server {server} still uses version {word.version}: {word.refused}")
+        if reply is not None and reply.refused:
+            refused.append(f"server {server} still uses version {reply.version}: {reply.refused}")
         time.sleep(pause_s)
     if refused:
         raise LocalError("; ".join(refused))
     return running
 
 
-def _keys_made(loaded: Cluster, server: int) -> float:
+def _keys_mtime(cluster: Cluster, server: int) -> float:
     """Return the modification time of a server's certificate, or 0 if it cannot be read."""
     try:
-        return loaded.server_tls(server).certificate.stat().st_mtime
+        return cluster.server_tls(server).certificate.stat().st_mtime
     except (LocalError, OSError):  # The server will report the problem itself.
         return 0.0
 
 
-def await_mounts(loaded: Cluster, server: int | None, seconds_min: float) -> list[MountRecord]:
+def await_mounts(cluster: Cluster, server: int | None, seconds_min: float) -> list[MountRecord]:
     """Wait until this machine's mounts use the current cluster.toml, and have reached ``server`` if one is given.
 
     Only mounts report their progress, so wait at least ``seconds_min`` for other clients.  Return the mounts that timed
@@ -64,11 +64,11 @@ def await_mounts(loaded: Cluster, server: int | None, seconds_min: float) -> lis
     """
 
     def is_behind(record: MountRecord) -> bool:
-        return record.file_version < loaded.version or server in record.unreached
+        return record.file_version < cluster.version or server in record.unreached
 
-    began, names = time.monotonic(), {client.name for client in loaded.clients}  # Removed clients never use the file.
+    began, names = time.monotonic(), {client.name for client in cluster.clients}  # Removed clients never use the file.
     while True:
-        behind = [record for record in mounts.records(loaded) if record.client in names and is_behind(record)]
+        behind = [record for record in mounts.records(cluster) if record.client in names and is_behind(record)]
         waited = time.monotonic() - began
         if waited >= seconds_min and (not behind or waited > MOUNTS_SECONDS_MAX):
             return behind
@@ -80,11 +80,11 @@ def require_newest(directory: Path) -> None:
 
     Replicas that cannot be queried now will refuse the fork when they receive it.
     """
-    loaded = taken.checked(load(directory))
-    if len(running_here(loaded)) == loaded.n:
+    cluster = taken.checked(load(directory))
+    if len(running_here(cluster)) == cluster.n:
         return  # All replicas run here, so the local check above covers them.
     try:
-        status = cluster_status(loaded)
+        status = cluster_status(cluster)
     except LocalError:  # This machine has no client's keys.
         return
     require_newest_of(status)
@@ -92,15 +92,16 @@ def require_newest(directory: Path) -> None:
 
 def require_newest_of(status: ClusterStatus) -> None:
     """Check like :func:`require_newest`, using a status that was already fetched."""
-    loaded, latest, forks = status.cluster, newest(status), forked(status)
-    if latest > loaded.version:
-        what = f"is version {loaded.version}, and replicas use version {latest}"
+    cluster, latest, forks = status.cluster, newest(status), forked(status)
+    if latest > cluster.version:
+        what = f"is version {cluster.version}, and replicas use version {latest}"
     elif status.is_believed(forks):
         what = f"was not made from the file of {named('replica', forks)}"
     else:
         return
     raise LocalError(
-        f"nothing changed: {loaded.directory / 'cluster.toml'} {what}; bring their file here, and make the change again"
+        f"nothing changed: {cluster.directory / 'cluster.toml'} {what}; "
+        "bring their file here, and make the change again"
     )
 
 
@@ -114,20 +115,20 @@ def require_others(loaded: Cluster, server: int, action: guard.Action = guard.Ac
         _require_data_of_stopped(loaded, server)
 
 
-def _require_data_of_stopped(loaded: Cluster, server: int) -> None:
+def _require_data_of_stopped(cluster: Cluster, server: int) -> None:
     """Check from local files that a stopped cluster could rebuild a replaced server.  Raises LocalError."""
-    empty = {one for one in range(loaded.n) if loaded.is_here(one) and not has_data(loaded, one)}
-    if len(empty) == loaded.n:
-        if all(is_loopback(one.host) for one in loaded.servers):
+    empty = {one for one in range(cluster.n) if cluster.is_here(one) and not has_data(cluster, one)}
+    if len(empty) == cluster.n:
+        if all(is_loopback(one.host) for one in cluster.servers):
             return  # The cluster has never run.
         empty = set()  # qunfs init left these directories, and the servers run elsewhere.
-    unsure = sorted(empty.union(one.index for one in loaded.servers if one.replacement) - {server})
-    where = shlex.quote(str(loaded.directory))
-    if len(unsure) >= loaded.t:
+    unsure = sorted(empty.union(one.index for one in cluster.servers if one.replacement) - {server})
+    where = shlex.quote(str(cluster.directory))
+    if len(unsure) >= cluster.t:
         raise LocalError(
             f"a new server {server} could not be rebuilt: {named('server', unsure)} may have no data. After a "
             f"replacement, run: qunfs up {where} && qunfs rebuild {where} --server {unsure[0]}; if more disks are lost "
             "than t, bring the data back"
         )
-    if loaded.replicates_contents:
+    if cluster.replicates_contents:
         raise LocalError(f"no server answers, so the others may lack blocks; give --force, or first: qunfs up {where}")

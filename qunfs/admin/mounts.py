@@ -40,18 +40,18 @@ def mount_of(path: Path, remedy: str) -> tuple[Path, Path]:
 
 def cluster_of(mountpoint: Path) -> tuple["Cluster", str]:
     """Return the cluster that a mount's command line names, and the mount's client.  Raises LocalError."""
-    from qunfs import cluster
+    from qunfs.cluster import FILE_NAME, load
 
     for pid in mounts.daemons_of(mountpoint):
         for word in processes.arguments_of(pid):
             with suppress(OSError):
                 directory = followed(Path(f"/proc/{pid}/cwd").readlink() / word)
-                if directory.is_relative_to(mountpoint) or not (directory / cluster.FILE_NAME).is_file():
+                if directory.is_relative_to(mountpoint) or not (directory / FILE_NAME).is_file():
                     continue
-                loaded = cluster.load(directory)
-                for record in mounts.records(loaded):
+                cluster = load(directory)
+                for record in mounts.records(cluster):
                     if record.pid == pid:
-                        return loaded, record.client
+                        return cluster, record.client
     raise LocalError(f"{mountpoint}: its process is gone or another user's; name the cluster: qunfs inspect DIR /PATH")
 
 
@@ -73,10 +73,10 @@ def folder_named_at(mountpoint: Path) -> Path | None:
         return Path(os.fsdecode(unquote_to_bytes(source.removeprefix(_SOURCE))))
     if not os.path.isabs(source):
         return None
-    from qunfs import cluster
+    from qunfs.cluster import load
 
     try:
-        running, killed = mounts.running_and_abandoned(cluster.load(Path(source)))
+        running, killed = mounts.running_and_abandoned(load(Path(source)))
     except LocalError:  # A broken cluster file must not prevent unmounting.
         return None
     return next((Path(record.contents) for record in running + killed if record.mountpoint == str(mountpoint)), None)
@@ -109,16 +109,16 @@ def last_words(folder: Path) -> str | None:
 
 
 def unsent_updates(
-    loaded: "Cluster", running: Sequence[mounts.MountRecord], killed: Sequence[mounts.MountRecord]
+    cluster: "Cluster", running: Sequence[mounts.MountRecord], killed: Sequence[mounts.MountRecord]
 ) -> Iterator[str]:
     """Yield a warning for each known contents folder that has unsent updates and no running mount."""
-    folders = {followed(loaded.contents_directory(client.name)) for client in loaded.clients}
+    folders = {followed(cluster.contents_directory(client.name)) for client in cluster.clients}
     folders |= {followed(Path(record.contents)) for record in killed}
     folders -= {followed(Path(record.contents)) for record in running}
     yield from filter(None, map(left_in, sorted(folders)))
 
 
-def hand_over(folder: Path, loaded: "Cluster") -> Path:
+def hand_over(folder: Path, cluster: "Cluster") -> Path:
     """Assign a contents folder to a cluster, and return the folder's real path.  Raises LocalError."""
     from qunfs.vfs import belonging
     from qunfs.vfs.folder import ContentStore, FolderInUse
@@ -130,9 +130,9 @@ def hand_over(folder: Path, loaded: "Cluster") -> Path:
         raise LocalError(f"{folder} is no contents folder: name one, such as OLD/clients/NAME/contents")
     try:
         with closing(ContentStore(folder)):
-            if not belonging.is_own(loaded, folder):
+            if not belonging.is_own(cluster, folder):
                 belonging.require_no_ties(folder)
-            belonging.assign(loaded, folder)
+            belonging.assign(cluster, folder)
     except FolderInUse as error:
         raise LocalError(f"contents folder {folder} is in use: first end its mount or NFS server") from error
     return folder

@@ -25,20 +25,20 @@ SILENT_S_MAX: Final = 30.0
 """Time after which a server that does not reply is no longer waited for."""
 
 
-def discard(loaded: Cluster, server: int, force: bool) -> Path | None:
+def discard(cluster: Cluster, server: int, force: bool) -> Path | None:
     """Stop a server and move its data aside.  Return the new path, or None if it had no data.  Raises LocalError."""
     from qunfs.server.store import set_aside
 
-    if not loaded.is_here(server):
+    if not cluster.is_here(server):
         raise LocalError(f"server {server} is not this machine's: use the same command where it is")
-    require_redundancy(loaded, server)
+    require_redundancy(cluster, server)
     if force:
         # Check now, or the start would be refused only after the data is gone.
-        require_may_start_empty(loaded, [server])
+        require_may_start_empty(cluster, [server])
     else:
-        guard.require(collect_servers(loaded), guard.Action.REBUILD, server)
-    units.stop(loaded, [server])
-    return set_aside(loaded.data_directory(server)) if loaded.data_directory(server).exists() else None
+        guard.require(collect_servers(cluster), guard.Action.REBUILD, server)
+    units.stop(cluster, [server])
+    return set_aside(cluster.data_directory(server)) if cluster.data_directory(server).exists() else None
 
 
 async def await_ready(
@@ -65,9 +65,9 @@ async def await_ready(
         await trio.sleep(LOOK_S)
 
 
-def require_may_fill(loaded: Cluster, server: int, client: str) -> None:
+def require_may_fill(cluster: Cluster, server: int, client: str) -> None:
     """Raise LocalError unless a client can restore a rebuilt server's blocks."""
-    if loaded.client(client).quota_bytes is not None:
+    if cluster.client(client).quota_bytes is not None:
         raise LocalError(f"its blocks would count against the quota of {client}: choose another client with --client")
-    if processes.replica_pid(loaded, server) is not None:
-        require_running(loaded, [server])
+    if processes.replica_pid(cluster, server) is not None:
+        require_running(cluster, [server])

@@ -56,10 +56,10 @@ _DECIDED: Final = "decided"
 _OPENED: Final = "opened"
 """Marker file written once clients can work with the new servers."""
 
-_RESTS: Final = 1.0
+_SLEEP_RATIO: Final = 1.0
 """Ratio of sleep time to work time in a copy pass, which throttles it while mounts are active."""
 _PASSES_MAX: Final = 12
-_FEW: Final = 200
+_FEW_CHANGES: Final = 200
 """Number of changes in a pass below which the old servers are sealed for the final pass."""
 _PATIENCE_S: Final = 10.0
 _SEALED_PATIENCE_S: Final = 0.1
@@ -77,7 +77,7 @@ class Waiting(LocalError):
         self.steps = list(steps)
 
 
-class _Side(NamedTuple):
+class _Connections(NamedTuple):
     """The connections to one set of servers, made with one resize key."""
 
     core: QuClient
@@ -219,7 +219,7 @@ class Resizing:
                 count = await objects.one_pass(old.core, patience_s, rests)
                 return count + (await blocks.one_pass(old.blocks, patience_s, rests) if blocks and old.blocks else 0)
 
-            before, rests = await one_pass(_PATIENCE_S, _RESTS), _RESTS
+            before, rests = await one_pass(_PATIENCE_S, _SLEEP_RATIO), _SLEEP_RATIO
             self._say(f"the first pass has copied {before:,} objects{' and blocks' if blocks else ''}")
             await one_pass(_PATIENCE_S, rests)
             unheard = [f"old server {one}: it is too slow to list its objects" for one in objects.listener.unheard]
@@ -227,7 +227,7 @@ class Resizing:
             await trio.to_thread.run_sync(self._require_ready)
             for _ in range(_PASSES_MAX):
                 count = await one_pass(_SEALED_PATIENCE_S, rests)
-                if count < _FEW or (count >= before and not rests):
+                if count < _FEW_CHANGES or (count >= before and not rests):
                     break
                 rests, before = rests if 2 * count < before else 0.0, count
 
@@ -308,7 +308,7 @@ class Resizing:
 
 
 @asynccontextmanager
-async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> AsyncIterator[_Side]:
+async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> AsyncIterator[_Connections]:
     """Connect to a server set with a resize key.  Raises LocalError in the block if operations wait too long."""
     cluster = as_key(cluster, key)
     core = QuClient(cluster, key, REGISTRY, OBJECTS_KEPT)
@@ -325,11 +325,11 @@ async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> As
     async with trio.open_nursery() as nursery:
         for driver in filter(None, (core, blocks)):
             await nursery.start(keep, driver)
-        yield _Side(core, blocks)
+        yield _Connections(core, blocks)
         nursery.cancel_scope.cancel()
 
 
-class _OldHolders(Holders):
+class _OldBlockServers(Holders):
     """The old block servers, used however few reply, so that one missing block does not leave the others unpinned."""
 
     def require_enough(self) -> None:
@@ -344,7 +344,7 @@ async def check_snapshots(
     The switch does not wait for slow servers, and one of those may be the only correct server with a block or its pin.
     """
     old, new = cluster.sets()
-    source = _OldHolders(BlockClient(as_key(old, "seal")))
+    source = _OldBlockServers(BlockClient(as_key(old, "seal")))
     try:
         done = await _scrub(new, superuser_of(new, client, changes=True).name, source, show)
     except* LocalError as errors:
@@ -423,13 +423,13 @@ class Readiness:
 
     def older_clients(self) -> list[int]:
         """Return the connected clients that, according to b+1 old replicas, do not know the new servers."""
-        told = {client for one in self.old.replicas.values() for client in one.older_clients}
-        return sorted(c for c in told if self._is_believed(lambda one, c=c: c in one.older_clients))
+        reported = {client for one in self.old.replicas.values() for client in one.older_clients}
+        return sorted(c for c in reported if self._is_believed(lambda one, c=c: c in one.older_clients))
 
     def _types(self) -> set[str]:
         """Return the user-defined object types that b+1 old replicas report."""
-        told = {name for one in self.old.replicas.values() for name in one.types}
-        return {name for name in told if self._is_believed(lambda one, name=name: name in one.types)}
+        reported = {name for one in self.old.replicas.values() for name in one.types}
+        return {name for name in reported if self._is_believed(lambda one, name=name: name in one.types)}
 
     def _is_believed(self, test: Callable[..., bool]) -> bool:
         return self.old.is_believed(self.old.those(test))

@@ -24,18 +24,18 @@ log = logging.getLogger(__name__)
 _UPKEEP = "qunfs.daemons.upkeep_process"
 
 
-def running_here(loaded: Cluster) -> list[int]:
+def running_here(cluster: Cluster) -> list[int]:
     """Return the replicas that have a process on this machine."""
-    return [server for server in range(loaded.n) if processes.replica_pid(loaded, server) is not None]
+    return [server for server in range(cluster.n) if processes.replica_pid(cluster, server) is not None]
 
 
-def of_this_machine(loaded: Cluster) -> tuple[list[int], list[int]]:
+def of_this_machine(cluster: Cluster) -> tuple[list[int], list[int]]:
     """Return this machine's replicas, and the subset that is running.  Raises LocalError if it has no replicas."""
-    running = running_here(loaded)
-    here = [server for server in range(loaded.n) if server in running or loaded.is_here(server)]
+    running = running_here(cluster)
+    here = [server for server in range(cluster.n) if server in running or cluster.is_here(server)]
     if not here:
         raise LocalError(
-            f"{loaded.directory}: no replica's keys are on this machine: bring its directory servers/I here, or use "
+            f"{cluster.directory}: no replica's keys are on this machine: bring its directory servers/I here, or use "
             "up on the machines that have them; if the keys are here and the address is not, give --listen"
         )
     return here, running
@@ -74,10 +74,10 @@ def start(
     return lost
 
 
-def _give_folder_to_owner(loaded: Cluster, server: int) -> None:
+def _give_folder_to_owner(cluster: Cluster, server: int) -> None:
     """Change the owner of a server's root-owned files to the user that its systemd unit runs as."""
-    folder, owner = loaded.server_directory(server), loaded.directory.stat()
-    if not is_root_visiting(loaded.directory) or folder.parent.is_symlink():
+    folder, owner = cluster.server_directory(server), cluster.directory.stat()
+    if not is_root_visiting(cluster.directory) or folder.parent.is_symlink():
         return
     if all(path.lstat().st_uid != 0 for path in folder.glob("*")):
         return
@@ -114,7 +114,7 @@ def start_upkeep(cluster: Cluster, metrics: str | None = None) -> str | None:
         return "gc and scrub need a client that may act for root; on a machine that has one: qunfs upkeep DIR"
     try:
         if not units.are_installed(cluster):
-            _spawn_upkeep(cluster, client, "" if metrics is None else _behind_replicas(cluster, metrics))
+            _spawn_upkeep(cluster, client, "" if metrics is None else _upkeep_metrics_address(cluster, metrics))
         elif not units.control_upkeep(cluster, "start"):
             return f"gc and scrub have no unit; write it with: qunfs deploy systemd DIR -o {units.FOLDER} --force"
     except (OSError, LocalError) as error:
@@ -142,7 +142,7 @@ def restart_upkeep(cluster: Cluster) -> None:
 
 def upkeep_pid(cluster: Cluster) -> int | None:
     """Return the pid of the upkeep process that :func:`start_upkeep` spawned, or None if it is not running."""
-    with suppress(OSError, ValueError), _opened(_upkeep_file(cluster), os.O_RDONLY) as file:
+    with suppress(OSError, ValueError), _opened(_upkeep_pid_file(cluster), os.O_RDONLY) as file:
         if not _lock(file, fcntl.LOCK_SH) and _UPKEEP in processes.arguments_of(pid := int(file.read(32))):
             return pid
     return None
@@ -150,11 +150,11 @@ def upkeep_pid(cluster: Cluster) -> int | None:
 
 def _spawn_upkeep(cluster: Cluster, client: str, metrics: str) -> None:
     """Spawn upkeep.  It inherits the lock on its pid file, so there is no need to wait for it to start."""
-    with _opened(_upkeep_file(cluster), os.O_RDWR | os.O_CREAT) as file:
+    with _opened(_upkeep_pid_file(cluster), os.O_RDWR | os.O_CREAT) as file:
         if not _lock(file, fcntl.LOCK_EX):
             return
         with suppress(OSError):
-            give_to_owner(_upkeep_file(cluster))
+            give_to_owner(_upkeep_pid_file(cluster))
         os.pwrite(file.fileno(), b"\n" * 8, 0)  # Detect a full disk now, before spawning a process whose pid is lost.
         with open_log(processes.log_directory(cluster) / "upkeep.log") as log:
             pid = processes.detached(
@@ -163,7 +163,7 @@ def _spawn_upkeep(cluster: Cluster, client: str, metrics: str) -> None:
         os.pwrite(file.fileno(), str(pid).encode(), 0)
 
 
-def _behind_replicas(cluster: Cluster, metrics: str) -> str:
+def _upkeep_metrics_address(cluster: Cluster, metrics: str) -> str:
     """Return the address for upkeep's metrics, whose port follows those of the replicas."""
     host, port = address.parse(metrics.removesuffix("+") + "+", cluster.n)
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
@@ -181,5 +181,5 @@ def _lock(file: BinaryIO, how: int) -> bool:
     return True
 
 
-def _upkeep_file(cluster: Cluster) -> Path:
+def _upkeep_pid_file(cluster: Cluster) -> Path:
     return cluster.run_directory / "upkeep.pid"

@@ -29,7 +29,7 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
 from qunfs.protocol.model.quorum import mask_of
 
-_LOOK_S: Final = 0.3
+_POLL_S: Final = 0.3
 _VARIABLES_KEPT: Final = (LISTEN, TCP_ONLY, PURE, log_file.LIMIT_VARIABLE)
 
 
@@ -46,13 +46,13 @@ class Releases:
 
     def __init__(self, status: ClusterStatus) -> None:
         self.status, self.protocol = status, protocol_of(status)
-        tellers: dict[Program, list[int]] = {}
+        reporters: dict[Program, list[int]] = {}
         names = {client.index: client.name for client in status.cluster.clients}
         for server, one in status.replicas.items():
             for newest, release, client in set(one.client_releases):
                 if client in names:
-                    tellers.setdefault(Program(names[client], release, newest), []).append(server)
-        self.programs = sorted(one for one, servers in tellers.items() if status.is_believed(servers))
+                    reporters.setdefault(Program(names[client], release, newest), []).append(server)
+        self.programs = sorted(one for one, servers in reporters.items() if status.is_believed(servers))
 
     def old_servers(self) -> list[int]:
         """Return the servers that do not speak this program's protocol."""
@@ -80,32 +80,32 @@ class Releases:
         servers = []
         for server in range(self.status.cluster.n):
             one = self.status.replicas.get(server)
-            told = {key: one and getattr(one, key) for key in ("release", "protocol", "newest_protocol")}
-            servers.append({"server": server, **told})
+            reported = {key: one and getattr(one, key) for key in ("release", "protocol", "newest_protocol")}
+            servers.append({"server": server, **reported})
         clients = [one._asdict() for one in self.programs]
         unfinished = is_upgrading(self.status)
         return {"protocol": self.protocol, "unfinished": unfinished, "servers": servers, "clients": clients}
 
 
-def require_may_finish(loaded: Cluster, client: str | None, force: bool) -> str | None:
+def require_may_finish(cluster: Cluster, client: str | None, force: bool) -> str | None:
     """Raise LocalError unless the cluster may move to this program's protocol.  Return a warning if that is forced."""
-    if loaded.protocol < OLDEST and force:  # This release cannot query the servers of so old a cluster.
-        if running := running_here(loaded):
+    if cluster.protocol < OLDEST and force:  # This release cannot query the servers of so old a cluster.
+        if running := running_here(cluster):
             raise LocalError(
                 f"nothing changed: to skip a protocol, first stop {named('server', running)} and all others"
             )
         return None
-    releases = Releases(status_as(loaded, keys_here(loaded, client), range(loaded.n)))
+    releases = Releases(status_as(cluster, keys_here(cluster, client), range(cluster.n)))
     require_newest_of(releases.status)
-    if loaded.protocol == PROTOCOL:
-        if loaded.quorums.exceeds_malevolent(mask_of(ahead := releases.newer_servers())):
+    if cluster.protocol == PROTOCOL:
+        if cluster.quorums.exceeds_malevolent(mask_of(ahead := releases.newer_servers())):
             raise LocalError(f"nothing changed: run this command with the newer release of {named('server', ahead)}")
         return None
     old = "; ".join(releases.against_finishing())
     if old and not force:
         raise LocalError(f"nothing changed: {old}. Upgrade or start these first; --force shuts out all that are old")
     new = releases.status.those(lambda one: one.newest_protocol >= PROTOCOL)
-    waiting = "" if loaded.quorums.contains_quorum(mask_of(new)) else ", and all operations wait"
+    waiting = "" if cluster.quorums.contains_quorum(mask_of(new)) else ", and all operations wait"
     return old and f"until they run this release, these take no part{waiting}: {old}"
 
 
@@ -143,18 +143,18 @@ class Roll:
 
     def __init__(
         self,
-        loaded: Cluster,
+        cluster: Cluster,
         client: str | None,
         seconds: float,
         show: Callable[[str], None],
         warn: Callable[[str], None],
     ) -> None:
-        self._loaded, self._client, self._seconds, self._show, self._warn = loaded, client, seconds, show, warn
-        self._directory = shlex.quote(str(loaded.directory))
+        self._cluster, self._client, self._seconds, self._show, self._warn = cluster, client, seconds, show, warn
+        self._directory = shlex.quote(str(cluster.directory))
 
     def servers_here(self, wanted: Sequence[int]) -> list[int]:
         """Return the ``wanted`` servers, or all on this machine.  Raises LocalError if one cannot be restarted here."""
-        here, running = of_this_machine(self._loaded)
+        here, running = of_this_machine(self._cluster)
         servers = list(dict.fromkeys(wanted or here))
         for server in servers:
             if server not in here:
@@ -162,7 +162,7 @@ class Roll:
             if server not in running:
                 raise LocalError(f"server {server} does not run; first start it: qunfs up {self._directory}")
             self._options(server)
-        collect_servers(self._loaded, self._client)  # Fail now if this release cannot serve the cluster's protocol.
+        collect_servers(self._cluster, self._client)  # Fail now if this release cannot serve the cluster's protocol.
         return servers
 
     def await_others(self, server: int | None = None, action: guard.Action = guard.Action.STOP) -> None:
@@ -179,21 +179,21 @@ class Roll:
 
     def restart(self, server: int) -> None:
         """Stop a server, start it with this release and its old options, and wait for it.  Raises LocalError."""
-        options, pid = self._options(server), processes.replica_pid(self._loaded, server) or 0
+        options, pid = self._options(server), processes.replica_pid(self._cluster, server) or 0
         for name in _VARIABLES_KEPT:
             os.environ.pop(name, None)
             if (value := processes.variable_of(pid, name)) is not None:
                 os.environ[name] = value
         renew = f"qunfs deploy systemd {self._directory} -o /etc/systemd/system --force && systemctl daemon-reload"
         self._show(f"server {server} restarts")
-        units.stop(self._loaded, [server])
+        units.stop(self._cluster, [server])
         try:
-            start(self._loaded, [server], options, lambda _: None, self._warn)
+            start(self._cluster, [server], options, lambda _: None, self._warn)
             release = self.await_back(server).status.replicas[server].release
         except LocalError as error:
             listen = ["--listen", os.environ[LISTEN]] if os.environ.get(LISTEN) else []
             again = f"qunfs up {self._directory} {shlex.join([*options, *listen])}".strip()
-            first = f"{renew}; then " if units.are_installed(self._loaded) else ""
+            first = f"{renew}; then " if units.are_installed(self._cluster) else ""
             raise LocalError(
                 f"{error}; no further server was stopped. Before the finish, use the old release to go back: {first}"
                 f"--restart if the server runs, and otherwise: {again}"
@@ -205,9 +205,9 @@ class Roll:
 
     def _options(self, server: int) -> list[str]:
         """Return the options with which to restart a server.  ``--accept-loss`` is dropped: it applies to one start."""
-        if units.are_installed(self._loaded):
+        if units.are_installed(self._cluster):
             return []
-        options = processes.options_of(processes.replica_pid(self._loaded, server) or 0)
+        options = processes.options_of(processes.replica_pid(self._cluster, server) or 0)
         if options is None:
             raise LocalError(
                 f"server {server} was started neither by qunfs up nor by its unit; restart it in your own way, "
@@ -218,11 +218,11 @@ class Roll:
     def _await(self, failure: str, obstacles: Callable[[ClusterView], list[Problem]]) -> ClusterView:
         """Poll the cluster until ``obstacles`` returns none, and return that view.  Raises LocalError on timeout."""
         end = time.monotonic() + self._seconds
-        while obstacle := guard.describe(obstacles(now := collect_servers(self._loaded, self._client))):
+        while obstacle := guard.describe(obstacles(now := collect_servers(self._cluster, self._client))):
             if time.monotonic() > end:
                 raise LocalError(
                     f"{failure} after {self._seconds:g} s: {obstacle}; see: qunfs status {self._directory}"
                 )
             self._show(f"{failure} yet: {obstacle}")
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
         return now

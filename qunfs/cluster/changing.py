@@ -249,7 +249,7 @@ def _new_keys(cluster: Cluster, own: Path, pinned_der: bytes | None = None) -> I
         give_to_owner(directory)
     fresh = own / FRESH
     if pinned_der is not None and keys_directory(own, pinned_der) == fresh:  # Finish an interrupted key change first.
-        _settle(own)
+        _install_staged_keys(own)
     try:
         shutil.rmtree(fresh, ignore_errors=True)
         fresh.mkdir(mode=0o700)
@@ -263,10 +263,10 @@ def _new_keys(cluster: Cluster, own: Path, pinned_der: bytes | None = None) -> I
                     directory.rmdir()
         raise
     with contextlib.suppress(OSError):  # If this fails, keys_directory() finds the keys in the staging directory.
-        _settle(own)
+        _install_staged_keys(own)
 
 
-def _settle(own: Path) -> None:
+def _install_staged_keys(own: Path) -> None:
     """Install the staged keys.  They are copied, certificate last, so that one directory always has a full set."""
     fresh = own / FRESH
     for name in PRIVATE:

@@ -19,16 +19,16 @@ _EPHEMERAL: Final = 32768
 
 def with_contents(cluster: Cluster, key: bytes | None = None) -> Cluster:
     """Return the cluster with replicated contents, after writing the key to this machine's client directories."""
-    homes = [home for client in cluster.clients if (home := cluster.client_directory(client.name)).is_dir()]
-    if not homes:
+    directories = [home for client in cluster.clients if (home := cluster.client_directory(client.name)).is_dir()]
+    if not directories:
         raise LocalError(f"{cluster.directory}: no client is here to keep the key; do this on a client's machine")
     # Never overwrite a key: cluster.toml may be an old copy, and the key may be in use.
-    found = {read_key(home / CONTENTS_KEY) for home in homes if (home / CONTENTS_KEY).exists()}
+    found = {read_key(home / CONTENTS_KEY) for home in directories if (home / CONTENTS_KEY).exists()}
     found |= {key} if key else set()
     if len(found) > 1:
         raise LocalError(f"{cluster.directory}/clients/*/{CONTENTS_KEY}: there is another key; move it away")
     key = found.pop() if found else os.urandom(32)
-    for home in homes:
+    for home in directories:
         give_key(home, key)
     return replace(cluster, servers=with_block_ports(cluster.servers), key_fingerprint=fingerprint_of(key))
 

@@ -310,7 +310,7 @@ class Cluster:
             return is_loopback(host)
         listens_on = self.listen_host(server)
         # Later sets are created on a machine that is already in use, so resolve their host names.
-        return any(map(_can_be_ours, [listens_on] if self.server_set == 1 else _addresses_of(listens_on)))
+        return any(map(_may_be_local, [listens_on] if self.server_set == 1 else _addresses_of(listens_on)))
 
     def client(self, name: str | None = None) -> Client:
         """Return the named client, or for None the first client whose directory is on this machine.
@@ -462,7 +462,7 @@ def _addresses_of(host: str) -> set[str]:
         return set()
 
 
-def _can_be_ours(host: str) -> bool:
+def _may_be_local(host: str) -> bool:
     """Return whether an address may belong to this machine.  Host names are not resolved, and count as possible."""
     try:
         family = socket.AF_INET if ipaddress.ip_address(host).version == 4 else socket.AF_INET6

@@ -56,7 +56,7 @@ def begin(directory: Path, quorums: QuorumSystem, given: Sequence[Address] | Non
         servers = tuple(_new_server(cluster, number, index, address) for index, address in enumerate(addresses))
         if cluster.replicates_contents:
             servers = with_block_ports((*cluster.servers, *servers))[cluster.n :]
-        _make_anew(cluster.resize_directory)
+        _make_empty_directory(cluster.resize_directory)
         keys = [resize_key(i, name, _new_key(cluster, i, name)) for i, name in enumerate(KEY_NAMES, FIRST_KEY)]
         for folder in (cluster.resize_directory, cluster.directory / "servers"):
             sync_directory(folder)
@@ -76,7 +76,7 @@ def end(directory: Path, *, switch: bool) -> Cluster:
 
 def _new_server(cluster: Cluster, number: int, index: int, address: Address) -> Server:
     """Create a new server's directory with its keys, and copy the object types of a local old server into it."""
-    own = _make_anew(cluster.directory / "servers" / label_of(number, index))
+    own = _make_empty_directory(cluster.directory / "servers" / label_of(number, index))
     certificate_der = new_certificate(own, common_name(cluster.identity, Peer("server", index)))
     server = Server(index, *address, certificate_der, new_mac_key(own))
     for types in [path for path in map(cluster.types_directory, range(cluster.n)) if path.is_dir()][:1]:
@@ -86,13 +86,13 @@ def _new_server(cluster: Cluster, number: int, index: int, address: Address) -> 
 
 
 def _new_key(cluster: Cluster, index: int, name: str) -> bytes:
-    own = _make_anew(cluster.resize_directory / name)
+    own = _make_empty_directory(cluster.resize_directory / name)
     certificate_der = new_certificate(own, common_name(cluster.identity, Peer("client", index)))
     sync_directory(own)
     return certificate_der
 
 
-def _make_anew(folder: Path) -> Path:
+def _make_empty_directory(folder: Path) -> Path:
     """Create an empty private directory, deleting any leftover from a command that failed before its commit."""
     shutil.rmtree(folder, ignore_errors=True)
     if not folder.parent.exists():

@@ -8,7 +8,7 @@ from typing import Any, Final
 _PLAIN: Final = str.maketrans("\u00a0\u202f\u201c\u201d\u201e\u2018\u2019", '  """\'\'', "\ufeff\u200b\x1a")
 """Translation table that normalises non-breaking spaces and curly quotes, and deletes invisible characters."""
 _BOOLEAN: Final = r"(?im)=[ \t]*(true|false)(?=[ \t]*(#|$))"
-_ENDLESS_KEY: Final = r"""(?m)^[ \t\[]*+(?:(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+){100}"""
+_OVERLONG_KEY: Final = r"""(?m)^[ \t\[]*+(?:(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+){100}"""
 """Pattern for a dotted key with over 100 parts.  Parsing a key takes time and memory quadratic in its parts."""
 
 
@@ -55,7 +55,7 @@ def parsed(saved: bytes) -> dict[str, Any]:
     text = decoded(saved)
     if not text.strip():
         raise ValueError("it is empty")
-    if re.search(_ENDLESS_KEY, text):
+    if re.search(_OVERLONG_KEY, text):
         raise ValueError("a key has more than 100 parts")
     try:
         fields = tomllib.loads(text)

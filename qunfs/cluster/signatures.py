@@ -20,7 +20,7 @@ class Signatures:
 
     def __init__(self, cluster: Cluster, name: str | None = None) -> None:
         self._name = name
-        self._good: set[tuple[int, bytes, bytes]] = set()
+        self._verified: set[tuple[int, bytes, bytes]] = set()
         self.take_over(cluster)
 
     def take_over(self, cluster: Cluster) -> None:
@@ -34,7 +34,7 @@ class Signatures:
 
     def forget(self) -> None:
         """Clear the cache of verified signatures."""
-        self._good.clear()
+        self._verified.clear()
 
     def sign(self, message: bytes) -> bytes:
         """Sign a message with this client's key."""
@@ -46,7 +46,7 @@ class Signatures:
         """Return whether client ``writer`` may write, and has signed the message with its current key."""
         if writer not in self.writers:
             return False
-        if (writer, message, signature) in self._good:
+        if (writer, message, signature) in self._verified:
             return True
         if writer not in self._public:
             self._public[writer] = x509.load_der_x509_certificate(self.writers[writer]).public_key()
@@ -61,9 +61,9 @@ class Signatures:
         return True
 
     def _remember(self, writer: int, message: bytes, signature: bytes) -> None:
-        if len(self._good) >= SIGNATURES_KEPT:
+        if len(self._verified) >= SIGNATURES_KEPT:
             self.forget()
-        self._good.add((writer, message, signature))
+        self._verified.add((writer, message, signature))
 
 
 def _private_key(cluster: Cluster, name: str) -> Ed25519PrivateKey:

@@ -19,12 +19,12 @@ class Watcher:
     def __init__(self, who: str, log: Logger, use: Callable[[Cluster], None]) -> None:
         """Create a watcher.  ``use`` must switch the process to a new version, or raise LocalError without effect."""
         self._who, self._log, self._use = who, log, use
-        self._again_at = 0.0
+        self._retry_at = 0.0
         self._refused = self._logged = ""
 
     def is_due(self, current: Cluster) -> bool:
         """Return whether the file has changed and the retry delay after a refusal has passed."""
-        return has_changed(current) and time.monotonic() >= self._again_at
+        return has_changed(current) and time.monotonic() >= self._retry_at
 
     def reload(self, current: Cluster, *, ordered: bool = False) -> str | None:
         """Switch to the current file, and return None, or the reason for refusing it.
@@ -40,7 +40,7 @@ class Watcher:
             if ordered or why == self._refused != self._logged:
                 self._logged = why
                 self._log.error("%s still uses version %d of %s: %s", self._who, current.version, FILE_NAME, why)
-            self._refused, self._again_at = why, time.monotonic() + LOOK_S
+            self._refused, self._retry_at = why, time.monotonic() + LOOK_S
             return why
         self._refused = self._logged = ""
         self._log.info("%s uses version %d of %s", self._who, new.version, FILE_NAME)

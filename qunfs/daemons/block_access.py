@@ -12,7 +12,7 @@ from qunfs.cluster import Cluster
 from qunfs.vfs.replication import BlockAccess
 
 
-class _Drawing(NamedTuple):
+class _ReserveClient(NamedTuple):
     """A block client wrapper whose puts may use the servers' reserved space, as far as ``draw`` permits."""
 
     client: BlockClient
@@ -46,8 +46,8 @@ async def block_access(
     def grace_s() -> float:
         return blocks.cluster.times.full_grace_s
 
-    servers, for_shortening = _Drawing(blocks, Draw.ACCEPTED), _Drawing(blocks, Draw.SHORTENING)
-    for_queue = _Drawing(blocks, Draw.ACCEPTED, priority=True)
+    servers, for_shortening = _ReserveClient(blocks, Draw.ACCEPTED), _ReserveClient(blocks, Draw.SHORTENING)
+    for_queue = _ReserveClient(blocks, Draw.ACCEPTED, priority=True)
     access = BlockAccess(servers, seal, blocks.room, cache_bytes, may_write, grace_s, blocks, for_shortening, for_queue)
     async with blocks.running(outlasts_cancellation=True):
         yield blocks, access

@@ -7,9 +7,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from qunfs import cluster
 from qunfs.base.paths import absolute
-from qunfs.cluster import Cluster
+from qunfs.cluster import Cluster, load
 from qunfs.daemons.mount_options import OPTION_TYPES as OPTION_TYPES
 from qunfs.daemons.mount_options import TIMEOUT_SECONDS_MAX as TIMEOUT_SECONDS_MAX
 from qunfs.daemons.mount_options import as_words
@@ -72,20 +71,20 @@ def prepare(
     wait_seconds: float,
 ) -> MountRequest:
     """Validate a mount's parameters as far as possible without mounting, and return the request.  Raises LocalError."""
-    loaded = cluster.load(directory)
-    name = loaded.client(client).name
+    cluster = load(directory)
+    name = cluster.client(client).name
     mountpoint = processes.followed(mountpoint)
     kind = mounts.filesystem_at(mountpoint)  # Check the mount table first, because stat fails on a dead mount.
     if kind is not None and kind.startswith("fuse"):
         raise LocalError(f"{mountpoint}: something is mounted there; first: {mounts.ending(mountpoint)}")
     _require_directory(mountpoint)
-    if processes.followed(loaded.directory).is_relative_to(mountpoint):
+    if processes.followed(cluster.directory).is_relative_to(mountpoint):
         raise LocalError(f"{mountpoint}: the cluster's directory would be covered by the mount; choose another place")
     require_device()
-    where = loaded.contents_directory(name) if contents is None else absolute(contents)
+    where = cluster.contents_directory(name) if contents is None else absolute(contents)
     given = parse_options(options)
     typed_options(given)
-    return MountRequest(loaded, mountpoint, name, where, given, wait_seconds)
+    return MountRequest(cluster, mountpoint, name, where, given, wait_seconds)
 
 
 def _require_directory(mountpoint: Path) -> None:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 LOOK_EVERY_S: Final = 60.0
 """Interval between status queries to the replicas, which cost a few hundred bytes each."""
-_ANSWER_S: Final = 2.0
+_REPLY_TIMEOUT_S: Final = 2.0
 _DISAGREEMENTS: Final = (Ground.BAD_MACS, Ground.COMPLAINTS)
 
 log = logging.getLogger("qunfs.mount")
@@ -37,8 +37,8 @@ class FileVersions:
         """The findings of disagreement that have already triggered a status query."""
         self._caught_up: set[tuple[int, int]] = set()
         """The (server, version) pairs already reconciled.  Each counts once, or a liar could keep erasing evidence."""
-        self._told = 0
-        self._next_look = -math.inf
+        self._warned_version = 0
+        self._next_poll = -math.inf
 
     async def judged(self, findings: Sequence[Finding]) -> list[Finding]:
         """Return the findings, with those that differing keys could explain marked as unproven.
@@ -46,10 +46,10 @@ class FileVersions:
         Call this about once a second.  It queries the replicas when a poll is due, or when a new disagreement appears.
         """
         new = {(f.server, f.ground, f.others) for f in findings if f.ground in _DISAGREEMENTS} - self._judged
-        if new or trio.current_time() >= self._next_look:
+        if new or trio.current_time() >= self._next_poll:
             self._judged |= new
-            self._next_look = trio.current_time() + LOOK_EVERY_S
-            await self._look()
+            self._next_poll = trio.current_time() + LOOK_EVERY_S
+            await self._poll()
         return [self._judge(finding) for finding in findings]
 
     def _judge(self, finding: Finding) -> Finding:
@@ -60,23 +60,23 @@ class FileVersions:
         why = f"; or they know different keys: not all use the same version of {FILE_NAME}"
         return finding._replace(proof=False, text=finding.text + why)
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         """Poll the replicas' versions, reconcile those that have caught up, and warn if our own file is outdated."""
         cluster = self._core.cluster
         reached = set(range(cluster.n)).difference(self._core.unreached())
-        status = ClusterStatus(cluster, await answers_of(self._core, reached, _ANSWER_S))
+        status = ClusterStatus(cluster, await answers_of(self._core, reached, _REPLY_TIMEOUT_S))
         for server, one in status.replicas.items():
             version, before = one.file_version, self._versions.get(server)
             if version is None:
                 continue
             self._versions[server] = version
-            came = (server, version)
-            if before is not None and before != version == cluster.version and came not in self._caught_up:
-                self._caught_up.add(came)
+            reached_version = (server, version)
+            if before is not None and before != version == cluster.version and reached_version not in self._caught_up:
+                self._caught_up.add(reached_version)
                 self._core.reconciled(server)
         latest = newest(status)
-        if latest > max(cluster.version, self._told):
-            self._told = latest
+        if latest > max(cluster.version, self._warned_version):
+            self._warned_version = latest
             log.warning(
                 "%s here is version %d, replicas use version %d: bring the newest one here, the mount reloads it",
                 cluster.directory / FILE_NAME,

@@ -67,7 +67,7 @@ from qunfs.vfs.write_back import writing_back
 
 log = logging.getLogger("qunfs.nfs")
 
-_STANDBY_LOOK_S: Final = 0.2
+_STANDBY_POLL_S: Final = 0.2
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,10 +117,10 @@ async def _run_snapshot(request: NfsRequest, name: str, key: bytes, throttle: Th
                     own = Credentials(os.getuid(), os.getgid())
                     locks = read_only_locks(access, Callbacks(request.host, PORTMAP_PORT))
                     server = NfsServer(opened.service, access, data, own, _bounds(), lock_programs=[locks])
-                    await _serve(replace(request, contents=opened.folder), server, partial(_tend_snapshot, opened))
+                    await _serve(replace(request, contents=opened.folder), server, partial(_maintain_snapshot, opened))
 
 
-async def _tend_snapshot(opened: Opened, record: mounts.MountRecord) -> None:
+async def _maintain_snapshot(opened: Opened, record: mounts.MountRecord) -> None:
     await opened.run(replace(record, nfs_clients=[]))
 
 
@@ -137,10 +137,10 @@ async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
         mode = Mode.WRITE_THROUGH if request.delegations else Mode.NONE
         with contextlib.closing(await _contents(request)) as store:
             async with (
-                block_access(request.cluster, request.client) as (blocks, way),
-                writing_back(core, mode, request.contents, store.identity, outbox_of(core, way)) as write_back,
+                block_access(request.cluster, request.client) as (blocks, block_store),
+                writing_back(core, mode, request.contents, store.identity, outbox_of(core, block_store)) as write_back,
                 store.serving(),
-                replicating(way, request.contents, write_back.outbox) as replication,
+                replicating(block_store, request.contents, write_back.outbox) as replication,
                 server_locks(
                     service, client.index, store, partial(FileData, gathering=write_back, replication=replication)
                 ) as locks,
@@ -150,7 +150,7 @@ async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
                 callbacks, who = Callbacks(request.host, PORTMAP_PORT), credentials_of(client)
                 manager = LockManager(locks.locker, who, request.contents, callbacks, request.grace_seconds)
                 server = NfsServer(locks.service, access, locks.data, own, _bounds(), manager)
-                await _serve(request, server, partial(_tend, request, core, server, blocks))
+                await _serve(request, server, partial(_maintain, request, core, server, blocks))
 
 
 async def _handle_signals(request: NfsRequest, nursery: trio.Nursery) -> None:
@@ -180,7 +180,7 @@ def _bounds() -> Bounds:
 
 async def _contents(request: NfsRequest) -> ContentStore:
     """Open the contents folder.  If it is in use, wait in standby mode, or else raise LocalError."""
-    has_said = False
+    has_logged = False
     while True:
         try:
             return open_folder(request.cluster, request.contents)
@@ -190,14 +190,14 @@ async def _contents(request: NfsRequest) -> ContentStore:
                     f"contents folder {request.contents} is in use by a mount or another NFS server: end that, wait "
                     "for its end (--standby), be another client (--client), or take another folder (--contents)"
                 ) from error
-        if not has_said:
+        if not has_logged:
             log.info("standing by until %s is free", request.contents)
             tell_ready("standing by")
-            has_said = True
-        await trio.sleep(_STANDBY_LOOK_S)
+            has_logged = True
+        await trio.sleep(_STANDBY_POLL_S)
 
 
-async def _tend(
+async def _maintain(
     request: NfsRequest, core: HoldingClient, server: NfsServer, blocks: BlockClient | None, record: mounts.MountRecord
 ) -> None:
     """Run the background tasks of a live (non-snapshot) server: update its status record and clean its folder."""
@@ -215,7 +215,9 @@ async def _tend(
         await keep_record(request.cluster, core, own, blocks, request.metrics)
 
 
-async def _serve(request: NfsRequest, server: NfsServer, tend: Callable[[mounts.MountRecord], Awaitable[None]]) -> None:
+async def _serve(
+    request: NfsRequest, server: NfsServer, maintain: Callable[[mounts.MountRecord], Awaitable[None]]
+) -> None:
     await _warn(request, server)
     with listen(request.host, request.port) as listener:
         host, port = f"[{request.host}]" if ":" in request.host else request.host, listener.getsockname()[1]
@@ -228,7 +230,7 @@ async def _serve(request: NfsRequest, server: NfsServer, tend: Callable[[mounts.
             if request.portmapper:
                 await nursery.start(server.advertise, request.host, port, request.portmapper == "serve")
                 log.info("locks are for other machines: a mount on this one needs nolock (docs/guides/nfs.md)")
-            nursery.start_soon(tend, record)
+            nursery.start_soon(maintain, record)
             log.info("serving %s as %s, contents in %s", url, request.client, request.contents)
             print(mount_command(request.exports, request.host, port, bool(request.portmapper)), flush=True)
             tell_ready(f"serving {url}")

@@ -4,11 +4,10 @@ import signal
 import socket
 import sys
 
-from qunfs import cluster
 from qunfs.base.system_errors import is_expected
 from qunfs.base.words import in_words
 from qunfs.block_server import process, supervisor
-from qunfs.cluster import taken
+from qunfs.cluster import load, taken
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.task_dump import dump_on_signal
 
@@ -26,8 +25,8 @@ def main(directory: str, server: str, durability: str, parent: str, asked: str =
     line = socket.socket(fileno=0) if asked else None
     try:
         server_set, _, index = server.rpartition(".")
-        loaded = taken.checked(cluster.load(directory)).require_set(int(server_set or 1))
-        return process.run(loaded, int(index), durability == "sync", line=line)
+        cluster = taken.checked(load(directory)).require_set(int(server_set or 1))
+        return process.run(cluster, int(index), durability == "sync", line=line)
     except Exception as error:
         if not is_expected(error):
             raise

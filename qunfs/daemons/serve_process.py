@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from qunfs.metrics.replica import ReplicaMetrics
     from qunfs.server.service import Service
 
-_LOOK_S: Final = 0.1
+_POLL_S: Final = 0.1
 _BLOCKS_AWAITED_S: Final = 30.0
 
 
@@ -55,7 +55,7 @@ def _is_number(word: str) -> bool:
     return word.isascii() and word.isdecimal() and len(word) < 10
 
 
-class _Blocks:
+class _BlockServerLauncher:
     """The replica's block server, which is started as soon as the cluster has replicated contents."""
 
     def __init__(self, request: ServeRequest, line: socket.socket | None = None) -> None:
@@ -73,7 +73,7 @@ class _Blocks:
             self._supervisor.stop()
 
 
-def _tell_when_ready(cluster: "Cluster", server: int) -> None:
+def _notify_when_ready(cluster: "Cluster", server: int) -> None:
     """Notify systemd once the replica and its block server are listening.
 
     Do not wait for a quorum, because the other servers may be started only after this one.
@@ -82,13 +82,13 @@ def _tell_when_ready(cluster: "Cluster", server: int) -> None:
     from qunfs.host import processes
 
     while not processes.listens(os.getpid(), cluster.servers[server].port):
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_S)
     end = time.monotonic() + _BLOCKS_AWAITED_S
     while cluster.replicates_contents and block_pid(cluster, server) is None:
         if time.monotonic() > end:  # The replica serves metadata even without its block server.
             notifying.tell_ready(f"server {server} listens, but its block server does not: see the log")
             time.sleep(_BLOCKS_AWAITED_S)
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_S)
     notifying.tell_ready(f"server {server} listens")
 
 
@@ -111,40 +111,39 @@ def _load_types(cluster: "Cluster", server: int) -> None:
 
 def be_replica(request: ServeRequest) -> int:
     """Run a replica until SIGTERM or SIGINT, and return the exit code."""
-    from qunfs import cluster
     from qunfs.admin import empty_start
-    from qunfs.cluster import taken
+    from qunfs.cluster import load, taken
     from qunfs.daemons.listening import loopback_warnings
     from qunfs.host import processes, whereabouts
 
-    loaded = cluster.load(request.directory)
-    if notifying.is_awaited() and processes.is_retired(loaded, request.server):
+    cluster = load(request.directory)
+    if notifying.is_awaited() and processes.is_retired(cluster, request.server):
         log_to_standard_error()
         status = f"a resize has retired this machine's server {request.server}; its unit can be disabled"
-        if request.server < loaded.n and not (folder := loaded.server_directory(request.server)).exists():
+        if request.server < cluster.n and not (folder := cluster.server_directory(request.server)).exists():
             status += f", unless the new one is to run here: then {folder} is missing"
         logging.getLogger("qunfs.server").warning("%s", status)
         notifying.tell_ready(status)  # Otherwise systemd would count the exit as a failure, and restart us for ever.
         return 0
-    loaded = processes.set_to_serve(loaded, request.server)
-    loaded.data_directory(request.server)  # This raises LocalError if the cluster has no such server.
-    with processes.registered(loaded, request.server):
+    cluster = processes.set_to_serve(cluster, request.server)
+    cluster.data_directory(request.server)  # This raises LocalError if the cluster has no such server.
+    with processes.registered(cluster, request.server):
         from qunfs.server import service
 
         throttle = log_to_standard_error()
-        loaded = taken.checked(loaded).require_set(loaded.server_set)
-        whereabouts.hold(loaded.run_directory)
-        if not empty_start.has_data(loaded, request.server):
-            has_lost_data = empty_start.require_may_start_empty(loaded, [request.server])
-            if has_lost_data and loaded.replicates_contents:
-                loaded.blocks_marker(request.server).touch()  # The marker may have been lost with the same disk.
-        _load_types(loaded, request.server)
-        for warning in loopback_warnings(loaded, [request.server]):
+        cluster = taken.checked(cluster).require_set(cluster.server_set)
+        whereabouts.hold(cluster.run_directory)
+        if not empty_start.has_data(cluster, request.server):
+            has_lost_data = empty_start.require_may_start_empty(cluster, [request.server])
+            if has_lost_data and cluster.replicates_contents:
+                cluster.blocks_marker(request.server).touch()  # The marker may have been lost with the same disk.
+        _load_types(cluster, request.server)
+        for warning in loopback_warnings(cluster, [request.server]):
             logging.getLogger("qunfs.server").warning("%s", warning)
         if notifying.is_awaited():
-            threading.Thread(target=_tell_when_ready, args=(loaded, request.server), daemon=True).start()
-        metrics = None if os.environ.get(processes.NO_METRICS) else _metrics(loaded, request)
-        blocks = _Blocks(request, metrics.blocks.far_end if metrics else None)
+            threading.Thread(target=_notify_when_ready, args=(cluster, request.server), daemon=True).start()
+        metrics = None if os.environ.get(processes.NO_METRICS) else _metrics(cluster, request)
+        blocks = _BlockServerLauncher(request, metrics.blocks.far_end if metrics else None)
 
         def on_service(started: "Service") -> None:
             # Record the file only now that the data and keys are known to match it.
@@ -157,9 +156,9 @@ def be_replica(request: ServeRequest) -> int:
             blocks.follow(new)
 
         try:
-            blocks.follow(loaded)
+            blocks.follow(cluster)
             return service.run(
-                loaded,
+                cluster,
                 request.server,
                 durability=request.durability,
                 accept_loss=request.accept_loss,

@@ -18,9 +18,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from qunfs import cluster
 from qunfs.block_server import priority
-from qunfs.cluster import Cluster
+from qunfs.cluster import FILE_NAME, Cluster, load
 from qunfs.cluster.file import ProgramTooOld, has_changed, stamp_of
 from qunfs.host import processes, whereabouts
 from qunfs.host.log_file import log_to_standard_error
@@ -33,21 +32,21 @@ from qunfs.upkeep.schedule import JOBS, Record, minute_or
 
 log = logging.getLogger("qunfs.upkeep")
 
-_LOOK_MAX_S: Final = 600.0
+_CHECK_INTERVAL_MAX_S: Final = 600.0
 """Maximum interval between checks of a job, and so the delay in noticing new settings or other machines' runs."""
-_QUOTA_LOOK_S: Final = 60.0
+_QUOTA_CHECK_S: Final = 60.0
 """Interval between checks of gc while any client has a quota, so that gc runs soon after one is used up."""
 _TICK_S: Final = 2.0
-_ALONE_MAX_S: Final = 60.0
+_WITHOUT_REPLICAS_MAX_S: Final = 60.0
 """Time without local replicas after which upkeep exits.  It is longer than a replica's restart takes."""
 
 
 class _Job:
     """The schedule and last known record of one upkeep job."""
 
-    def __init__(self, loaded: Cluster, client: str, name: str) -> None:
-        self._run_directory, self._client, self.name = loaded.run_directory, client, name
-        self.every_s, self._seen = period_of(loaded, name), loaded.stamp
+    def __init__(self, cluster: Cluster, client: str, name: str) -> None:
+        self._run_directory, self._client, self.name = cluster.run_directory, client, name
+        self.every_s, self._seen = period_of(cluster, name), cluster.stamp
         self.record = Record(int(time.time()))
         self.is_stuck = False
         """True if the last check of the job failed, which the job's record cannot show."""
@@ -57,13 +56,13 @@ class _Job:
         wait_s = minute_or(self.every_s)
         while True:
             self._sleep(wait_s)
-            self.is_stuck = not self._look()
+            self.is_stuck = not self._check()
             ahead_s = 2 * wait_s if self.is_stuck else self.record.due(self.every_s) - time.time()
-            wait_s = min(max(ahead_s, minute_or(self.every_s) / 4), self.every_s, _LOOK_MAX_S)
+            wait_s = min(max(ahead_s, minute_or(self.every_s) / 4), self.every_s, _CHECK_INTERVAL_MAX_S)
 
     def _sleep(self, wait_s: float) -> None:
         """Sleep for ``wait_s`` seconds, but wake early to check quotas or to apply a new snapshot schedule."""
-        step_s = _TICK_S if self.name == SNAPSHOT else _QUOTA_LOOK_S
+        step_s = _TICK_S if self.name == SNAPSHOT else _QUOTA_CHECK_S
         while wait_s > 0 or (self.name == SNAPSHOT and math.isinf(self.every_s)):
             time.sleep(min(wait_s, step_s) if wait_s > 0 else step_s)
             wait_s -= step_s
@@ -75,9 +74,9 @@ class _Job:
         if self.name == SNAPSHOT:
             with suppress(LocalError, OSError):
                 directory = whereabouts.now(self._run_directory).parent
-                if (stamp := stamp_of((directory / cluster.FILE_NAME).stat())) != self._seen:
+                if (stamp := stamp_of((directory / FILE_NAME).stat())) != self._seen:
                     self._seen, before_s = stamp, self.every_s
-                    self.every_s = period_of(cluster.load(directory), SNAPSHOT)
+                    self.every_s = period_of(load(directory), SNAPSHOT)
                     if math.isinf(before_s):
                         self.record = Record(int(time.time()))
                     return math.isfinite(min(before_s, self.every_s))
@@ -86,11 +85,11 @@ class _Job:
     def _has_quotas_to_watch(self) -> bool:
         if self.name == "gc" and not self.is_stuck and math.isfinite(self.every_s):
             with suppress(LocalError, OSError):
-                loaded = cluster.load(whereabouts.now(self._run_directory).parent)
-                return any(client.quota_bytes is not None for client in loaded.clients)
+                cluster = load(whereabouts.now(self._run_directory).parent)
+                return any(client.quota_bytes is not None for client in cluster.clients)
         return False
 
-    def _look(self) -> bool:
+    def _check(self) -> bool:
         """Check the job in a child process, which runs it if it is due.  Return whether the child reported a record."""
         try:
             words = [str(whereabouts.now(self._run_directory).parent), self._client, self.name, str(os.getpid())]
@@ -108,7 +107,7 @@ class _Job:
         return True
 
 
-def keep(loaded: Cluster, client: str, metrics: str | None, with_replicas: bool = False) -> None:
+def keep(cluster: Cluster, client: str, metrics: str | None, with_replicas: bool = False) -> None:
     """Run the jobs until SIGTERM or SIGINT, or with ``with_replicas`` until this machine's replicas have exited.
 
     Raises ProgramTooOld if the cluster's protocol is raised beyond this release, so that systemd starts the new
@@ -119,12 +118,12 @@ def keep(loaded: Cluster, client: str, metrics: str | None, with_replicas: bool 
     signal.pthread_sigmask(signal.SIG_BLOCK, ending)
     log_to_standard_error()
     priority.lower_process()
-    whereabouts.hold(run_directory := loaded.run_directory)
-    jobs = [_Job(loaded, client, name) for name in (*JOBS, SNAPSHOT)]
+    whereabouts.hold(run_directory := cluster.run_directory)
+    jobs = [_Job(cluster, client, name) for name in (*JOBS, SNAPSHOT)]
     if metrics is not None:
         from qunfs.metrics import upkeep
 
-        upkeep.serve(loaded, metrics, lambda: {job.name: (job.record, job.every_s, job.is_stuck) for job in jobs})
+        upkeep.serve(cluster, metrics, lambda: {job.name: (job.record, job.every_s, job.is_stuck) for job in jobs})
     log.info("upkeep runs as %s", client)
     if not with_replicas:
         tell_ready(f"runs as {client}")
@@ -132,35 +131,35 @@ def keep(loaded: Cluster, client: str, metrics: str | None, with_replicas: bool 
     for job in jobs:
         threading.Thread(target=job.follow, name=job.name, daemon=True).start()
     while signal.sigtimedwait(ending, _TICK_S) is None:
-        loaded = _refreshed(loaded, run_directory)
+        cluster = _refreshed(cluster, run_directory)
         is_low = is_low or priority.lower_session()
-        if not with_replicas or _has_replicas(loaded):
+        if not with_replicas or _has_replicas(cluster):
             seen = time.monotonic()
-        elif time.monotonic() - seen > _ALONE_MAX_S or not whereabouts.now(run_directory).exists():
+        elif time.monotonic() - seen > _WITHOUT_REPLICAS_MAX_S or not whereabouts.now(run_directory).exists():
             break
     log.info("upkeep stops")
 
 
-def _refreshed(loaded: Cluster, run_directory: Path) -> Cluster:
+def _refreshed(cluster: Cluster, run_directory: Path) -> Cluster:
     """Return the cluster, reloaded if its file has changed and is readable.  Raises ProgramTooOld."""
     try:
-        loaded = replace(loaded, directory=whereabouts.now(run_directory).parent)
-        return cluster.load(loaded.directory) if has_changed(loaded) else loaded
+        cluster = replace(cluster, directory=whereabouts.now(run_directory).parent)
+        return load(cluster.directory) if has_changed(cluster) else cluster
     except ProgramTooOld:
         raise
     except (OSError, LocalError):  # The file may be half copied.
-        return loaded
+        return cluster
 
 
-def _has_replicas(loaded: Cluster) -> bool:
+def _has_replicas(cluster: Cluster) -> bool:
     with suppress(OSError):
-        return any(processes.replica_pid(one, server) is not None for one in loaded.sets() for server in range(one.n))
+        return any(processes.replica_pid(one, server) is not None for one in cluster.sets() for server in range(one.n))
     return True
 
 
 if __name__ == "__main__":
     dump_on_signal()
     try:
-        keep(cluster.load(sys.argv[1]), sys.argv[2], sys.argv[3] or None, with_replicas=True)
+        keep(load(sys.argv[1]), sys.argv[2], sys.argv[3] or None, with_replicas=True)
     except LocalError as error:
         sys.exit(f"upkeep stops: {error}")

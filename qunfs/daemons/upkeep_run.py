@@ -13,7 +13,6 @@ from typing import Final, TypeVar
 
 import trio
 
-from qunfs import cluster
 from qunfs.admin import findings
 from qunfs.admin.contents import open_catalog, post_collected, post_scrub, surveying
 from qunfs.admin.session import run_as
@@ -22,7 +21,7 @@ from qunfs.base.system_errors import is_expected
 from qunfs.base.words import counted, in_words, size
 from qunfs.block_server.supervisor import end_with
 from qunfs.blocks.lanes import SILENT_S
-from qunfs.cluster import Cluster, taken
+from qunfs.cluster import FILE_NAME, Cluster, load, taken
 from qunfs.cluster.credentials import superuser_of
 from qunfs.driver.client import QuClient
 from qunfs.driver.registers import Registers, open_registers
@@ -59,57 +58,57 @@ _WAIT_S: Final = 30.0
 T = TypeVar("T")
 
 
-def look(loaded: Cluster, client: str, job: str) -> Record:
+def look(cluster: Cluster, client: str, job: str) -> Record:
     """Run a job if it is due and this client can claim it, and return the job's record afterwards.
 
     Raises QunfsError, possibly in a group, if the record cannot be read or written.
     """
-    every_s = period_of(loaded, job)
+    every_s = period_of(cluster, job)
     if math.isinf(every_s):
         return Record(int(time.time()))
-    superuser_of(loaded, client, changes=True)
+    superuser_of(cluster, client, changes=True)
     if job == schedule.JOB:
-        return _look_at_snapshots(loaded, client, every_s)
-    shortage = trio.run(ask_for_shortage, loaded, client) if job == "gc" else Shortage()
-    if any(shortage) or (job == "scrub" and _has_losses(loaded, client)):
-        every_s = _with_registers(loaded, client, lambda registers: records.current(registers, job, client)).hurried(
+        return _snapshot_if_due(cluster, client, every_s)
+    shortage = trio.run(ask_for_shortage, cluster, client) if job == "gc" else Shortage()
+    if any(shortage) or (job == "scrub" and _has_losses(cluster, client)):
+        every_s = _with_registers(cluster, client, lambda registers: records.current(registers, job, client)).hurried(
             every_s
         )
-    record, is_ours = _with_registers(loaded, client, lambda registers: records.claim(registers, job, client, every_s))
+    record, is_ours = _with_registers(cluster, client, lambda registers: records.claim(registers, job, client, every_s))
     if not is_ours:
         return record
     began = time.time()
 
     async def work(core: QuClient, _: MetadataService) -> str:
         async with (
-            open_registers(loaded, client=client) as registers,
+            open_registers(cluster, client=client) as registers,
             records.renewing(registers, job, client, every_s),
             surveying(core, client, lambda _: None) as survey,
         ):
             trouble = await (_collect(survey, shortage, record) if job == "gc" else _scrub(survey, client))
             noted = await survey.noted_files(FINDINGS_MAX)
-            findings.remember(loaded, noted)
-            for line in (*findings.litter_lines(loaded, survey.litter), *findings.lines(noted, findings.FILES_SHOWN)):
+            findings.remember(cluster, noted)
+            for line in (*findings.litter_lines(cluster, survey.litter), *findings.lines(noted, findings.FILES_SHOWN)):
                 log.warning("%s", line)
             return trouble
 
     try:
-        trouble = run_as(loaded, client, _WAIT_S, lambda _: None, work)
+        trouble = run_as(cluster, client, _WAIT_S, lambda _: None, work)
     except Exception as error:
         trouble = _cause(error)
     if trouble is None:
         raise LocalError("it was interrupted")
     if trouble:
         log.warning("%s failed: %s", job, trouble)
-    return _with_registers(loaded, client, lambda registers: records.note_end(registers, job, client, began, trouble))
+    return _with_registers(cluster, client, lambda registers: records.note_end(registers, job, client, began, trouble))
 
 
-def _has_losses(loaded: Cluster, client: str) -> bool:
+def _has_losses(cluster: Cluster, client: str) -> bool:
     """Return whether a scrub is urgent, because blocks were lost or the last scrub's result is bad or unverified.
 
     Repeating a manual scrub that found losses also makes them show in upkeep's metrics.
     """
-    view = health.collect(loaded, client, SILENT_S)
+    view = health.collect(cluster, client, SILENT_S)
     codes = {problem.code for problem in problems(view)}
     if Code.BLOCKS_LOST in codes or view.records.is_scrub_unverified:
         return True
@@ -117,15 +116,15 @@ def _has_losses(loaded: Cluster, client: str) -> bool:
     return bool(found_by_scrub) and Code.UPKEEP_FAILED not in codes
 
 
-def _look_at_snapshots(loaded: Cluster, client: str, every_s: float) -> Record:
+def _snapshot_if_due(cluster: Cluster, client: str, every_s: float) -> Record:
     """Take a snapshot if one is due, and return the job's record.
 
     The record is derived from the snapshot catalog and not from a register, which any admin client could write.
     """
 
     async def list_own() -> list[Snapshot]:
-        async with open_catalog(loaded, client, _WAIT_S) as catalog:
-            return await catalog.snapshots(loaded.client(client).index)
+        async with open_catalog(cluster, client, _WAIT_S) as catalog:
+            return await catalog.snapshots(cluster.client(client).index)
 
     async def work(core: QuClient, _: MetadataService) -> Taken:
         async with surveying(core, client, lambda _: None) as survey:
@@ -137,12 +136,12 @@ def _look_at_snapshots(loaded: Cluster, client: str, every_s: float) -> Record:
 
     own, began = trio.run(list_own), time.time()
     own = [one for one in own if one.claimed_ns <= began * 1e9 + SKEW_NS]
-    last_s = max(one.claimed_ns for one in own) / 1e9 // every_s * every_s if own else schedule.changed_at(loaded)
+    last_s = max(one.claimed_ns for one in own) / 1e9 // every_s * every_s if own else schedule.changed_at(cluster)
     record = Record(int(last_s), int(began), has_run=bool(own))
-    if not (keep_s := schedule.due_keep_s(loaded, own, began)):
+    if not (keep_s := schedule.due_keep_s(cluster, own, began)):
         return record
     try:
-        done = run_as(loaded, client, _WAIT_S, lambda _: None, work, View.START)
+        done = run_as(cluster, client, _WAIT_S, lambda _: None, work, View.START)
     except Exception as error:
         log.warning("snapshot failed: %s", trouble := _cause(error))
         return record.after(began, time.time(), trouble)
@@ -152,7 +151,7 @@ def _look_at_snapshots(loaded: Cluster, client: str, every_s: float) -> Record:
     for line in (*left_out_lines(done.left_out), *done.snapshot.head.flaws()):
         log.warning("snapshot %s: %s", done.snapshot.id, line)
     if not done.snapshot.head.moment:
-        log.warning("snapshot %s: %s", done.snapshot.id, why_inconsistent(loaded))
+        log.warning("snapshot %s: %s", done.snapshot.id, why_inconsistent(cluster))
     record = record.after(began, time.time(), "")
     return record._replace(since=int(done.snapshot.claimed_ns / 1e9 // every_s * every_s))
 
@@ -167,7 +166,7 @@ async def _require_same_file(core: QuClient) -> None:
     others = status.those(lambda one: one.file_version not in (None, core.cluster.version))
     if core.cluster.quorums.exceeds_malevolent(mask_of(others)):
         raise LocalError(
-            f"replicas use another version of {cluster.FILE_NAME} than upkeep on {socket.gethostname()}, "
+            f"replicas use another version of {FILE_NAME} than upkeep on {socket.gethostname()}, "
             f"which has version {core.cluster.version}: bring the newest one to all machines, and reload"
         )
 
@@ -202,9 +201,9 @@ async def _scrub(survey: Survey, client: str) -> str:
     return done.undone()
 
 
-def _with_registers(loaded: Cluster, client: str, work: Callable[[Registers], Awaitable[T]]) -> T:
+def _with_registers(cluster: Cluster, client: str, work: Callable[[Registers], Awaitable[T]]) -> T:
     async def run() -> T:
-        async with open_registers(loaded, client=client) as registers:
+        async with open_registers(cluster, client=client) as registers:
             with trio.move_on_after(_WAIT_S):
                 return await work(registers)
         raise LocalError("too few replicas answer; see: qunfs status")
@@ -226,11 +225,11 @@ def main(directory: str, client: str, job: str, parent: str) -> int:
     dump_on_signal()
     log_to_standard_error()
     try:
-        loaded = taken.checked(cluster.load(directory))
+        cluster = taken.checked(load(directory))
         # Upkeep must keep running if its client is removed, as after a break-in.
-        if all(one.name != client for one in loaded.clients):
-            client = keeper_here(loaded) or client
-        print(json.dumps([period_of(loaded, job), look(loaded, client, job)]))
+        if all(one.name != client for one in cluster.clients):
+            client = keeper_here(cluster) or client
+        print(json.dumps([period_of(cluster, job), look(cluster, client, job)]))
     except Exception as error:
         log.error("%s is postponed: %s", job, _cause(error))
         return 1

@@ -21,10 +21,10 @@ _STATUS_SECONDS: Final = 2.0
 T = TypeVar("T")
 
 
-def cluster_status(loaded: Cluster, client: str | None = None) -> ClusterStatus:
+def cluster_status(cluster: Cluster, client: str | None = None) -> ClusterStatus:
     """Fetch the cluster's status through a new client.  Raises LocalError if that client's keys are not here."""
     why: dict[int, str] = {}
-    return ClusterStatus(loaded, ask(loaded, client, why), why)
+    return ClusterStatus(cluster, ask(cluster, client, why), why)
 
 
 async def status_through(core: QuClient, seconds: float = ANSWER_SECONDS_MAX) -> ClusterStatus:

@@ -136,16 +136,20 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
     latest, forks, clocks = replicas.newest(status), replicas.forked(status), replicas.skewed_clocks(status)
     for server in status.silent():
         yield _silent(Code.REPLICA_DOWN, "replica", server, status.why.get(server), view)
-    for server, one in status.replicas.items():
-        name, damaged, version = f"replica {server}", int(one.count("damaged_objects")), one.file_version or latest
+    for server, replica in status.replicas.items():
+        name, damaged, version = (
+            f"replica {server}",
+            int(replica.count("damaged_objects")),
+            replica.file_version or latest,
+        )
         damage = f"{name} has damaged data in {counted(damaged, 'object')}"
-        progress, outdated = replicas.progress(server, one), f"{name} uses version {version}, not {latest}"
+        progress, outdated = replicas.progress(server, replica), f"{name} uses version {version}, not {latest}"
         rules = {
             "clock": (Code.CLOCK_WRONG, server in status.wrong_clocks, clocks.get(server, "")),
-            "is learning its data from the others": (Code.REPLICA_REBUILDING, one.is_rebuilding, progress),
-            replicas.STARTING: (Code.REPLICA_STARTING, one.is_starting, ""),
-            _UNACKNOWLEDGED: (Code.START_UNACKNOWLEDGED, one.is_unnoted, ""),
-            "disk full": (Code.DISK_FULL, one.is_full, ""),
+            "is learning its data from the others": (Code.REPLICA_REBUILDING, replica.is_rebuilding, progress),
+            replicas.STARTING: (Code.REPLICA_STARTING, replica.is_starting, ""),
+            _UNACKNOWLEDGED: (Code.START_UNACKNOWLEDGED, replica.is_unnoted, ""),
+            "disk full": (Code.DISK_FULL, replica.is_full, ""),
             "has damaged data": (Code.DATA_DAMAGED, damaged > 0, damage),
             "goes by an older cluster.toml": (Code.CONFIG_OUTDATED, version < latest, outdated),
             "goes by a fork of this machine's cluster.toml": (Code.CONFIG_FORKED, server in forks, ""),
@@ -195,25 +199,25 @@ def _of_clients(view: ClusterView) -> Iterator[Problem]:
 
 def _of_block_servers(view: ClusterView) -> Iterator[Problem]:
     failures, writable, needed = view.probe.block_failures if view.probe else {}, 0, copies(view.cluster.quorums)
-    for server, one in view.blocks.items():
+    for server, state in view.blocks.items():
         name = f"block server {server}"
-        if not one.is_up:
-            yield _silent(Code.BLOCK_SERVER_DOWN, "block server", server, one.reason, view)
-        elif one.is_full:
+        if not state.is_up:
+            yield _silent(Code.BLOCK_SERVER_DOWN, "block server", server, state.reason, view)
+        elif state.is_full:
             yield Problem(Code.BLOCK_DISK_FULL, server, f"{name}: disk full")
         elif server in failures:
             yield Problem(Code.BLOCK_SERVER_FAILING, server, f"{name}: {failures[server]}")
         else:
             writable += 1
-        if one.losses:
+        if state.losses:
             yield Problem(Code.BLOCKS_LOST, server, f"{name}: has lost blocks")
-        elif one.is_up and one.losses is None:
+        elif state.is_up and state.losses is None:
             yield Problem(Code.BLOCKS_UNKNOWN, server, f"{name}: tells only clients whether it has lost blocks")
     if writable < needed:
         text = f"{counted(writable, 'block server')} can store a block, and each block needs {needed}"
         yield Problem(Code.BLOCKS_UNWRITABLE, None, text)
-    usages = [one.usage for one in view.blocks.values() if one.usage]
-    if shortage_of(view.cluster, usages).disks or any(one.is_full for one in view.blocks.values()):
+    usages = [state.usage for state in view.blocks.values() if state.usage]
+    if shortage_of(view.cluster, usages).disks or any(state.is_full for state in view.blocks.values()):
         yield Problem(Code.BLOCK_SPACE_LOW, None, "block servers are short of room")
         if view.snapshots():
             yield Problem(Code.SNAPSHOTS_HOLD_SPACE, None, "snapshots hold removed files")

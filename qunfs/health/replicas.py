@@ -34,9 +34,9 @@ REFUSED_S: Final = DEFAULT_LIMITS.client_time_window_ns / 1e9
 WORTH_TELLING_S: Final = 5.0
 """Smallest clock skew that is reported.  Less could be just the delay of a busy machine's reply."""
 STARTING: Final = "is starting, and waits until enough others have answered it"
-_NOBODY: Final = os.strerror(errno.ECONNREFUSED)
+_CONNECTION_REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 Suspect = dict[str, Any]
-_UNLESS: Final = "; unless who tells it lies"
+_UNPROVEN_SUFFIX: Final = "; unless who tells it lies"
 _LATEST_NS: Final = 1 << 62
 _GROUNDS: Final = {ground.value: ground for ground in (Ground.WRONG_DATA, Ground.MALFORMED)}
 """The kinds of misbehaviour that one replica can observe in another, by name."""
@@ -46,7 +46,7 @@ OTHER_RELEASE: Final = "another release"
 SEALED: Final = "sealed"
 CLOSED: Final = "not open yet"
 _OTHER: Final = "unreachable"
-_SIGNS: Final = {
+_CAUSE_PATTERNS: Final = {
     SEALED: gate.SEALED,
     CLOSED: gate.CLOSED,
     "refused": os.strerror(errno.ECONNREFUSED),
@@ -72,7 +72,9 @@ REMEDIES: Final = {
 
 def cause_of(reason: str | None) -> str:
     """Classify a connection error as a short cause.  None means that a reply is still pending: a timeout."""
-    return next((cause for cause, sign in _SIGNS.items() if re.search(sign, reason or "no answer")), _OTHER)
+    return next(
+        (cause for cause, pattern in _CAUSE_PATTERNS.items() if re.search(pattern, reason or "no answer")), _OTHER
+    )
 
 
 class ClusterStatus:
@@ -80,7 +82,9 @@ class ClusterStatus:
 
     def __init__(self, cluster: Cluster, answers: Answers, why: Mapping[int, str] | None = None) -> None:
         self.cluster, self.why = cluster, dict(why or {})
-        self.replicas = {server: ReplicaStatus(told) for server, told in enumerate(answers) if told is not None}
+        self.replicas = {
+            server: ReplicaStatus(reported) for server, reported in enumerate(answers) if reported is not None
+        }
         ahead = {server: one.clock_ahead_s for server, one in self.replicas.items() if one.clock_ahead_s is not None}
         ordered = sorted(ahead.values()) or [0.0]
         self.clock_ahead_s = (ordered[len(ordered) // 2] + ordered[(len(ordered) - 1) // 2]) / 2
@@ -114,8 +118,10 @@ class ClusterStatus:
 
     def unreached(self, server: int) -> dict[int, str]:
         """Return the servers that a replica cannot reach, each with a fixed cause in place of its untrusted text."""
-        told = self.replicas[server].unreached if server in self.replicas else {}
-        return {other: cause_of(told[other]) for other in range(self.cluster.n) if other in told and other != server}
+        reported = self.replicas[server].unreached if server in self.replicas else {}
+        return {
+            other: cause_of(reported[other]) for other in range(self.cluster.n) if other in reported and other != server
+        }
 
     def rows(self) -> list[Row]:
         """Return a row for each replica in ``status --json`` form.  This also looks up their local processes."""
@@ -130,7 +136,7 @@ class ClusterStatus:
                 row["reason"] = self.why[server]
             row["cause"] = self.cause(server)
             row["unreached"] = [{"server": other, "cause": cause} for other, cause in self.unreached(server).items()]
-            is_absent = pid is None and self.why.get(server, _NOBODY).endswith(_NOBODY)
+            is_absent = pid is None and self.why.get(server, _CONNECTION_REFUSED).endswith(_CONNECTION_REFUSED)
             row["state"] = "running" if one else NOT_RUNNING if is_absent and self.cluster.is_here(server) else "silent"
             rows.append(row)
         return rows
@@ -182,14 +188,14 @@ def skewed_clocks(status: ClusterStatus) -> dict[int | None, str]:
 
 def clock_warnings(status: ClusterStatus) -> list[str]:
     """Return the warnings about clocks that a starting mount or server prints."""
-    told = [f"{text}: set it" for text in skewed_clocks(status).values()]
+    warnings = [f"{text}: set it" for text in skewed_clocks(status).values()]
     wrong, silent = len(status.wrong_clocks), len(status.silent())
     if wrong and status.cluster.quorums.lacking(mask_of(list(status.replicas)) & ~mask_of(status.wrong_clocks)):
-        told.append(
+        warnings.append(
             f"{wrong} with a wrong clock and {silent} that do not answer are {wrong + silent} faults, more than "
             f"this cluster tolerates (t={status.cluster.t}): updates wait"
         )
-    return told
+    return warnings
 
 
 class BrokenLink(NamedTuple):
@@ -233,8 +239,8 @@ class Older:
 
 def newest(status: ClusterStatus) -> int:
     """Return the newest cluster.toml version that surely exists: this machine's, or one that b+1 replicas have."""
-    told = {server: one.file_version for server, one in status.replicas.items() if one.file_version}
-    return max(status.cluster.version, status.highest(told))
+    versions = {server: one.file_version for server, one in status.replicas.items() if one.file_version}
+    return max(status.cluster.version, status.highest(versions))
 
 
 def forked(status: ClusterStatus) -> list[int]:
@@ -301,26 +307,26 @@ def of_blocks(finding: Finding) -> Finding:
 
 def hearsay(told: Sequence[Suspect], teller: str) -> list[Suspect]:
     """Mark the suspects that a client has published as unproven, since that client may itself be Byzantine."""
-    return [{**one, "proof": False, "text": one["text"] + _UNLESS, "told_by": teller} for one in told]
+    return [{**one, "proof": False, "text": one["text"] + _UNPROVEN_SUFFIX, "told_by": teller} for one in told]
 
 
 def suspects(status: ClusterStatus, records: Sequence[MountRecord], others: Sequence[Suspect] = ()) -> list[Suspect]:
     """Return the evidence against replicas, sorted by replica with proofs first.  This machine's mounts are trusted."""
-    told = [{**suspect, "told_by": record.mountpoint} for record in records for suspect in record.suspects]
-    told += [*_told_by_replicas(status), *others]
-    return sorted(told, key=lambda suspect: (suspect["server"], not suspect["proof"]))
+    found = [{**suspect, "told_by": record.mountpoint} for record in records for suspect in record.suspects]
+    found += [*_reported_by_replicas(status), *others]
+    return sorted(found, key=lambda suspect: (suspect["server"], not suspect["proof"]))
 
 
-def _told_by_replicas(status: ClusterStatus) -> Iterator[Suspect]:
+def _reported_by_replicas(status: ClusterStatus) -> Iterator[Suspect]:
     """Yield the replicas' accusations of each other, merged by accused server and kind of evidence."""
-    stories: dict[tuple[int, Ground], dict[int, tuple[int, int, int]]] = {}
-    for teller, one in status.replicas.items():
+    reports: dict[tuple[int, Ground], dict[int, tuple[int, int, int]]] = {}
+    for reporter, one in status.replicas.items():
         for server, name, times, first, last in one.suspects:
             if name in _GROUNDS and 0 <= server < status.cluster.n and times > 0 and 0 <= first <= last < _LATEST_NS:
-                stories.setdefault((server, _GROUNDS[name]), {})[teller] = (times, first, last)
-    for (server, ground), by_teller in stories.items():
-        proof = is_vouched_for(status.cluster.quorums, server, by_teller)
-        counts, firsts, lasts = zip(*by_teller.values(), strict=True)
-        text = text_of(ground, max(counts), (), "") + ("" if proof else _UNLESS)
+                reports.setdefault((server, _GROUNDS[name]), {})[reporter] = (times, first, last)
+    for (server, ground), by_reporter in reports.items():
+        proof = is_vouched_for(status.cluster.quorums, server, by_reporter)
+        counts, firsts, lasts = zip(*by_reporter.values(), strict=True)
+        text = text_of(ground, max(counts), (), "") + ("" if proof else _UNPROVEN_SUFFIX)
         finding = Finding(server, ground, proof, max(counts), min(firsts), max(lasts), text)
-        yield {**as_suspect(finding), "told_by": named("replica", sorted(by_teller))}
+        yield {**as_suspect(finding), "told_by": named("replica", sorted(by_reporter))}
