@@ -91,13 +91,13 @@ class Chores:
     async def bury(self) -> None:
         """Replace removed objects with tombstones, where they are old enough."""
         for number in range(1, BURIAL_PASSES + 1):
-            await self._run_on_all(Chore.BURY, f"burying, pass {number} of at most {BURIAL_PASSES}")
+            await self._run_on_all(Chore.BURY, f"reaping removed objects, pass {number} of at most {BURIAL_PASSES}")
             if not any(self.statuses[server].count("dead_objects") for server in self._remaining()):
                 return
 
     async def rest(self) -> None:
         """Prune the old versions of idle objects."""
-        await self._run_on_all(Chore.REST, "putting objects to rest")
+        await self._run_on_all(Chore.REST, "pruning old versions")
 
     async def rewrite(self) -> None:
         """Rewrite the databases, one replica at a time.  Progress restarts the timeout."""

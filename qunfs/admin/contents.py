@@ -98,7 +98,7 @@ async def post_scrub(
         async with open_registers(blocks.cluster, client=client) as registers:
             await notices.post(registers, scrubbing.REGISTER, client, {**fields, "suspects": suspects})
         return
-    warn("status will not know of this scrub: the replicas did not take its outcome")
+    warn("status will not show this scrub: its result could not be stored at the replicas")
 
 
 async def post_collected(cluster: Cluster, client: str, done: collecting.Collected) -> None:

@@ -58,8 +58,8 @@ def require_spare(loaded: Cluster, fresh: Sequence[int], others: Sequence[int]) 
             f"starting or rebuilding, {limit}; see: qunfs status {shlex.quote(str(loaded.directory))}"
         )
     raise LocalError(
-        f"{who} {'has' if len(fresh) == 1 else 'have'} no data any more, {limit}: bring the data back, if "
-        "only a disk is not mounted; else load a dump into a new cluster"
+        f"{who} {'has' if len(fresh) == 1 else 'have'} no data any more, {limit}: bring the data back if "
+        "a disk is merely not mounted; otherwise load a dump into a new cluster"
     )
 
 

@@ -89,7 +89,7 @@ def littering_lines(cluster: Cluster, litter: Mapping[int, int]) -> list[str]:
     lines = []
     for one in litter_objects(cluster, litter):
         remove = shlex.join(["qunfs", "client", "remove", str(cluster.directory), str(one["name"])])
-        lines.append(f"client {one['name']} has littered {one['objects']:,} unused ids; replicas limit that")
+        lines.append(f"client {one['name']} has abandoned {one['objects']:,} unused ids; replicas limit that")
         lines.append(f"  fix the program that uses this name, or: {remove}")
     return lines
 

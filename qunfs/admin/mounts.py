@@ -125,9 +125,9 @@ def hand_over(folder: Path, cluster: "Cluster") -> Path:
 
     is_link, folder = folder.is_symlink(), followed(folder)
     if is_link:  # cp -a copies only the link to a folder on another disk.
-        raise LocalError(f"that is a link to {folder}, and no copy: make one (cp -aL), or name that folder itself")
+        raise LocalError(f"that is a link to {folder}, not a copy: make one (cp -aL), or name that folder itself")
     if not (folder / "store").is_file():
-        raise LocalError(f"{folder} is no contents folder: name one, such as OLD/clients/NAME/contents")
+        raise LocalError(f"{folder} is not a contents folder: name one, such as OLD/clients/NAME/contents")
     try:
         with closing(ContentStore(folder)):
             if not belonging.is_own(cluster, folder):

@@ -30,7 +30,7 @@ def discard(cluster: Cluster, server: int, force: bool) -> Path | None:
     from qunfs.server.store import set_aside
 
     if not cluster.is_here(server):
-        raise LocalError(f"server {server} is not this machine's: use the same command where it is")
+        raise LocalError(f"server {server} is not on this machine: run the same command on its machine")
     require_redundancy(cluster, server)
     if force:
         # Check now, or the start would be refused only after the data is gone.

@@ -88,8 +88,8 @@ def require_no_registers(status: ClusterStatus) -> None:
     """Raise LocalError if any server has user registers.  One report suffices: some variants use only one server."""
     if holders := status.those(lambda one: one.count("users_registers")):
         raise LocalError(
-            f"programs have written registers at {named('server', holders)}, and those cannot move; save their values "
-            "yourself, and give --drop-registers"
+            f"programs have written registers at {named('server', holders)}, and a resize cannot move them; "
+            "save their values yourself, and give --drop-registers"
         )
 
 
@@ -158,7 +158,7 @@ class Resizing:
         try:
             self._clean_up(switched, self._old)
         except LocalError as error:  # The switch is committed, so there is nothing to resume or to cancel.
-            self._say(f"see to this, and then run qunfs reload: {error}")
+            self._say(f"fix this, and then run qunfs reload: {error}")
         return switched
 
     def cancel(self) -> Cluster:
@@ -223,7 +223,7 @@ class Resizing:
             self._say(f"the first pass has copied {before:,} objects{' and blocks' if blocks else ''}")
             await one_pass(_PATIENCE_S, rests)
             unheard = [f"old server {one}: it is too slow to list its objects" for one in objects.listener.unheard]
-            self._require([f"see to {one}" for one in (*unheard, *(blocks.troubles() if blocks else ()))], True)
+            self._require([f"fix {one}" for one in (*unheard, *(blocks.troubles() if blocks else ()))], True)
             await trio.to_thread.run_sync(self._require_ready)
             for _ in range(_PASSES_MAX):
                 count = await one_pass(_SEALED_PATIENCE_S, rests)
@@ -304,7 +304,7 @@ class Resizing:
         if steps and not (self.force and may_be_forced):
             raise Waiting(steps)
         for step in steps:
-            self._say(f"going on although this is not done: {step}")
+            self._say(f"continuing although this is not done: {step}")
 
 
 @asynccontextmanager
@@ -354,9 +354,9 @@ async def check_snapshots(
         for name in done.damaged_snapshots:
             say(f"snapshot {name} cannot be read in full, and no old server has served what it lacks")
         if (done.lost_snapshot_blocks or done.damaged_snapshots) and source.left_out:
-            steps.append(f"see to the old block servers that may have what snapshots lack ({source.reasons()})")
+            steps.append(f"bring back the old block servers that may have what snapshots lack ({source.reasons()})")
         if done.unpinned:
-            steps.append(f"see to the new block servers, or give another --client ({'; '.join(troubles)})")
+            steps.append(f"fix the new block servers, or give another --client ({'; '.join(troubles)})")
         elif done.snapshots and troubles:
             say(f"a scrub will bring the snapshots to the other new servers ({'; '.join(troubles)})")
     return steps
@@ -417,7 +417,7 @@ class Readiness:
             yield f"bring {file} to all machines with clients"
         for age, status in (("old", self.old), ("new", self.new)):
             faults = [one for one in self._faults[age] if one.server in status.replicas]
-            yield from (f"see to {age} {one}" + (f"; {one.remedy}" if age == "old" else "") for one in faults)
+            yield from (f"fix {age} {one}" + (f"; {one.remedy}" if age == "old" else "") for one in faults)
         if lacking := self.new.those(lambda one: self._types() - set(one.types)):
             yield f"give new {named('server', lacking)} the types {', '.join(sorted(self._types()))}, and restart"
 

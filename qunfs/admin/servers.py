@@ -97,7 +97,7 @@ def _give_folder_to_owner(cluster: Cluster, server: int) -> None:
 def has_lost_data(directory: Path, server: int) -> str:
     """Return the warning for a replica that :func:`start` has found to have lost its data."""
     return (
-        f"server {server} has no data any more and is rebuilt from the others; do not stop another one before: "
+        f"server {server} has no data any more and is rebuilt from the others; stop no other server until this returns: "
         f"qunfs rebuild {shlex.quote(str(directory))} --server {server}"
     )
 
@@ -116,7 +116,9 @@ def start_upkeep(cluster: Cluster, metrics: str | None = None) -> str | None:
         if not units.are_installed(cluster):
             _spawn_upkeep(cluster, client, "" if metrics is None else _upkeep_metrics_address(cluster, metrics))
         elif not units.control_upkeep(cluster, "start"):
-            return f"gc and scrub have no unit; write it with: qunfs deploy systemd DIR -o {units.FOLDER} --force"
+            return (
+                f"gc and scrub have no systemd unit; write it with: qunfs deploy systemd DIR -o {units.FOLDER} --force"
+            )
     except (OSError, LocalError) as error:
         return f"gc and scrub will not run: {error}"
     return None

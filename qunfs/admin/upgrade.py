@@ -106,7 +106,7 @@ def require_may_finish(cluster: Cluster, client: str | None, force: bool) -> str
         raise LocalError(f"nothing changed: {old}. Upgrade or start these first; --force shuts out all that are old")
     new = releases.status.those(lambda one: one.newest_protocol >= PROTOCOL)
     waiting = "" if cluster.quorums.contains_quorum(mask_of(new)) else ", and all operations wait"
-    return old and f"until they run this release, these take no part{waiting}: {old}"
+    return old and f"until they run this release, these are locked out{waiting}: {old}"
 
 
 def next_step(releases: Releases, release: str, directory: str) -> str:
@@ -160,7 +160,7 @@ class Roll:
             if server not in here:
                 raise LocalError(f"server {server} is not on this machine; choose from {', '.join(map(str, here))}")
             if server not in running:
-                raise LocalError(f"server {server} does not run; first start it: qunfs up {self._directory}")
+                raise LocalError(f"server {server} is not running; first start it: qunfs up {self._directory}")
             self._options(server)
         collect_servers(self._cluster, self._client)  # Fail now if this release cannot serve the cluster's protocol.
         return servers
@@ -195,7 +195,7 @@ class Roll:
             again = f"qunfs up {self._directory} {shlex.join([*options, *listen])}".strip()
             first = f"{renew}; then " if units.are_installed(self._cluster) else ""
             raise LocalError(
-                f"{error}; no further server was stopped. Before the finish, use the old release to go back: {first}"
+                f"{error}; no further server was stopped. Until --finish, you can go back with the old release: {first}"
                 f"--restart if the server runs, and otherwise: {again}"
             ) from error
         if release != RELEASE:

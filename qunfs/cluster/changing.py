@@ -56,7 +56,9 @@ def enable_contents(directory: Path | str, key_file: Path | None = None) -> Clus
             new = with_contents(cluster, key)
             return commit(cluster, servers=new.servers, key_fingerprint=new.key_fingerprint)
         if key is not None and fingerprint_of(key) != cluster.key_fingerprint:
-            raise LocalError(f"{cluster.directory} has another key already; make a cluster with local contents first")
+            raise LocalError(
+                f"{cluster.directory} already has a different contents key; make a cluster with local contents first"
+            )
         return cluster
 
 
@@ -86,7 +88,7 @@ def set_schedule(directory: Path | str, schedule: tuple[Rule, ...] | None, keep_
         longest_s = max((rule.keep_s for rule in snapshots.schedule), default=0.0)
         if keep_max_s is not None and keep_max_s < longest_s:
             raise LocalError(
-                f"the schedule keeps snapshots for {time_text(longest_s)}: give a --keep-max that is no less"
+                f"the schedule keeps snapshots for {time_text(longest_s)}: give a --keep-max of at least that"
             )
         times = replace(cluster.times, keep_max_s=keep_max_s or max(longest_s, cluster.times.keep_max_s))
         return commit(cluster, snapshots=snapshots, times=times)
@@ -111,7 +113,7 @@ def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:
     with _changing(directory) as cluster:
         if any(client.name == name for client in cluster.clients):
             raise LocalError(
-                f"client {name} is there already; choose another name, or give it new keys with: qunfs client rotate"
+                f"client {name} already exists; choose another name, or give it new keys with: qunfs client rotate"
             )
         if len(cluster.clients) == CLIENTS_MAX:
             raise LocalError(f"a cluster has {CLIENTS_MAX} clients at most; remove one first")

@@ -26,7 +26,7 @@ def with_contents(cluster: Cluster, key: bytes | None = None) -> Cluster:
     found = {read_key(home / CONTENTS_KEY) for home in directories if (home / CONTENTS_KEY).exists()}
     found |= {key} if key else set()
     if len(found) > 1:
-        raise LocalError(f"{cluster.directory}/clients/*/{CONTENTS_KEY}: there is another key; move it away")
+        raise LocalError(f"{cluster.directory}/clients/*/{CONTENTS_KEY}: another key already exists; move it away")
     key = found.pop() if found else os.urandom(32)
     for home in directories:
         give_key(home, key)

@@ -188,7 +188,7 @@ def _is_replicated(top: Table) -> bool:
     """Return whether contents are replicated.  Raises LocalError if ``format`` or the key does not match that."""
     replicated = top.has("contents") and top.choice("contents", CONTENTS) == "replicated"
     if replicated and not top.has("key_fingerprint"):
-        raise top.error("contents", "set by the command that makes the key too (qunfs contents enable)")
+        raise top.error("contents", "set by the command that also creates the key (qunfs contents enable)")
     layout = FORMAT_REPLICATED if replicated else FORMAT
     top.integer("format", layout, layout)
     return replicated
@@ -256,7 +256,7 @@ def _load_clients(top: Table) -> tuple[Client, ...]:
             quota_bytes=table.size("quota_bytes", BYTES_MAX) if table.has("quota_bytes") else None,
         )
         if any(client.name == other.name or client.index == other.index for other in clients):
-            raise table.error("name", "unlike every other client's, and so must be its index")
+            raise table.error("name", "unique among the clients, as must its index")
         clients.append(client)
     return tuple(clients)
 

@@ -136,7 +136,7 @@ def free_addresses(count: int, used: Container[tuple[str, int]] = ()) -> list[tu
         if all(is_free(port) and ("127.0.0.1", port) not in used for port in range(first, first + count)):
             return [("127.0.0.1", port) for port in range(first, first + count)]
     raise LocalError(
-        f"no {count} free neighbouring ports from {ports.start} to {ports.stop - 1}; give --servers host:port"
+        f"no {count} free consecutive ports from {ports.start} to {ports.stop - 1}; give --servers host:port"
     )
 
 

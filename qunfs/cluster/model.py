@@ -197,7 +197,7 @@ class Cluster:
         """Select a server set like :meth:`with_set`, but raise LocalError if the file has no such set."""
         if (found := self.with_set(number)).server_set != number:
             numbers = " and ".join(str(one.server_set) for one in self.sets())
-            raise LocalError(f"{self._toml}: has no servers of set {number}, but of set {numbers}")
+            raise LocalError(f"{self._toml}: has no servers of set {number}, only of set {numbers}")
         return found
 
     def sets(self) -> "list[Cluster]":
@@ -486,7 +486,7 @@ def _read_private(path: Path, may_be_pipe: bool = False) -> str:
                 return pipe.read(SMALL_BYTES_MAX).decode("ascii")
         return read_small(path).decode("ascii")
     except PermissionError as error:
-        remedy = "run this as the owner of the files, or have them given to this user (chown -R)"
+        remedy = "run this as the owner of the files, or make this user their owner (chown -R)"
         raise LocalError(f"{path}: {error.strerror}; {remedy}") from error
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}; copy it from where the cluster was made") from error

@@ -39,7 +39,7 @@ def addresses_for(cluster: Cluster, quorums: QuorumSystem, given: Sequence[Addre
     check_servers(quorums, given or ())
     used = {address for server in cluster.servers for address in server.addresses}
     for host, port in used.intersection(given or ()):
-        raise LocalError(f"{host}:{port} belongs to a present server; both run for a while, so give another port")
+        raise LocalError(f"{host}:{port} belongs to a current server; both run for a while, so give another port")
     return given or free_addresses(quorums.n, used)
 
 

@@ -78,7 +78,7 @@ def parse_schedule(words: Sequence[str], warn: Warn = warn_on_stderr) -> tuple[R
     for word in words:
         every, colon, keep = word.partition(":")
         if not colon:
-            raise LocalError(f"{word!r} is no rule; write EVERY:KEEP, such as 1h:2d")
+            raise LocalError(f"{word!r} is not a rule; write EVERY:KEEP, such as 1h:2d")
         rule = Rule(parse_period(every, warn), parse_period(keep, warn))
         if rule.keep_s < rule.every_s:
             raise LocalError(f"{word} would leave times without a snapshot; write EVERY:KEEP, such as 1h:2d")

@@ -16,7 +16,7 @@ def successor(cluster: Cluster) -> Cluster:
     new = taken.checked(load(cluster.directory)).with_set(cluster.server_set)
     path = new.directory / FILE_NAME
     if new.identity != cluster.identity:
-        raise LocalError(f"{path}: is that of another cluster; restore the file")
+        raise LocalError(f"{path}: belongs to another cluster; restore the file")
     if new.genesis != cluster.genesis or (new.server_set == cluster.server_set and new.quorums != cluster.quorums):
         raise LocalError(
             f"{path}: the number of servers, b, t, levels and genesis cannot change; restore the file, "

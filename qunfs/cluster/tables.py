@@ -198,7 +198,7 @@ class Table:
     def _levels(self) -> list[tuple[int, int]]:
         for field in ("b", "t"):
             if field in self._fields:
-                raise self.error(field, "left out: levels say what is tolerated")
+                raise self.error(field, "left out when levels is given")
         value = self._fields["levels"]
         levels: list[tuple[int, int]] = []
         for level in value if isinstance(value, list) else ():

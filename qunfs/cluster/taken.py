@@ -70,7 +70,7 @@ def require_follows(new: Cluster, old: Cluster, kept: Path | None = None) -> Non
     differs = ", ".join(changes(old, new, brief=True))
     is_edited = new.version == old.version and new.history == old.history
     raise LocalError(
-        f"{new.directory / FILE_NAME}: {what} that this machine has taken{differs and f': it {differs}'}. "
+        f"{new.directory / FILE_NAME}: {what} that this machine has accepted{differs and f': it {differs}'}. "
         + ("If you have edited it, increment its version. Else put" if is_edited else "Put")
         + f" the newest file back{f' (a copy is {kept})' if kept else ''} and make your change there; "
         f"or keep this one with: qunfs reload {shlex.quote(str(new.directory))} --force"
@@ -107,7 +107,7 @@ def remember(cluster: Cluster, server: int | None = None) -> None:
                 sync_directory(path.parent)
         except (OSError, LocalError) as error:
             if path == _path(cluster, server):
-                log.warning("%s is not kept, so a swapped %s may go unnoticed: %s", path, FILE_NAME, error)
+                log.warning("%s cannot be saved, so a swapped %s may go unnoticed: %s", path, FILE_NAME, error)
 
 
 def _is_as_new(path: Path, cluster: Cluster, text: str) -> bool:

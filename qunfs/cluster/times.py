@@ -80,7 +80,7 @@ def parse_times(text: str) -> Times:
         name, _, value = (word.strip() for word in part.partition("="))
         key = name.lower().replace("-", "_")
         if key not in TIME_KEYS:
-            raise LocalError(f"--times: {name!r} is no time of a cluster; give NAME=TIME for {', '.join(TIME_KEYS)}")
+            raise LocalError(f"--times: {name!r} is not a known setting; give NAME=TIME for {', '.join(TIME_KEYS)}")
         if f"{key}_s" in given:
             raise LocalError(f"--times: {key} is given twice; give it once")
         try:

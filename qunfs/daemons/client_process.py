@@ -143,7 +143,7 @@ async def _keep_local_record(
                 mounts.write_record(cluster, now)
             except OSError as error:  # A full disk must not end the mount.
                 if recorded:
-                    log.warning("%s: status will show what was so before: %s", cluster.run_directory, error)
+                    log.warning("%s: status will show outdated information: %s", cluster.run_directory, error)
                 recorded = False
             else:
                 recorded = True

@@ -77,11 +77,11 @@ def typed_options(given: dict[str, str | None], also: Sequence[str] = ()) -> dic
             raise _unknown(name, [*OPTION_TYPES, *also])
     typed = {_SPELLINGS.get(name, name): _value_of(name, value) for name, value in given.items()}
     if WRITEBACK in typed and ("nodeleg" in typed or 0 in (typed.get("attr_timeout"), typed.get("entry_timeout"))):
-        raise LocalError("-o writeback: needs delegations, which nodeleg and a time-out of 0 turn off; leave one out")
+        raise LocalError("-o writeback: needs delegations, which nodeleg and a timeout of 0 turn off; leave one out")
     if WRITEBACK in typed and ("sync" in typed or "dirsync" in typed):
         raise LocalError("-o writeback: sends changes late, which sync and dirsync forbid; leave one out")
     if "snapshot" in typed and "metrics" in typed:
-        raise LocalError("-o metrics: the mount of a snapshot has none; leave it out")
+        raise LocalError("-o metrics: a snapshot mount has no metrics; leave it out")
     if typed.get("timeo") == 0:
         raise LocalError("-o timeo=0: give tenths of a second, at least 1")
     return typed

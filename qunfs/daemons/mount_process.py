@@ -62,7 +62,7 @@ def serve_here(request: MountRequest, announce: Announce) -> None:
     """Serve a mount until it is unmounted, or until SIGTERM or SIGINT.  Raises LocalError if mounting fails."""
     with client_daemon(request.cluster, announce) as throttle:
         if not trio.run(_serve_snapshot if "snapshot" in request.options else _serve, request, announce, throttle):
-            raise LocalError(f"{request.mountpoint}: a signal came before it was mounted")
+            raise LocalError(f"{request.mountpoint}: interrupted by a signal before it was mounted")
     log.info("unmounted %s", request.mountpoint)
 
 

@@ -187,8 +187,8 @@ async def _contents(request: NfsRequest) -> ContentStore:
         except FolderInUse as error:
             if not request.standby:
                 raise LocalError(
-                    f"contents folder {request.contents} is in use by a mount or another NFS server: end that, wait "
-                    "for its end (--standby), be another client (--client), or take another folder (--contents)"
+                    f"contents folder {request.contents} is in use by a mount or another NFS server: stop that, wait "
+                    "for it to stop (--standby), or use another client (--client) or folder (--contents)"
                 ) from error
         if not has_logged:
             log.info("standing by until %s is free", request.contents)
@@ -241,7 +241,7 @@ async def _warn(request: NfsRequest, server: NfsServer) -> None:
     """Warn about a listening address or exports that the operator may not have intended."""
     if not ipaddress.ip_address(request.host).is_loopback:
         log.warning(
-            "%s is not loopback: NFS is not encrypted, and AUTH_SYS believes whichever user a client names; "
+            "%s is not loopback: NFS is not encrypted, and AUTH_SYS trusts any uid that a client sends; "
             "use it on a trusted network only",
             request.host,
         )
@@ -263,7 +263,7 @@ def _warn_of_exports(request: NfsRequest) -> None:
     elif not any(_is_for_loopback(export) for export in exports):
         log.warning("only this machine reaches %s, and nothing is exported to it: add --listen ADDRESS", request.host)
     if any(_is_for_loopback(export) and not (export.secure or export.private_to) for export in exports):
-        log.info("any user of this machine can act as any other in these files; an export without insecure ends that")
+        log.info("any user of this machine can act as any other here; remove the export option insecure to stop that")
     for surprise in surprises(exports):
         log.warning("%s", surprise)
 

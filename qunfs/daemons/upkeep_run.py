@@ -176,7 +176,7 @@ async def _collect(survey: Survey, shortage: Shortage, last: Record) -> str:
     await _require_same_file(survey.core)
     # Any existing blocks belong to a dump that has yet to be loaded.
     if await schedule.has_never_had_files(survey.core):
-        log.info("gc: 0 files, and there never were any: no block is taken for garbage")
+        log.info("gc: 0 files, and there never were any: no block is treated as garbage")
         return ""
     times = survey.core.cluster.times
     grace_s = times.full_grace_s if shortage.disks else times.gc_grace_s
@@ -187,9 +187,11 @@ async def _collect(survey: Survey, shortage: Shortage, last: Record) -> str:
     if time.time() // times.gc_every_s != last.since // times.gc_every_s:
         await end_nameless(survey.core, survey.core.index, survey.absent)
     freed, waiting = sum(one.deleted_bytes for one in done.servers), sum(one.waiting_bytes for one in done.servers)
-    log.info("gc: %s; %s deleted, %s wait for the grace", counted(done.files, "file"), size(freed), size(waiting))
+    log.info("gc: %s; %s deleted, %s await the grace period", counted(done.files, "file"), size(freed), size(waiting))
     if freed and grace_s < times.gc_grace_s:
-        log.warning("gc: the disks are full, so the grace was 1h: older dumps may have lost contents; make a new one")
+        log.warning(
+            "gc: the disks are full, so the grace period was 1h: older dumps may have lost contents; dump again"
+        )
     return done.undone()
 
 

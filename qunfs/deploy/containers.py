@@ -45,7 +45,7 @@ def compose(cluster: Cluster, image: str, client: str | None = None) -> Deployme
 
 def kubernetes(cluster: Cluster, image: str, client: str | None = None) -> Deployment:
     """Return a Service and a StatefulSet for each server, for the NFS server and for upkeep.  Raises LocalError."""
-    names, sets, steps = _service_names(cluster), "", ["bring the image to where the nodes find it"]
+    names, sets, steps = _service_names(cluster), "", ["push the image to where the nodes can pull it"]
 
     def add(part: str, name: str, whose: str, ports: dict[str, int], storage: str, **values: object) -> None:
         nonlocal sets
@@ -78,7 +78,7 @@ def kubernetes(cluster: Cluster, image: str, client: str | None = None) -> Deplo
         steps.append(_NO_KEEPER)
     text = filled("kubernetes/qunfs.yaml", project=_project(cluster), needed=cluster.n - min(cluster.t, 1), sets=sets)
     roll = filled("kubernetes/roll.sh", names=" ".join(names))
-    last = ["in qunfs.yaml, say whom the NFS server admits: --export", "kubectl apply -f qunfs.yaml"]
+    last = ["in qunfs.yaml, list the allowed NFS clients: --export", "kubectl apply -f qunfs.yaml"]
     return _with_image(image, {"qunfs.yaml": text, "roll.sh": roll}, [*steps, *last])
 
 

@@ -35,7 +35,7 @@ def write(files: dict[str, str], folder: Path, force: bool) -> None:
     try:
         for path, content in wanted.items():
             if not force and path.exists() and path.read_bytes() != content:
-                raise LocalError(f"{path}: is there and differs; replace it with --force, or choose another --output")
+                raise LocalError(f"{path}: exists and differs; replace it with --force, or choose another --output")
         folder.mkdir(parents=True, exist_ok=True)
         for path, content in wanted.items():
             path.write_bytes(content)
