@@ -283,7 +283,7 @@ class Resizing:
             start(new, missing, options[-1] if options else (), lambda _: None, self._say)
 
     def _require_ready(self) -> None:
-        """Wait briefly for servers and clients to be ready, or raise Waiting with the operator's remaining steps."""
+        """Wait briefly for servers and clients to be ready, or raise :exc:`Waiting` with the steps left."""
         until = time.monotonic() + _SETTLE_S
         while True:
             now = Readiness(self._old)
@@ -300,7 +300,7 @@ class Resizing:
         self._require(steps, not (what_is_missing(now.old) or what_is_missing(now.new)))
 
     def _require(self, steps: Sequence[str], may_be_forced: bool) -> None:
-        """Raise Waiting if any steps remain, unless ``force`` is set and may override them."""
+        """Raise :exc:`Waiting` if any steps remain, unless ``force`` is set and may override them."""
         if steps and not (self.force and may_be_forced):
             raise Waiting(steps)
         for step in steps:

@@ -97,7 +97,7 @@ def _give_folder_to_owner(cluster: Cluster, server: int) -> None:
 def has_lost_data(directory: Path, server: int) -> str:
     """Return the warning for a replica that :func:`start` has found to have lost its data."""
     return (
-        f"server {server} has no data any more and is rebuilt from the others; stop no other server until this returns: "
+        f"server {server} has no data any more and is rebuilt from the others; stop no other server until this ends: "
         f"qunfs rebuild {shlex.quote(str(directory))} --server {server}"
     )
 
