@@ -283,7 +283,7 @@ class Resizing:
             start(new, missing, options[-1] if options else (), lambda _: None, self._say)
 
     def _require_ready(self) -> None:
-        """Wait briefly for servers and clients to be ready, or raise :exc:`Waiting` with the steps left."""
+        """Wait briefly until servers and clients are ready, or else raise :exc:`Waiting`."""
         until = time.monotonic() + _SETTLE_S
         while True:
             now = Readiness(self._old)
