@@ -1,6 +1,11 @@
-"""Benchmarks.
+"""The benchmarks behind ``qunfs bench``.
 
-``harness`` measures, whatever is measured.  ``workloads``, ``soak`` and ``room`` are what is measured, and
-``baselines`` is the protocol that ours is compared with.  ``report`` shows results.  ``system`` makes the temporary
-clusters that all of them run on, and ``comparing`` runs workloads and baseline at each level of faults.
+* ``system`` creates the temporary clusters that benchmarks run on.  Read it first, and then ``harness/runs.py``.
+* ``harness`` holds the measuring code that all benchmarks share, and the JSON format of the results.
+* ``workloads``, ``soak`` (a long run) and ``room`` (disk space per file) are the individual benchmarks.
+* ``baselines`` implements PBFT, the protocol that qunfs is compared with.
+* ``levels`` measures the cost of each *fault level*, that is, of each number ``b`` of Byzantine servers tolerated.
+* ``comparing`` runs the Q/U paper's benchmarks and the PBFT baseline at each fault level.
+* ``distant`` simulates network latency.
+* ``report`` turns results into tables, plots and an HTML page.
 """

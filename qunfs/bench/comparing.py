@@ -1,4 +1,4 @@
-"""The paper's benchmarks at each fault level, one level after the other, and the baseline beside them."""
+"""Run the Q/U paper's benchmarks and the PBFT baseline at each fault level, one level at a time."""
 
 import math
 import time
@@ -19,28 +19,28 @@ from qunfs.bench.workloads.postmark import mounted
 from qunfs.host.fuse_checks import require_fuse
 
 CONTENTION_FAULTS: Final = 1
-"""Where the paper has its Table 2."""
+"""The fault level ``b`` at which the Q/U paper measured contention (Table 2)."""
 
 _ALL_CONTENDING: Final = range(contention.CONTENDING_MAX + 1)
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """How much of everything."""
+    """Durations and workload sizes for the Q/U paper's benchmarks."""
 
     timing: Timing
     contention: Timing
     clients: Sequence[int]
-    """Numbers of closed loops; the first one is for response times."""
+    """Numbers of concurrent clients to measure.  The first is used for response times."""
     calls: int
-    """Of each NFS procedure."""
+    """Number of calls to each NFS procedure."""
     direct: tuple[int, int]
-    """Files and transactions of PostMark straight at MetadataService."""
+    """Numbers of files and transactions for the PostMark-like workload that calls MetadataService directly."""
     through_fuse: tuple[int, int] | None
-    """The same through FUSE; None to leave it out."""
+    """Numbers of files and transactions for PostMark on a FUSE mount, or None to skip that benchmark."""
     contending: Sequence[int] = _ALL_CONTENDING
     skip_after_s: float = math.inf
-    """From then on a level has counters only, and the baseline."""
+    """Time budget in seconds.  Once it is spent, each level runs only counter increments and the PBFT baseline."""
 
 
 QUICK: Final = Plan(
@@ -64,7 +64,7 @@ FULL: Final = Plan(
 
 @dataclass(slots=True)
 class Progress:
-    """Whom to tell what: something new has begun, how far it is, a record is there."""
+    """Callbacks that receive the start of each step, progress within a step, and each finished result record."""
 
     step: Tell
     progress: Tell
@@ -73,7 +73,7 @@ class Progress:
 
 @dataclass(slots=True)
 class Comparison:
-    """The records so far, by workload."""
+    """A run of the Q/U paper's benchmarks, which collects the result records by workload."""
 
     plan: Plan
     durability: str
@@ -81,11 +81,11 @@ class Comparison:
     tell: Progress
     records: dict[str, list[Figures]] = field(default_factory=dict)
     left_out: list[int] = field(default_factory=list)
-    """Levels of which only counters have been measured, for want of time."""
+    """Fault levels at which only the counter benchmarks ran, because the time budget was spent."""
     _began: float = field(default_factory=time.monotonic)
 
     def level(self, b: int) -> None:
-        """Everything at one level of faults."""
+        """Run the planned benchmarks on a temporary cluster that tolerates ``b`` Byzantine servers, and then PBFT."""
         if self.plan.through_fuse is not None:
             require_fuse()
         on_step = self._stepper(b)
@@ -112,6 +112,7 @@ class Comparison:
             self._add(counter.measure(system, servers, load, self.plan.timing, self.tell.progress))
 
     def _stepper(self, b: int) -> Tell:
+        """Return a step callback that prefixes each message with the fault level."""
         return lambda text: self.tell.step(f"b={b}: {text}")
 
     def _add(self, one: Figures) -> None:
@@ -151,17 +152,17 @@ class Comparison:
         )
 
     def _baseline(self, f: int) -> None:
-        """PBFT with as many faulty replicas; with none it is one server, and no protocol."""
+        """Measure a PBFT cluster that tolerates ``f`` faults.  Skip f=0, where a single server runs no protocol."""
         if f == 0:
             return
-        on_step: Tell = lambda text: self.tell.step(f"PBFT, f={f}: {text}")  # noqa: E731 - the shape of _stepper
+        on_step: Tell = lambda text: self.tell.step(f"PBFT, f={f}: {text}")  # noqa: E731 - same form as _stepper
         with pbft.temporary_group(f, self.durability, self.place, on_step) as group:
             for clients in self.plan.clients:
                 self._add(pbft.measure(group, Load(clients), self.plan.timing, self.tell.progress))
 
 
 def rows(records: dict[str, list[Figures]], faults: Sequence[int]) -> list[Figures]:
-    """The comparison at a glance: one row for each level of faults."""
+    """Return a summary row for each fault level, which maps benchmark names to their result records."""
     found = []
     for b in faults:
         row: Figures = {"b": b}
@@ -182,7 +183,10 @@ def rows(records: dict[str, list[Figures]], faults: Sequence[int]) -> list[Figur
 
 
 def lost(records: Sequence[Figures], b_from: int, b_to: int) -> float | None:
-    """The share of the projected capacity, at the fewest clients, that is lost between two levels of faults."""
+    """Return the fraction of projected increment throughput that is lost from level ``b_from`` to level ``b_to``.
+
+    Use each level's record with the fewest clients.  Return None if either level has no projection.
+    """
     few: dict[int, Figures] = {}
     for one in records:
         if one["operation"] == "increment" and one["variant"] == "normal":

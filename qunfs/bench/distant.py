@@ -1,8 +1,8 @@
-"""A server that seems far away: ``python -m qunfs.bench.distant MS MODULE ARGUMENTS...`` runs the module.
+"""Run a server with simulated network latency: ``python -m qunfs.bench.distant MS MODULE ARGUMENTS...``.
 
-All that it, or a block server that it starts, sends to a client leaves so many milliseconds late.  Handshakes and what
-servers tell each other are not delayed.  A thread that sleeps sends it, so that a server which waits for its disk adds
-nothing to the delay, and the bytes pass through no further process.
+Everything that the server, or a block server that it starts, sends to a client is delayed by MS milliseconds.
+Handshakes and traffic between servers are not delayed.  A background thread sends the delayed data, so a server that
+blocks on its disk does not lengthen the delay, and no proxy process is needed.
 """
 
 import contextlib
@@ -26,14 +26,14 @@ from qunfs.net.tls import Peer, TlsChannel
 
 MODULE: Final = "qunfs.bench.distant"
 _SWITCH_S: Final = 0.0002
-"""How long the thread that sends waits for the interpreter; Python's 5 ms would add to the delay."""
+"""Thread switch interval, which bounds the sender thread's wait for the GIL.  The default 5 ms would add delay."""
 
 
 class LateSocket(socket.socket):
-    """Takes all that is sent at once, as a long line does, and delivers it in order; its end too."""
+    """A socket that accepts every send at once, and delivers the data and the final close in order after a delay."""
 
     def __init__(self, connected: socket.socket, delay_s: float) -> None:
-        """``connected`` is not to be used any more."""
+        """Wrap the socket ``connected``, which the caller must not use afterwards."""
         line = connected.dup()
         super().__init__(fileno=connected.detach())
         self.setblocking(False)
@@ -42,26 +42,29 @@ class LateSocket(socket.socket):
         threading.Thread(target=_deliver, args=(self._under_way, line), daemon=True).start()
 
     def send(self, data: Any, _flags: int = 0, /) -> int:
-        """All of it."""
+        """Queue all of ``data`` for delayed delivery, and return its length."""
         self._under_way.put((time.monotonic() + self._delay_s, bytes(data)))
         return len(data)
 
     def sendmsg(self, buffers: Iterable[Any], *_: Any) -> int:
-        """All of them."""
+        """Queue all buffers for delayed delivery, and return their total length."""
         return self.send(b"".join(buffers))
 
     def close(self) -> None:
-        """The peer sees the end after what was sent."""
+        """Close the socket.  The peer sees the close only after all queued data."""
         self._under_way.put(None)
         super().close()
 
 
 def _deliver(under_way: "SimpleQueue[tuple[float, bytes] | None]", line: socket.socket) -> None:
+    """Send each queued chunk when it is due, and close the socket when None is dequeued."""
     with contextlib.suppress(OSError):
-        os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))  # as a batch job it would wait for others to pause
+        # Leave the batch scheduling class, in which this thread would wait for other threads to pause.
+        os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
     writable = select.poll()
     writable.register(line, select.POLLOUT)
-    with line, contextlib.suppress(OSError):  # who reads from the socket learns that the peer is gone
+    # Ignore send errors, because the socket's reader notices that the peer is gone.
+    with line, contextlib.suppress(OSError):
         for due, data in iter(under_way.get, None):
             if (wait_s := due - time.monotonic()) > 0:
                 time.sleep(wait_s)
@@ -74,7 +77,7 @@ def _deliver(under_way: "SimpleQueue[tuple[float, bytes] | None]", line: socket.
 
 
 def main(milliseconds: str, module: str, *arguments: str) -> None:
-    """Run a server's module."""
+    """Patch client connections to add the delay, and then run the server's module as ``__main__``."""
 
     def connection(
         owner: Owner, sock: socket.socket, channel: TlsChannel | None, decoder: FrameDecoder, peer: Peer

@@ -1,7 +1,7 @@
-"""A whole system for a while: a cluster in a temporary directory, its replicas, a mount; and nothing left of it after.
+"""Create a temporary cluster with replicas and a mount for a benchmark, and remove all of it afterwards.
 
-Everything that belongs to it names its directory: processes on their command line, mounts by their place.  That is
-how it is all found again at the end, whatever point an interruption came at.
+Each process of the cluster has the temporary directory on its command line, and each mount point is below that
+directory.  Cleanup can therefore find everything, even if setup was interrupted halfway.
 """
 
 import contextlib
@@ -31,19 +31,19 @@ INTERRUPTIONS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 STOP_SECONDS_MAX: Final = 10.0
 MOUNT_END_SECONDS_MAX: Final = 5.0
 REMOUNT_SECONDS_MAX: Final = 60.0
-"""A mount writes everything before it ends."""
+"""Timeout for unmounting.  It is long because a mount flushes all pending writes before it exits."""
 IN_USE_SECONDS_MAX: Final = 5.0
 
 
 class Interrupted(KeyboardInterrupt):
-    """SIGINT, SIGTERM or SIGHUP came."""
+    """Raised when the benchmark receives SIGINT, SIGTERM or SIGHUP."""
 
 
 @contextlib.contextmanager
 def interruptible() -> Iterator[None]:
-    """The first signal that wants the block to end raises Interrupted in it; further ones are ignored meanwhile."""
+    """Raise Interrupted in the ``with`` block on the first SIGINT, SIGTERM or SIGHUP, and ignore further signals."""
 
-    def on_signal(number: int, frame: FrameType | None) -> NoReturn:  # noqa: ARG001 - the shape of a handler
+    def on_signal(number: int, frame: FrameType | None) -> NoReturn:  # noqa: ARG001 - signal handler signature
         _ignore_interruptions()
         raise Interrupted(signal.Signals(number).name)
 
@@ -65,7 +65,7 @@ def _ignore_interruptions() -> None:
 
 @dataclass(frozen=True, slots=True)
 class Guest:
-    """Who a benchmark is in a cluster that is not its own, and the directory of the tree that it keeps to."""
+    """The client name and the subdirectory that a benchmark uses on a user's existing cluster."""
 
     client: str
     subdir: str
@@ -73,7 +73,10 @@ class Guest:
 
 @dataclass(frozen=True, slots=True)
 class System:
-    """A running system; ``scratch`` is a directory of its own on the file system that holds everything else too."""
+    """A running cluster under benchmark, with its mount point and working directories.
+
+    ``scratch`` is a directory for the benchmark's own files, on the same local file system as ``directory``.
+    """
 
     directory: Path
     cluster: Cluster
@@ -81,51 +84,51 @@ class System:
     scratch: Path
     durability: str
     delay_ms: float = 0
-    """How late its servers answer clients."""
+    """Simulated network delay on the servers' replies to clients."""
     guest: Guest | None = None
 
     @property
     def is_temporary(self) -> bool:
-        """Whether it was made for the benchmark, which may do with it what it likes."""
+        """True if the cluster was created for the benchmark, which may then modify or damage it freely."""
         return self.guest is None
 
     @property
     def clients(self) -> list[str]:
-        """Those that the benchmark may act as."""
+        """Names of the clients that the benchmark may use."""
         return [self.guest.client] if self.guest else [client.name for client in self.cluster.clients]
 
     @property
     def arguments(self) -> list[str]:
-        """What its replicas are started with."""
+        """Command-line arguments for the cluster's replicas."""
         return ["--durability", self.durability]
 
     def launch(self, server: int, *, module: str = processes.SERVE, arguments: tuple[str, ...] = ()) -> int:
-        """Start a replica that was stopped or killed, or another module in its place; its process number."""
+        """Start a stopped or killed replica, or another ``module`` in its place, and return the PID."""
         return processes.start(self.cluster, server, [*self.arguments, *arguments], self.as_server(module))
 
     def as_server(self, module: str) -> str:
-        """What runs a module with the system's delay."""
+        """Return the arguments to ``python -m`` that run a server module with the simulated network delay, if any."""
         return f"qunfs.bench.distant {self.delay_ms} {module}" if self.delay_ms else module
 
     def mount_pids(self) -> list[int]:
-        """The processes of its mounts."""
+        """Return the PIDs of the benchmark's mount processes."""
         own = self.directory.resolve()
         running = mounts.records(self.cluster)
         return [one.pid for one in running if self.is_temporary or Path(one.mountpoint).is_relative_to(own)]
 
     def statistics(self) -> dict[str, float]:
-        """The mount's counters, at most a second or two old."""
+        """Return the mount's counters, which are at most a second or two old."""
         for record in mounts.records(self.cluster):
             return dict(record.statistics)
         return {}
 
     def waiting(self) -> str | None:
-        """What operations of the mount wait for."""
+        """Return a description of what the mount's operations are blocked on, or None."""
         return next((record.waiting for record in mounts.records(self.cluster)), None)
 
 
 def _nobody(step: str) -> None:
-    """Where the steps go that nobody wants to hear of."""
+    """Discard a progress message."""
 
 
 def _as_it_is(made: Cluster) -> Cluster:
@@ -141,11 +144,12 @@ def temporary_system(
     mount_options: str = "",
     contents: str = "local",
 ) -> Iterator[System]:
-    """A fresh system below ``where`` (the usual temporary directory by default), mounted for the block.
+    """Create and mount a temporary cluster for the duration of the ``with`` block.
 
-    ``on_step`` is told what is being done, ``mount_options`` is what the mount is given with -o.  Raises LocalError
-    when it cannot be set up.  To be used inside :func:`interruptible`: however the block ends, the system is taken
-    down and its directory removed.
+    Its files go below ``where``, or by default in the system's temporary directory.  ``on_step`` receives progress
+    messages, and ``mount_options`` is passed to the mount with -o.  Raises LocalError if setup fails.
+
+    Use this inside :func:`interruptible`, so that the cluster is stopped and removed however the block ends.
     """
     require_fuse()
     with temporary_replicas(b, durability, where, on_step, contents=contents) as system:
@@ -170,9 +174,10 @@ def temporary_replicas(
     t: int | None = None,
     delay_ms: float = 0,
 ) -> Iterator[System]:
-    """The same without a mount; ``module`` runs each replica, with ``arguments`` besides the durability.
+    """Create a temporary cluster like :func:`temporary_system`, but do not mount it.
 
-    ``amend`` may change the cluster before its replicas start.
+    Each replica runs ``module``, with ``arguments`` after the durability option.  ``amend`` may change the cluster's
+    configuration before the replicas start.
     """
     with temporary_directory(where, on_step) as directory:
         mountpoint, scratch = directory / "mnt", directory / "scratch"
@@ -192,7 +197,7 @@ def temporary_replicas(
 
 @contextlib.contextmanager
 def temporary_directory(where: Path | None = None, on_step: Callable[[str], object] = _nobody) -> Iterator[Path]:
-    """A new directory for the block; at its end the processes and mounts that name it are ended, and it is removed."""
+    """Create a temporary directory.  On exit, stop all processes and mounts that use it, and remove it."""
     directory = Path(where or tempfile.gettempdir()).absolute() / f"qunfs-{os.getpid()}-{secrets.token_hex(4)}"
     try:
         try:
@@ -204,31 +209,32 @@ def temporary_directory(where: Path | None = None, on_step: Callable[[str], obje
         finally:
             on_step("unmounting and stopping everything")
             tear_down(directory)
-    finally:  # a signal that came between the block's end and the line above ends up here
+    finally:  # Tear down again, in case a signal arrived between the end of the block and the first tear_down().
         tear_down(directory)
 
 
 def scratch_name() -> str:
-    """For a directory among other people's files."""
+    """Return a random name for a scratch directory that is created among a user's files."""
     return f"qunfs-bench-{secrets.token_hex(6)}"
 
 
 def mount(system: System, options: str = "", client: str | None = None) -> None:
-    """Mount a system whose replicas run.  Raises LocalError with the reason when that fails."""
+    """Mount a running cluster.  Raises LocalError with the reason if that fails."""
     words = [*(["-o", options] if options else []), *(["--client", client] if client else [])]
-    if guest := system.guest:  # the client's own folder may hold its files, and updates that it has yet to send
+    # Use a separate contents folder, because the client's own may hold its files and unsent updates.
+    if guest := system.guest:
         folder = system.directory / "contents"
         words += ["-o", f"subdir={guest.subdir}", "--client", guest.client, "--contents", str(folder)]
     run_command(system, "mount", str(system.mountpoint), *words)
 
 
 def command_line(system: System, *words: str) -> list[str]:
-    """Return what runs a command of qunfs whose last argument is the system's cluster."""
+    """Return the argument list for a qunfs command that takes the cluster directory as its last argument."""
     return [*QUNFS, *words, str(system.cluster.directory)]
 
 
 def run_command(system: System, name: str, *words: str) -> None:
-    """One of ours, on the system's cluster.  Raises LocalError with the reason when it fails."""
+    """Run the qunfs subcommand ``name`` on the cluster.  Raises LocalError with its error message if it fails."""
     command = [*QUNFS, name, str(system.cluster.directory), *words]
     done = subprocess.run(
         command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, start_new_session=True, cwd="/"
@@ -239,7 +245,10 @@ def run_command(system: System, name: str, *words: str) -> None:
 
 
 def unmount(system: System) -> None:
-    """End a system's mount once whatever looks into it, such as a file manager, has left.  Raises LocalError."""
+    """Unmount the cluster, retrying briefly while another program, such as a file manager, keeps it busy.
+
+    Raises LocalError.
+    """
     end = time.monotonic() + IN_USE_SECONDS_MAX
     while True:
         try:
@@ -251,14 +260,14 @@ def unmount(system: System) -> None:
 
 
 def remount(system: System, options: str) -> None:
-    """Mount a system that is mounted with other options.  Raises LocalError."""
+    """Unmount the cluster and mount it again with different options.  Raises LocalError."""
     unmount(system)
     mount(system, options)
 
 
 @contextlib.contextmanager
 def uninterrupted() -> Iterator[None]:
-    """Signals that want the block to end are ignored in it."""
+    """Ignore SIGINT, SIGTERM and SIGHUP during the ``with`` block."""
     before = {number: signal.signal(number, signal.SIG_IGN) for number in INTERRUPTIONS}
     try:
         yield
@@ -268,39 +277,41 @@ def uninterrupted() -> Iterator[None]:
 
 
 def tear_down(directory: Path) -> None:
-    """End every process and mount that belongs to a temporary system and remove its directory; again does no harm."""
+    """Stop all processes and mounts of a temporary cluster, and remove its directory.  Safe to call twice."""
     with uninterrupted():
         stop_all(directory)
         shutil.rmtree(directory, ignore_errors=True)
 
 
 def stop_all(directory: Path) -> None:
-    """The same, but the directory stays."""
+    """Stop all processes and mounts that use ``directory``, but keep the directory."""
     with uninterrupted():
         _signal_all(directory, signal.SIGKILL, program="postmark")
         for mountpoint in mounts.mounted_below(directory):
             try:
                 mounts.detach(mountpoint)
-            except LocalError:  # in use, by a shell that went in to look
+            except LocalError:  # The mount is busy, for example as a shell's working directory.
                 mounts.detach(mountpoint, lazy=True)
         processes.wait_gone(_signal_all(directory, signal.SIGTERM, program="mount"), MOUNT_END_SECONDS_MAX)
         processes.wait_gone(_signal_all(directory, signal.SIGTERM), STOP_SECONDS_MAX)
         left = processes.wait_gone(_signal_all(directory, signal.SIGKILL), STOP_SECONDS_MAX)
-        for mountpoint in mounts.mounted_below(directory):  # one whose mount was just being made
+        # Catch any mount that was still starting during the first pass.
+        for mountpoint in mounts.mounted_below(directory):
             mounts.detach(mountpoint, lazy=True)
         if left:
             raise LocalError(f"processes {left} could not be stopped; their files are in {directory}")
 
 
 def kill_all(directory: Path) -> None:
-    """End every process that belongs to a directory at once, stopped ones too; again does no harm."""
+    """Send SIGKILL to all processes that use ``directory``, including suspended ones.  Safe to call twice."""
     with uninterrupted():
-        for _ in range(2):  # one that is just being started shows no command line yet
+        for _ in range(2):  # Make two passes, because a process that is just starting has no command line in /proc yet.
             processes.wait_gone(_signal_all(directory, signal.SIGKILL), STOP_SECONDS_MAX)
             time.sleep(processes.POLL_SECONDS)
 
 
 def _signal_all(directory: Path, number: signal.Signals, program: str = "") -> list[int]:
+    """Send a signal to the processes that :func:`processes_of` finds, and return their PIDs."""
     found = processes_of(directory, program)
     for pid in found:
         processes.send_signal(pid, number)
@@ -308,7 +319,10 @@ def _signal_all(directory: Path, number: signal.Signals, program: str = "") -> l
 
 
 def processes_of(directory: Path, program: str = "") -> list[int]:
-    """The processes with a command line that names the directory, whose unique name nothing else can contain."""
+    """Return the PIDs of other processes whose command line contains ``directory``, and ``program`` if given.
+
+    The directory's name is unique, so no unrelated process matches.
+    """
     found = []
     for name in os.listdir("/proc"):
         if name.isdigit() and int(name) != os.getpid():

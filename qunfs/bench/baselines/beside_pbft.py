@@ -1,4 +1,4 @@
-"""The same load on counters for Q/U and for the PBFT baseline, in turns."""
+"""Run the same counter workload on Q/U and on the PBFT baseline, alternating between them."""
 
 from dataclasses import replace
 
@@ -14,7 +14,7 @@ from qunfs.bench.workloads.counters.counter import Load
 def in_turns(
     system: System, servers: Servers, group: pbft.Group, load: Load, timing: Timing, tell: Tell
 ) -> list[Figures]:
-    """Our record, with ``share_of_pbft``, and the baseline's."""
+    """Measure Q/U and PBFT alternately, and return both records.  Q/U's has the throughput ratio ``share_of_pbft``."""
     once = replace(timing, repeat=1)
     turns: list[tuple[str, Turn]] = [
         ("Q/U", lambda _: [counter.measure(system, servers, load, once, tell)]),

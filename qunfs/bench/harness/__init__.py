@@ -1,5 +1,11 @@
-"""Measuring, whatever is measured: processor time, latencies, client processes, runs, rounds, what a result looks like.
+"""Measurement code that all benchmarks share (docs/reference/benchmarks.md).
 
-Begin reading at ``runs``.  A baseline that has servers with counters and clients in loops is measured by the same code
-(docs/reference/benchmarks.md).
+A *run* is one measurement, a *record* holds the medians of a configuration's runs, and a *document* is the JSON output
+of one command.  A run is *disturbed* if unrelated programs used too much CPU time during it.
+
+* ``runs`` measures a run.  Read it first.  It works for any protocol whose servers report counters, including PBFT.
+* ``clients`` controls the client processes that generate load, and ``closed_loop`` runs inside them.
+* ``processor``, ``servers``, ``replicas`` and ``latencies`` collect CPU time, memory, counters and percentiles.
+* ``rounds`` alternates between configurations, and ``places`` describes the file systems that are compared.
+* ``document`` defines the JSON format, and ``drawing`` the style of plots.
 """

@@ -1,4 +1,4 @@
-"""The side that measures: client processes are started, told when to run, and their reports put together."""
+"""Start load-generating client processes, schedule their runs, and merge their reports."""
 
 import contextlib
 import json
@@ -21,14 +21,14 @@ from qunfs.protocol.model.errors import LocalError
 READY_SECONDS_MAX: Final = 120.0
 END_SECONDS_MAX: Final = 5.0
 LEAD_S: Final = 0.05
-"""Between telling the schedule and its beginning."""
+"""Delay between sending a schedule to the client processes and the start of the run."""
 
 Progress = Callable[[int, float], object]
-"""Called with the operations done so far and the seconds since the beginning."""
+"""A progress callback.  It receives the number of completed operations and the seconds since the run began."""
 
 
 class _Member:
-    """One client process."""
+    """A handle on one client process, with the latest state that the process has reported."""
 
     def __init__(self, module: str, task: Mapping[str, Any], log: Path, environment: Mapping[str, str]) -> None:
         self.log = log
@@ -51,14 +51,14 @@ class _Member:
         self.tell(task)
 
     def tell(self, message: Mapping[str, Any]) -> None:
-        """One line to the process."""
+        """Send a message to the process as one line of JSON."""
         assert self.process.stdin is not None
-        with contextlib.suppress(BrokenPipeError):  # its end is noticed where its lines are read
+        with contextlib.suppress(BrokenPipeError):  # If the process has exited, read() will report that.
             self.process.stdin.write(json.dumps(message).encode() + b"\n")
             self.process.stdin.flush()
 
     def read(self) -> None:
-        """Take in what has come.  Raises LocalError when the process says what is wrong, or has ended."""
+        """Read and handle the process's pending messages.  Raises LocalError if it reports an error or has exited."""
         assert self.process.stdout is not None
         data = os.read(self.process.stdout.fileno(), 1 << 20)
         if not data:
@@ -77,22 +77,22 @@ class _Member:
 
 
 class Clients:
-    """Client processes that have been started and are ready."""
+    """A group of running client processes that are controlled together."""
 
     def __init__(self, members: Sequence[_Member]) -> None:
         self._members = members
 
     @property
     def pids(self) -> list[int]:
-        """Their process numbers."""
+        """PIDs of the client processes."""
         return [member.process.pid for member in self._members]
 
     def first(self, count: int) -> "Clients":
-        """Some of them; the others stay idle."""
+        """Return a group of only the first ``count`` processes, so that the others stay idle."""
         return Clients(self._members[:count])
 
     def begin(self, warm_up_s: float, seconds: float) -> Schedule:
-        """Tell all of them to begin, a moment from now."""
+        """Schedule a run that starts in ``LEAD_S`` seconds, send the schedule to all processes, and return it."""
         begin = time.monotonic() + LEAD_S
         schedule = Schedule(begin, begin + warm_up_s, begin + warm_up_s + seconds)
         for member in self._members:
@@ -101,24 +101,24 @@ class Clients:
         return schedule
 
     def follow(self, until: float, began: float, on_progress: Progress | None = None) -> None:
-        """Take in what they say until a moment of the monotonic clock."""
+        """Handle the processes' messages and report progress until the monotonic time ``until``."""
         while (left := until - time.monotonic()) > 0:
             self._take_in(left)
             if on_progress is not None:
                 on_progress(sum(member.done for member in self._members), time.monotonic() - began)
 
     def reports(self, seconds_max: float = STUCK_S + 10.0) -> list[Report]:
-        """What each of them did, when all have said it."""
+        """Wait until every process has reported on its run, and return the reports."""
         self._wait(lambda member: member.report is not None, seconds_max, "have not finished")
         return [member.report for member in self._members if member.report is not None]
 
     def tell(self, message: Mapping[str, Any]) -> None:
-        """Say something to all of them."""
+        """Send a message to all processes."""
         for member in self._members:
             member.tell(message)
 
     def ask(self, message: Mapping[str, Any], seconds_max: float = READY_SECONDS_MAX) -> list[Any]:
-        """Say something to all of them; the result that each gives."""
+        """Send a request to all processes, wait for their results, and return them."""
         self.tell(message)
         self._wait(lambda member: member.result is not None, seconds_max, "have not answered")
         results = [member.result for member in self._members]
@@ -127,7 +127,7 @@ class Clients:
         return results
 
     def result(self, on_step: Callable[[str], object]) -> Any:
-        """What the only one has to say in the end."""
+        """Wait for the result of the group's only process, passing its progress messages to ``on_step``."""
         (member,) = self._members
         while member.result is None:
             self._take_in(1.0)
@@ -135,7 +135,7 @@ class Clients:
         return member.result
 
     def wait_ready(self, seconds_max: float = READY_SECONDS_MAX) -> None:
-        """Wait until all of them can begin."""
+        """Wait until all processes have reported that they are ready."""
         self._wait(lambda member: member.is_ready, seconds_max, "are not ready")
 
     def _wait(self, holds: Callable[[_Member], bool], seconds_max: float, what: str) -> None:
@@ -146,6 +146,7 @@ class Clients:
             self._take_in(1.0)
 
     def _take_in(self, seconds: float) -> None:
+        """Wait briefly for output from any process, and handle it."""
         with selectors.DefaultSelector() as selector:
             for member in self._members:
                 assert member.process.stdout is not None
@@ -163,10 +164,10 @@ def client_processes(
     *,
     wait: bool = True,
 ) -> Iterator[Clients]:
-    """Run ``python -m MODULE DIRECTORY`` for each task, for the block; they log to the directory.
+    """Run one ``python -m MODULE DIRECTORY`` process per task for the duration of the ``with`` block.
 
-    Their command lines name the directory, which is how they are found if the block is interrupted meanwhile.  Unless
-    ``wait`` the block begins before they are ready.
+    The processes log to ``directory``.  It is also on their command lines, so that cleanup can find them after an
+    interruption.  If ``wait`` is false, enter the block without waiting for them to be ready.
     """
     members: list[_Member] = []
     try:
@@ -187,13 +188,16 @@ def single_run(
     on_step: Callable[[str], object],
     environment: Mapping[str, str] | None = None,
 ) -> Any:
-    """The result of one client process that measures for itself what it does; ``on_step`` is told how far it is."""
+    """Run one client process that takes its own measurements, and return its result.
+
+    ``on_step`` receives its progress messages.
+    """
     with client_processes(module, [task], directory, environment, wait=False) as clients:
         return clients.result(on_step)
 
 
 def _end(members: Sequence[_Member]) -> None:
-    """No more schedules: those that run none end by themselves, the others are killed."""
+    """Stop the client processes.  Those that have finished exit when stdin closes, and the others are killed."""
     for member in members:
         assert member.process.stdin is not None
         with contextlib.suppress(BrokenPipeError):
@@ -212,13 +216,13 @@ def _end(members: Sequence[_Member]) -> None:
 
 
 class Together:
-    """The reports of all clients as one."""
+    """The merged reports of all client processes for one run."""
 
     def __init__(self, reports: Sequence[Report]) -> None:
         self.each_ns = [unpacked(report.latencies) for report in reports]
-        """The latencies of each client process."""
+        """Latencies in nanoseconds, one array per client process."""
         self.overdue_ns = [unpacked(report.overdue) for report in reports]
-        """Those of the operations that were under way at the end."""
+        """Latencies of the operations that were still running at the end of the run, one array per client process."""
         self.latencies_ns: list[int] = sorted(one for latencies in self.each_ns for one in latencies)
         self.done = sum(report.done for report in reports)
         self.cpu_s = sum(report.cpu_s for report in reports)

@@ -1,10 +1,12 @@
-"""A client process: closed loops, each of which begins its next operation when the last one has ended.
+"""The main loop of a load-generating client process.
 
-It talks to the process that measures in lines of JSON.  It is told what to do (a *task*, whose fields are the
-workload's), says "ready", and is then told one schedule after the other, and gives a report after each.
+The process runs *closed loops*: each loop starts its next operation as soon as the previous one completes.  It
+exchanges lines of JSON with the parent process.  It receives a *task*, whose fields depend on the workload, and replies
+"ready".  It then receives schedules one at a time, and sends a report after each.
 
-Every client process is :func:`main` around a ``run(task)``, which connects and then calls :func:`serve_through`, or
-:func:`run_schedule` if it is told more than schedules, or says a "result" if it measures itself.
+Every client process calls :func:`main` with a ``run(task)`` function.  That function connects and then calls
+:func:`serve_through`.  If it also handles other messages, it calls :func:`run_schedule` instead.  If it takes its own
+measurements, it sends a "result" message.
 """
 
 import json
@@ -25,25 +27,25 @@ from qunfs.protocol.model.errors import LocalError, QunfsError
 
 REPORT_NS: Final = 250_000_000
 STUCK_S: Final = 30.0
-"""How long after the end an operation may still take before it counts as stuck."""
+"""Seconds after the end of a run at which an unfinished operation counts as stuck."""
 
 Operation = Callable[[], Awaitable[object]]
 Counters = Callable[[], Mapping[str, float]]
 
 
 class Driver(Protocol):
-    """A client of servers, whatever their protocol."""
+    """The interface that the benchmark needs from a protocol client, whether Q/U or a baseline."""
 
     def statistics(self) -> Mapping[str, float]:
-        """What it counts."""
+        """Return the client's counters."""
 
     def waiting(self, seconds: float, /) -> str | None:
-        """What operations have waited for so long."""
+        """Describe what operations older than ``seconds`` are blocked on, or return None."""
 
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """When to begin, and when the measured part begins and ends, in seconds of the machine's monotonic clock."""
+    """Monotonic times at which a run starts, its warm-up ends, and its measurement ends."""
 
     begin: float
     measured_from: float
@@ -52,27 +54,31 @@ class Schedule:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What a client process did in the measured part; latencies are :func:`qunfs.bench.harness.latencies.packed`."""
+    """One client process's results for the measured window of a run.
+
+    Latencies are encoded with :func:`qunfs.bench.harness.latencies.packed`.
+    """
 
     latencies: str
     overdue: str
-    """Of the operations that were under way when it ended, at most one for each loop."""
+    """Latencies of the operations that were still running when the window ended, at most one per loop."""
     cpu_s: float
     rss_bytes: int
     counters: dict[str, float]
     done: int = 0
-    """All operations of the schedule, measured or not."""
+    """Total number of completed operations, including those outside the measured window."""
 
 
 class Recorder:
-    """Latencies of the measured part of a schedule, and what the process used and counted meanwhile."""
+    """A collector of the latencies, CPU time and counter changes of one client process during the measured window."""
 
     def __init__(
         self, schedule: Schedule, counters: Counters, progress: Callable[[int], None], *, counts_first: bool = False
     ) -> None:
-        """The first operation in the window only starts the counters, unless ``counts_first``.
+        """Prepare to record a run.  Unless ``counts_first`` is set, the window's first operation is not counted.
 
-        That suits costs per operation, but understates the throughput of many slow processes.
+        Its completion only triggers the initial reading of the counters.  That gives accurate costs per operation, but
+        understates the throughput of many slow processes.
         """
         self._counts_first = counts_first
         self._from_ns, self.until_ns = int(schedule.measured_from * 1e9), int(schedule.until * 1e9)
@@ -85,7 +91,7 @@ class Recorder:
         self._after: tuple[float, dict[str, float]] | None = None
 
     def note(self, began_ns: int, ended_ns: int) -> None:
-        """An operation has ended."""
+        """Record a completed operation."""
         self._done += 1
         if ended_ns >= self._next_report_ns:
             self._next_report_ns = ended_ns + REPORT_NS
@@ -104,14 +110,14 @@ class Recorder:
             self._after = self._now()
 
     def cut(self, began_ns: int) -> None:
-        """An operation will not be waited for any longer."""
+        """Record a cancelled operation as overdue, with the time that it has taken so far."""
         self.overdue.append(time.monotonic_ns() - began_ns)
 
     def _now(self) -> tuple[float, dict[str, float]]:
         return time.process_time(), dict(self._counters())
 
     def report(self) -> Report:
-        """All of it."""
+        """Return the latencies and resource usage recorded for the run."""
         cpu_after, after = self._after or self._now()
         cpu_before, before = self._before or (cpu_after, after)
         grown = {name: value - before.get(name, 0) for name, value in after.items()}
@@ -120,7 +126,7 @@ class Recorder:
 
 
 async def closed_loop(operation: Operation, recorder: Recorder) -> None:
-    """One operation after the other until the time is over."""
+    """Call ``operation`` repeatedly, recording each latency, until the run ends."""
     clock, until = time.monotonic_ns, recorder.until_ns
     began = clock()
     while began < until:
@@ -135,13 +141,13 @@ async def closed_loop(operation: Operation, recorder: Recorder) -> None:
 
 
 async def messages() -> AsyncIterator[dict[str, Any]]:
-    """What the process that measures says, until it says no more."""
+    """Yield the parent process's messages from stdin until it is closed."""
     while line := await trio.to_thread.run_sync(sys.stdin.readline):
         yield json.loads(line)
 
 
 async def run_loops(operations: Sequence[Operation], schedule: Schedule, recorder: Recorder, patience_s: float) -> bool:
-    """The loops of one schedule; whether all of them have ended within so many seconds after its end."""
+    """Run one closed loop per operation, and return whether all finished within ``patience_s`` of the run's end."""
     await trio.sleep(max(0.0, schedule.begin - time.monotonic()))
     with trio.move_on_after(schedule.until - time.monotonic() + patience_s) as scope:
         async with trio.open_nursery() as nursery:
@@ -158,7 +164,10 @@ async def run_schedule(
     patience_s: float = STUCK_S,
     on_stuck: Callable[[], object] = lambda: None,
 ) -> None:
-    """Run the loops of the schedule that a message holds, and report; ``on_stuck`` may raise instead."""
+    """Run the schedule in ``message``, and send the report to the parent process.
+
+    If an operation gets stuck, call ``on_stuck`` first, which may raise an error instead.
+    """
     schedule = Schedule(**message)
     recorder = recorder_of(schedule, counters, lambda done: say({"done": done}))
     if not await run_loops(operations, schedule, recorder, patience_s):
@@ -167,9 +176,9 @@ async def run_schedule(
 
 
 async def serve(operations: Sequence[Operation], counters: Counters, waits_for: Callable[[], str | None]) -> None:
-    """Say that the process is ready, and run the loops of each schedule that comes; until no more come.
+    """Report readiness, and then run each schedule that the parent process sends until stdin is closed.
 
-    ``waits_for`` says what operations wait for when they get stuck.
+    ``waits_for`` supplies the error message if operations get stuck.
     """
 
     def give_up() -> None:
@@ -181,21 +190,21 @@ async def serve(operations: Sequence[Operation], counters: Counters, waits_for: 
 
 
 async def serve_through(driver: Driver, operations: Sequence[Operation]) -> None:
-    """The same for operations that go through a driver, with garbage collected as rarely as a mount does it."""
+    """Call :func:`serve` with a driver's counters, and make Python's garbage collection as rare as in a mount."""
     garbage_collection.collect_rarely()
     await serve(operations, driver.statistics, lambda: driver.waiting(0.0))
 
 
 def say(message: Mapping[str, Any]) -> None:
-    """One line to the process that measures."""
+    """Send a message to the parent process as one line of JSON."""
     sys.stdout.write(json.dumps(message) + "\n")
     sys.stdout.flush()
 
 
 def main(run: Callable[[dict[str, Any]], Awaitable[None]]) -> int:
-    """Be a client process: take the task from standard input and run it; the exit code.
+    """Read the task from stdin, run it, and return the client process's exit code.
 
-    An error that qunfs raises on purpose is told in a line, others are a traceback.
+    Send a QunfsError to the parent process as a one-line message.  Let other exceptions end in a traceback.
     """
     task: dict[str, Any] = json.loads(sys.stdin.readline())
     try:
@@ -210,6 +219,6 @@ def main(run: Callable[[dict[str, Any]], Awaitable[None]]) -> int:
 
 
 def expected_error(error: BaseException) -> BaseException | None:
-    """The error that somebody raised on purpose, if there is nothing else in a group."""
+    """Unwrap an exception group, and return its main error if that is a QunfsError, or else None."""
     error = main_error(error)
     return error if isinstance(error, QunfsError) else None

@@ -1,7 +1,8 @@
-"""What a benchmark leaves behind: one JSON schema for all of them, described in docs/reference/benchmarks.md.
+"""The JSON format of benchmark results, described in docs/reference/benchmarks.md.
 
-A *document* is what one command measured.  Its ``results`` are *records*, one per configuration: medians over the
-*runs*, which are kept beside them.  A document with one record shows that record's fields at its top too.
+A *document* holds the output of one command.  Its ``results`` list has one *record* per configuration.  A record holds
+the individual *runs* and their medians.  A document with a single record also repeats that record's fields at the top
+level.
 """
 
 import json
@@ -21,13 +22,16 @@ SCHEMA: Final = "qunfs-bench"
 SCHEMA_VERSION: Final = 1
 
 FOREIGN_MAX: Final = 0.05
-"""A run during which others had more than this share of the processor time counts as disturbed."""
+"""A run counts as disturbed if unrelated programs or the hypervisor took more than this fraction of the CPU time."""
 
 Figures = dict[str, Any]
-"""Names and values, as they go into JSON."""
+"""A JSON object of benchmark results, such as a run, a record or a document."""
 
 FAULTS: Final = ("healthy", "lying", "dead")
-"""What a record's ``fault`` may be; one without it is healthy.  In this order the fewest servers must be restarted."""
+"""Valid values of a record's ``fault`` field, which defaults to healthy.
+
+Running the faults in this order needs the fewest server restarts.
+"""
 HEALTHY, LYING, DEAD = FAULTS
 
 PERCENTILE_FIELDS: Final = ("p50", "p90", "p99", "p99.9", "mean", "deviation", "max")
@@ -45,9 +49,9 @@ CONFIGURATION: Final[Mapping[str, str]] = {
     "processes": "client processes that they run in",
     "durability": "async or sync",
 }
-"""Names and meanings of what says what a record is of."""
+"""Map from each field that identifies a record's configuration to its description."""
 WITHOUT_SERVERS: Final = dict.fromkeys(("b", "t", "n", "q", "durability"))
-"""In the configuration of a yardstick."""
+"""Configuration fields for a baseline that has no servers, such as a local directory."""
 
 MEASURED: Final[Mapping[str, str]] = {
     "seconds": "length of the measured window, warm-up excluded",
@@ -72,10 +76,10 @@ MEASURED: Final[Mapping[str, str]] = {
     "stolen_cpu": "the stolen part of it",
     "disturbed": "whether foreign_cpu was above 0.05 even in the least disturbed of all attempts",
 }
-"""Names and meanings of what is measured in each run; a record has the medians over its runs."""
+"""Map from each field that is measured per run to its description.  A record holds the medians over its runs."""
 
 _LATER: Final = frozenset({"unix_connections"})
-"""What documents may lack that were made before it was told."""
+"""Fields that were added to the format later, so older documents may lack them."""
 REQUIRED: Final = (*CONFIGURATION, *(name for name in MEASURED if name not in _LATER), "runs")
 _KINDS: Final[Mapping[str, type | UnionType]] = {
     **dict.fromkeys(("b", "t", "n"), int | None),
@@ -86,12 +90,15 @@ _KINDS: Final[Mapping[str, type | UnionType]] = {
 
 
 def record(configuration: Figures, runs: Sequence[Figures], **more: Any) -> Figures:
-    """One configuration's record: the medians over its runs, and the runs."""
+    """Return a result record that holds the configuration, the medians over the runs, and the runs themselves."""
     return {**configuration, **medians(runs), **more, "repeat": len(runs), "runs": list(runs)}
 
 
 def medians(runs: Sequence[Figures]) -> Figures:
-    """The median of each figure, objects of figures inside too; one disturbed run makes the whole disturbed."""
+    """Return the median of each numeric field over the runs, recursing into nested objects.
+
+    A boolean field, such as ``disturbed``, is true if it is true in any run.
+    """
     found: Figures = {}
     for name in runs[0]:
         values = [run[name] for run in runs if run.get(name) is not None]
@@ -107,7 +114,7 @@ def medians(runs: Sequence[Figures]) -> Figures:
 
 
 def medians_of_parts(runs: Sequence[Sequence[Figures]]) -> list[Figures]:
-    """Part by part the medians over the runs; what a part is called stays."""
+    """Return the medians over the runs separately for each part of a run, keeping each part's text fields."""
     found = []
     for same in zip(*runs, strict=True):
         names = {name: value for name, value in same[0].items() if isinstance(value, str)}
@@ -116,7 +123,7 @@ def medians_of_parts(runs: Sequence[Sequence[Figures]]) -> list[Figures]:
 
 
 def significant(value: float) -> float:
-    """A figure without digits that mean nothing."""
+    """Round a value to five significant digits, but keep all digits before the decimal point."""
     if not value or not math.isfinite(value):
         return value
     rounded = round(value, max(0, 4 - math.floor(math.log10(abs(value)))))
@@ -124,7 +131,7 @@ def significant(value: float) -> float:
 
 
 def document(workload: str, records: Sequence[Figures], **more: Any) -> Figures:
-    """What a command leaves behind."""
+    """Return a result document with the records, the command line, the machine description and the versions."""
     head = {
         "schema": SCHEMA,
         "schema_version": SCHEMA_VERSION,
@@ -141,15 +148,15 @@ def document(workload: str, records: Sequence[Figures], **more: Any) -> Figures:
 
 
 def as_text(made: Figures) -> str:
-    """A document as JSON."""
+    """Serialize a result document as indented JSON."""
     return json.dumps(made, indent=2) + "\n"
 
 
 def save(made: Figures, path: Path) -> None:
-    """Write a document whole or not at all.  Raises LocalError."""
+    """Write a result document to ``path`` atomically.  Raises LocalError."""
     draft = path.with_name(path.name + ".draft")
     try:
-        if path.exists() and not path.is_file():  # such as /dev/stdout
+        if path.exists() and not path.is_file():  # A special file such as /dev/stdout must not be replaced by a rename.
             path.write_text(as_text(made))
             return
         draft.write_text(as_text(made))
@@ -159,7 +166,7 @@ def save(made: Figures, path: Path) -> None:
 
 
 def complaints(made: Any) -> list[str]:
-    """What keeps something from being a document of this release; empty when it is one."""
+    """Validate parsed JSON as a result document, and return the problems found, if any."""
     if not isinstance(made, Mapping) or made.get("schema") != SCHEMA:
         return ["not a result of qunfs bench"]
     if made.get("schema_version") != SCHEMA_VERSION:
@@ -178,7 +185,7 @@ def complaints(made: Any) -> list[str]:
 
 
 def read(path: Path) -> Figures:
-    """A document from its file.  Raises LocalError when it is none."""
+    """Read a result document from a file.  Raises LocalError if the file is unreadable or invalid."""
     try:
         made = json.loads(path.read_text())
     except OSError as error:
@@ -194,10 +201,10 @@ def read(path: Path) -> Figures:
 def read_all(
     directory: Path, on_damage: Callable[[str], object] | None = None, reader: Callable[[Path], Figures] = read
 ) -> list[Figures]:
-    """All documents in a directory, by name; the JSON files of other programs are left alone.
+    """Read all result documents in a directory in order of file name, skipping other programs' JSON files.
 
-    ``on_damage`` is told of each file that cannot be read.  Raises LocalError for such a file if nobody is told, and
-    when there is no document.
+    For each unreadable file, call ``on_damage`` with the error message, or raise LocalError if there is no such
+    callback.  Also raises LocalError if no document is found.
     """
     try:
         files = sorted(directory.iterdir())
@@ -218,7 +225,7 @@ def read_all(
 
 
 def _is_foreign(path: Path) -> bool:
-    """Whether a file is whole and somebody else's.  Of a broken one nobody can tell."""
+    """Return whether a file is valid JSON from another program.  Return False if it cannot be parsed."""
     with suppress(OSError, ValueError):
         made = json.loads(path.read_text())
         return not isinstance(made, Mapping) or (made.get("schema") != SCHEMA and "schema_version" not in made)
@@ -226,15 +233,15 @@ def _is_foreign(path: Path) -> bool:
 
 
 def fault_of(one: Mapping[str, Any]) -> str:
-    """What struck a record's runs."""
+    """Return the fault that was injected during a record's runs, or "healthy"."""
     return str(one.get("fault", HEALTHY))
 
 
 def per(total: float, operations: float) -> float:
-    """So much for each."""
+    """Return ``total / operations``, rounded, or 0 if there were no operations."""
     return significant(total / operations) if operations else 0.0
 
 
 def values_of(records: Iterable[Figures], name: str) -> list[float]:
-    """A figure of several records, those left out that do not have it."""
+    """Return the values of the field ``name``, skipping records that lack it."""
     return [one[name] for one in records if one.get(name) is not None]

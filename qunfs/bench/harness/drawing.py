@@ -1,7 +1,8 @@
-"""How plots look, as PNG and SVG.
+"""Draw benchmark plots with matplotlib in a common style, and save them as PNG and SVG.
 
-Measured lines are solid, with error bars over the runs and hollow points where others disturbed them.  Projections are
-dashed, and the paper's figures are grey and dotted.  Lines differ in their markers as well as in colour.
+Measured lines are solid, with error bars for the range of the runs.  A point is hollow if other programs disturbed its
+runs.  Projections are dashed, and the Q/U paper's results are grey and dotted.  Lines differ in marker as well as in
+colour.
 """
 
 import io
@@ -28,7 +29,7 @@ _STYLES: Final = (
     ("x", (0, (1, 1))),
 )
 _COLORS: Final = ("#0072b2", "#e69f00", "#b5367f", "#009e73", "#56b4e9", "#d55e00", "black")
-"""After Okabe and Ito's palette for the colour-blind."""
+"""Line colours, based on Okabe and Ito's palette for colour-blind readers."""
 _HATCHES: Final = ("", "///", "...", "xxx", "---", "ooo", "|||", "+++")
 _PAPER_STYLE: Final[dict[str, Any]] = {"color": "0.45", "linestyle": ":", "linewidth": 1.4, "markersize": 6}
 _PAPER_MARKERS: Final = "+x12"
@@ -42,12 +43,12 @@ _RC: Final[dict[Any, Any]] = {
 }
 _INCHES: Final = (6.0, 3.8)
 LEGEND_INSIDE_MAX: Final = 4
-"""More lines than that need a legend of their own below the plot."""
+"""Maximum number of lines for a legend inside the plot.  With more, the legend goes below the plot."""
 
 
 @dataclass(slots=True)
 class Line:
-    """A line of a plot: points, and how far the runs spread around each."""
+    """A data series for a plot, with the lengths of each point's lower and upper error bars."""
 
     label: str
     x: list[float] = field(default_factory=list)
@@ -57,10 +58,10 @@ class Line:
     from_paper: bool = False
     projected: bool = False
     disturbed: list[int] = field(default_factory=list)
-    """Which of the points."""
+    """Indexes of the points whose runs were disturbed by other programs."""
 
     def add(self, x: float, y: float | None, spread: Sequence[float] = (), *, disturbed: bool = False) -> None:
-        """One more point; none where there is no figure."""
+        """Append a point with error bars that span the values in ``spread``.  Do nothing if ``y`` is None."""
         if y is not None:
             if disturbed:
                 self.disturbed.append(len(self.x))
@@ -71,12 +72,12 @@ class Line:
 
 
 def paper_line(label: str, points: Mapping[int, float]) -> Line:
-    """The paper's own points."""
+    """Return a line of results published in the Q/U paper."""
     return Line(label, [float(x) for x in points], list(points.values()), from_paper=True)
 
 
 def require_matplotlib() -> None:
-    """Raises LocalError when matplotlib is missing."""
+    """Import matplotlib and select its non-interactive backend.  Raises LocalError if it is not installed."""
     try:
         import matplotlib
     except ImportError as error:
@@ -85,7 +86,7 @@ def require_matplotlib() -> None:
 
 
 def why_no_plots() -> str | None:
-    """Return what this machine lacks for plots, and how to get those of results that were measured without it."""
+    """Return None if matplotlib is installed, or else a message on how to install it and draw the plots later."""
     try:
         require_matplotlib()
     except LocalError as error:
@@ -94,7 +95,10 @@ def why_no_plots() -> str | None:
 
 
 def panels_plot(panels: Mapping[str, Sequence[Line]], title: str, x_label: str) -> "Figure":
-    """Small plots by their titles, two in a row, with the same lines each; the first line is the yardstick."""
+    """Return a figure of titled subplots, two per row, that share a legend.
+
+    The first line of each subplot is the baseline, and is drawn in bold black.
+    """
     import matplotlib
     from matplotlib.figure import Figure
 
@@ -116,7 +120,7 @@ def panels_plot(panels: Mapping[str, Sequence[Line]], title: str, x_label: str) 
 
 
 def courses_plot(columns: Sequence[tuple[str, Mapping[str, Sequence[Line]]]], x_label: str) -> "Figure":
-    """Under each title, small plots over the same time.  Lines with the same label look alike."""
+    """Return a grid of time-series plots with one titled column per entry.  Lines with equal labels share a style."""
     import matplotlib
     from matplotlib.figure import Figure
 
@@ -144,7 +148,7 @@ def courses_plot(columns: Sequence[tuple[str, Mapping[str, Sequence[Line]]]], x_
 def lines_plot(
     lines: Iterable[Line], title: str, x_label: str, y_label: str, *, log_x: bool = False, log_y: bool = False
 ) -> "Figure | None":
-    """A plot of lines; None when there is nothing of ours to show."""
+    """Return a line plot, or None if there are no points apart from the Q/U paper's."""
     shown = [line for line in lines if line.x]
     if not any(not line.from_paper for line in shown):
         return None
@@ -166,7 +170,7 @@ def lines_plot(
 
 
 class Panel(NamedTuple):
-    """A small plot over named places.  A line's position among the lines decides its look."""
+    """A subplot with named positions on the x axis.  Each line's index selects its colour and marker."""
 
     title: str
     lines: Sequence[Line]
@@ -175,7 +179,7 @@ class Panel(NamedTuple):
 
 
 def shares_plot(panels: Sequence[Panel]) -> "Figure":
-    """Return small plots in a column as narrow as a phone."""
+    """Return a figure that stacks the panels in one column, narrow enough for a phone screen."""
     import matplotlib
     from matplotlib.figure import Figure
 
@@ -194,7 +198,7 @@ def shares_plot(panels: Sequence[Panel]) -> "Figure":
 
 
 def _from_zero(axes: "Axes") -> None:
-    """Begin the y axis at zero, with room above the highest point.  A marker near zero may reach over the axis."""
+    """Start the y axis at zero, and leave a margin above the highest point.  Markers near zero are not clipped."""
     axes.set_ylim(0, 1.1 * max(0.0, axes.dataLim.y1) or 1)
     for line in axes.lines:
         line.set(clip_on=False, in_layout=False)
@@ -221,7 +225,7 @@ def _draw(axes: "Axes", lines: Sequence[Line]) -> None:
 
 
 def _legend(made: "Figure") -> tuple[list[Any], list[str]]:
-    """Each label once, measured lines first."""
+    """Return the legend's handles and labels without duplicates, with measured lines first."""
     from matplotlib.container import ErrorbarContainer
 
     found = {label: one for axes in made.axes for one, label in zip(*axes.get_legend_handles_labels(), strict=True)}
@@ -230,7 +234,7 @@ def _legend(made: "Figure") -> tuple[list[Any], list[str]]:
 
 
 def _legend_below(made: "Figure") -> None:
-    """Put the legend where it covers nothing, in two columns if they fit.  The figure grows by its height."""
+    """Put the legend below the plot, in two columns if they fit, and enlarge the figure to hold it."""
     for columns in (2, 1):
         legend = made.legend(
             *_legend(made), loc="outside lower center", ncols=columns, frameon=False, fontsize=8, columnspacing=1
@@ -244,7 +248,7 @@ def _legend_below(made: "Figure") -> None:
 def bars_plot(
     names: Sequence[str], groups: Sequence[tuple[str, Sequence[float | None]]], title: str, y_label: str
 ) -> "Figure | None":
-    """A plot of bars side by side, for each name one of each group."""
+    """Return a grouped bar chart with one bar per group for each name, or None if there are no names."""
     if not names:
         return None
     made, axes = _new(title, "", y_label)
@@ -276,7 +280,7 @@ def _new(title: str, x_label: str, y_label: str) -> "tuple[Figure, Axes]":
 
 
 def save(made: "Figure", stem: Path) -> list[Path]:
-    """The figure as PNG and SVG.  Raises LocalError when they cannot be written."""
+    """Save a figure as PNG and SVG, and return the paths.  Raises LocalError if a file cannot be written."""
     import matplotlib
 
     paths = [stem.with_suffix(".png"), stem.with_suffix(".svg")]
@@ -290,7 +294,7 @@ def save(made: "Figure", stem: Path) -> list[Path]:
 
 
 def as_svg(made: "Figure") -> bytes:
-    """The figure for a page."""
+    """Render a figure as SVG for embedding in the HTML report."""
     import matplotlib
 
     image = io.BytesIO()

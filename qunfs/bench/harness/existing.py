@@ -1,4 +1,4 @@
-"""Somebody's running cluster as a system to measure.  Its mounts show only a scratch directory, which is removed."""
+"""Run benchmarks on a user's existing cluster, confined to a scratch directory that is removed afterwards."""
 
 import contextlib
 import os
@@ -24,10 +24,10 @@ from qunfs.protocol.model.errors import LocalError
 def existing_system(
     directory: Path, client: str | None, where: Path | None, on_step: Tell, *, to_mount: bool = True
 ) -> Iterator[System]:
-    """The cluster of a directory for the block, not mounted; this machine's files go below ``where``.
+    """Yield an unmounted System for the existing cluster that is configured in ``directory``.
 
-    Raises LocalError when the client is in use or may not write, or too few servers answer.  To be used inside
-    :func:`qunfs.bench.system.interruptible`.
+    Local temporary files go below ``where``.  Raises LocalError if the client is in use or may not write, or if too few
+    servers reply.  Use this inside :func:`qunfs.bench.system.interruptible`.
     """
     loaded = cluster.load(directory.absolute())
     name = free_client(loaded, client)
@@ -42,9 +42,10 @@ def existing_system(
 
 
 def free_client(loaded: Cluster, wanted: str | None) -> str:
-    """A client that may write and serves nobody on this machine, who would have to share its turns at the servers.
+    """Return the name of a client that may write and is not in use on this machine.
 
-    Raises LocalError.
+    A client in use would have to share its time slices at the servers with the benchmark.  Raises LocalError if
+    ``wanted`` is unsuitable, or if no client is suitable.
     """
     here = [one for one in loaded.clients if loaded.client_directory(one.name).is_dir()]
     candidates = here if wanted is None and here else [loaded.client(wanted)]
@@ -58,7 +59,7 @@ def free_client(loaded: Cluster, wanted: str | None) -> str:
 
 
 def _durability(loaded: Cluster, client: str) -> str:
-    """What most servers say.  Raises LocalError when too few answer."""
+    """Return the durability mode that most servers report.  Raises LocalError if fewer than a quorum reply."""
     told = [one.get("durability") == "async" for one in ask(loaded, client) if one is not None]
     if len(told) < loaded.quorums.q:
         raise LocalError(
@@ -70,6 +71,7 @@ def _durability(loaded: Cluster, client: str) -> str:
 
 @contextlib.contextmanager
 def _scratch_directory(system: System, on_step: Tell) -> Iterator[None]:
+    """Create the benchmark's directory at the root of the cluster's file system, and remove it on exit."""
     assert system.guest is not None
     require_fuse()
     client, name = system.guest.client, system.guest.subdir

@@ -1,4 +1,4 @@
-"""Latencies: every single one is kept, in nanoseconds, and percentiles are read off the sorted array."""
+"""Latency statistics.  Every sample is kept, in nanoseconds, so percentiles are exact."""
 
 import base64
 import math
@@ -10,14 +10,14 @@ PERCENTILES: Final = (("p50", 50.0), ("p90", 90.0), ("p99", 99.0), ("p99.9", 99.
 
 
 def percentile(ordered: Sequence[int], percent: float) -> float:
-    """The smallest latency that so many per cent do not exceed (nearest rank); 0 of none."""
+    """Return the nearest-rank percentile of sorted latencies, or 0 if there are none."""
     if not ordered:
         return 0.0
     return float(ordered[max(0, math.ceil(len(ordered) * percent / 100) - 1)])
 
 
 def summary(latencies_ns: Iterable[int]) -> dict[str, float]:
-    """Mean, deviation, percentiles and maximum, in microseconds."""
+    """Return the mean, standard deviation, percentiles and maximum of the latencies, in microseconds."""
     ordered = sorted(latencies_ns)
     count = max(1, len(ordered))
     mean = sum(ordered) / count
@@ -28,12 +28,12 @@ def summary(latencies_ns: Iterable[int]) -> dict[str, float]:
 
 
 def packed(latencies_ns: "array[int]") -> str:
-    """As text, for a pipe between two processes of one machine."""
+    """Encode latencies as base64 text.  The byte order is native, so only the same machine should decode it."""
     return base64.b64encode(latencies_ns.tobytes()).decode("ascii")
 
 
 def unpacked(text: str) -> "array[int]":
-    """What :func:`packed` gave."""
+    """Decode latencies that :func:`packed` encoded."""
     latencies: array[int] = array("Q")
     latencies.frombytes(base64.b64decode(text))
     return latencies

@@ -1,4 +1,4 @@
-"""Where and with what something was measured."""
+"""Describe the hardware, software versions and command line that produced a benchmark result."""
 
 import os
 import platform
@@ -16,7 +16,7 @@ _LIBRARIES: Final = ("cryptography", "lmdb", "msgpack", "mypy", "pyfuse3", "trio
 
 
 def machine() -> dict[str, Any]:
-    """The machine: what a reader needs in order to compare."""
+    """Return the hardware and kernel details that are needed to compare results from different machines."""
     return {
         "processor": _row("/proc/cpuinfo", "model name"),
         "processors": os.cpu_count(),
@@ -28,7 +28,7 @@ def machine() -> dict[str, Any]:
 
 
 def how_to_compile() -> str:
-    """Return the steps that give this installation compiled code."""
+    """Return instructions for enabling compiled code in this installation."""
     steps = [f"unset {native.PURE}"] if os.environ.get(native.PURE) else []
     if (native.ROOT / "scripts/build-native").exists():
         steps.append(f"run ./scripts/setup in {native.ROOT}")
@@ -38,13 +38,13 @@ def how_to_compile() -> str:
 
 
 def warn_if_uncompiled() -> None:
-    """Say on standard error if speeds come from uncompiled code, and how to compile it."""
+    """Print a note with build instructions to stderr if qunfs is running without compiled code."""
     if not native.active():
         print(f"note: qunfs ran uncompiled, which is slower; to compile it, {how_to_compile()}", file=sys.stderr)
 
 
 def versions() -> dict[str, Any]:
-    """The software: releases of everything on the hot path, and the state of this checkout."""
+    """Return the versions of qunfs, Python and performance-critical libraries, the build type and the git commit."""
     known: dict[str, Any] = {"qunfs": qunfs.__version__, "python": platform.python_version()}
     for library in _LIBRARIES:
         with suppress(PackageNotFoundError):
@@ -55,15 +55,16 @@ def versions() -> dict[str, Any]:
 
 
 def command() -> str:
-    """The command line, as it can be typed again."""
+    """Return the current command line, quoted for a shell."""
     import shlex
 
     return shlex.join(["qunfs", *sys.argv[1:]])
 
 
 def _commit() -> str:
-    """The checkout's commit, with a plus sign when files differ from it; empty outside of one."""
-    if not (native.ROOT / ".git").exists():  # installed, perhaps somewhere in another project's checkout
+    """Return the checkout's git commit, with "+" appended if files are modified, or "" outside a checkout."""
+    # An installed copy may lie inside another project's checkout, whose commit git would report.
+    if not (native.ROOT / ".git").exists():
         return ""
     with suppress(OSError, subprocess.SubprocessError):
         told = subprocess.run(
@@ -75,6 +76,7 @@ def _commit() -> str:
 
 
 def _row(path: str, name: str) -> str:
+    """Return the value of the first ``name: value`` line in a file, or "" if there is none."""
     for row in _text(path).splitlines():
         key, colon, value = row.partition(":")
         if colon and key.strip() == name:

@@ -1,4 +1,4 @@
-"""The metadata service as benchmarks use it, and what its use costs."""
+"""Call the metadata service directly from a benchmark client, and measure latency, CPU time and traffic."""
 
 import contextlib
 import os
@@ -28,12 +28,15 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
 
 WARM_UP: Final = 0.1
-"""Share of the operations of a part that come before it and are not measured."""
+"""Number of unmeasured warm-up operations, as a fraction of the measured ones."""
 
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """What the process does: ``work`` is nfs, postmark, mkdir or names; the numbers are what that takes."""
+    """The parameters of a metadata benchmark's client process.
+
+    ``work`` selects the workload: nfs, postmark, mkdir or names.  The workload interprets the numeric fields.
+    """
 
     cluster: str
     client: str
@@ -46,7 +49,7 @@ class Task:
 
 @dataclass(frozen=True, slots=True)
 class _Start:
-    """The beginning of a part."""
+    """Resource usage and counters at the start of a measurement."""
 
     look: Look
     cpu_s: float
@@ -54,7 +57,7 @@ class _Start:
 
 
 class Bench:
-    """A service, and what its use costs."""
+    """A metadata service together with methods that measure the cost of calls to it."""
 
     def __init__(self, loaded: Cluster, core: QuClient, task: Task) -> None:
         self.core, self.task = core, task
@@ -64,7 +67,7 @@ class Bench:
         self._pids = [replica_pid(loaded, server) or 0 for server in range(loaded.n)]
 
     async def new_directory(self, prefix: str, first_server: int) -> nfs_fh3:
-        """One below the root, whose preferred quorum begins with a certain server."""
+        """Create a top-level directory whose preferred quorum starts at ``first_server``, and return its handle."""
         while True:
             name = f"{prefix}-{secrets.token_hex(6)}".encode()
             made = await self.service.mkdir(self.credentials, ROOT, name, sattr3(mode=0o755))
@@ -73,13 +76,13 @@ class Bench:
                 return made.obj
 
     async def begin(self) -> _Start:
-        """A part begins."""
+        """Sample CPU time and counters at the start of a measurement."""
         told = await ask_all(self.core, self.n)
         now = look(self._pids, told, [os.getppid()])
         return _Start(now, time.process_time(), self.core.statistics())
 
     async def end(self, start: _Start, latencies_ns: Sequence[int]) -> Figures:
-        """A part has ended: its figures, the questions how the replicas are left out."""
+        """Return the results of the measurement since ``start``, excluding the status requests that sample replicas."""
         cpu_s = time.process_time() - start.cpu_s
         counters = self.core.statistics()
         grown = {name: value - start.counters.get(name, 0) for name, value in counters.items()}
@@ -90,14 +93,14 @@ class Bench:
 
 @contextlib.asynccontextmanager
 async def open_bench(task: Task) -> AsyncIterator[Bench]:
-    """The service of a task's cluster, for the block."""
+    """Connect to the task's cluster, and yield a :class:`Bench` for it."""
     loaded = cluster.load(Path(task.cluster))
     async with open_client(loaded, task.client, REGISTRY) as core:
         yield Bench(loaded, core, task)
 
 
 class Parts:
-    """A run that is measured in parts, one operation at a time."""
+    """A benchmark run whose phases are measured separately.  Operations run one at a time."""
 
     def __init__(self, bench: Bench) -> None:
         self._bench = bench
@@ -107,7 +110,10 @@ class Parts:
     async def measure(
         self, names: Figures, operations: Iterable[Operation], check: Callable[[Any], object] = lambda _: None
     ) -> None:
-        """A further part, which ``names`` describes.  Making operations and checking results are in no latency."""
+        """Run and measure one phase, and label its results with the fields in ``names``.
+
+        Latencies exclude the time to generate an operation and to check its result.
+        """
         latencies: array[int] = array("Q")
         clock = time.monotonic_ns
         start = await self._bench.begin()
@@ -120,16 +126,16 @@ class Parts:
         self._latencies.extend(latencies)
 
     def figures(self) -> Figures:
-        """Those of all together, and of each."""
+        """Return the results of the whole run, with those of each phase under "parts"."""
         return {**combined(self._parts, self._latencies, self._bench.n, self._bench.q), "parts": self._parts}
 
 
 def step(text: str) -> None:
-    """Say how far it is."""
+    """Send a progress message to the parent process."""
     closed_loop.say({"step": text})
 
 
 def sound(status: nfsstat3, what: str) -> None:
-    """Raises LocalError unless a procedure did what it was asked."""
+    """Raise LocalError unless the NFS procedure ``what`` returned NFS3_OK."""
     if status is not nfsstat3.NFS3_OK:
         raise LocalError(f"{what} was answered with {status.name}")

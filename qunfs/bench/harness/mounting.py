@@ -1,4 +1,4 @@
-"""Mounts for a block, ours and a plain passthrough, and what the servers' counters tell of one."""
+"""Mount qunfs or a FUSE passthrough for a benchmark, and estimate a mount's traffic from server counters."""
 
 import contextlib
 import subprocess
@@ -17,56 +17,60 @@ from qunfs.protocol.model.errors import LocalError
 
 UNMOUNT_SECONDS_MAX: Final = 20.0
 NOT_COUNTED: Final = dict.fromkeys(("peer_bytes_per_op", "repairs_per_op", "retries_per_op"))
-"""What the servers' counters do not tell of a mount."""
+"""Result fields that are null for benchmarks on a mount, because server counters cannot supply them."""
 
 
 class NoServers:
-    """What there is to measure where no replicas take part."""
+    """An empty implementation of ``Servers`` for file systems that have no replicas."""
 
     n = q = 1
 
     def pids(self) -> Sequence[int]:
-        """None."""
+        """Return no PIDs."""
         return ()
 
     def ask(self) -> Sequence[None]:
-        """Nobody."""
+        """Return no counters."""
         return ()
 
 
 def traffic(before: Look, after: Look, q: int) -> dict[str, float]:
-    """What a client would have counted between two looks, from the servers' counters."""
+    """Estimate a client's bytes, requests and round trips between two samples from the servers' counters."""
     frames = _grown(before, after, "frames")
     return {"wire_bytes": _grown(before, after, "wire_bytes"), "requests": frames, "round_trips": frames / q}
 
 
 def _grown(before: Look, after: Look, name: str) -> float:
+    """Return the increase of a counter between two samples, summed over all servers."""
     pairs = zip(before.servers, after.servers, strict=True)
     return sum(grown(early, late, name) for early, late in pairs)
 
 
 def variants_of(also: Sequence[str], options: str = "", name: str = "fuse") -> dict[str, str]:
-    """Mount options by the variant's name: ``options`` alone, and with each of ``also``."""
+    """Return a map from variant name to mount options: ``options`` alone, and combined with each entry of ``also``."""
     return {name: options} | {f"{name}, {more}": f"{options},{more}".strip(",") for more in also}
 
 
 @contextlib.contextmanager
 def mounted_with(system: System, options: str) -> Iterator[Sequence[int]]:
-    """A new mount for the block; its processes.  After an error it is left to the end of the system."""
+    """Mount the cluster for the ``with`` block, and yield the PIDs of the mount processes.
+
+    If the block raises an exception, leave the unmounting to the cluster's teardown.
+    """
     mount(system, options)
     yield system.mount_pids()
     unmount(system)
 
 
 def try_options(system: System, each: Sequence[str]) -> None:
-    """Raises LocalError for options that a mount refuses, so that a misspelt one costs no run."""
+    """Mount once with each option string, so that a typo raises LocalError before any time is spent measuring."""
     for options in each:
         with mounted_with(system, options):
             pass
 
 
 def passthrough_directories(scratch: Path) -> tuple[Path, Path]:
-    """The source and the mount point for :func:`passed_through`, made if they are not there."""
+    """Create the source directory and the mount point for :func:`passed_through` if needed, and return them."""
     source, mountpoint = scratch / "below", scratch / "passthrough"
     source.mkdir(exist_ok=True)
     mountpoint.mkdir(exist_ok=True)
@@ -77,7 +81,7 @@ def passthrough_directories(scratch: Path) -> tuple[Path, Path]:
 def passed_through(
     source: Path, mountpoint: Path, timeout_s: float, module: str = "qunfs.bench.harness.passthrough"
 ) -> Iterator[int]:
-    """A plain pyfuse3 mount of a directory for the block; its process."""
+    """Mount ``source`` through the pyfuse3 passthrough for the ``with`` block, and yield the process's PID."""
     command = [sys.executable, "-m", module, str(source), str(mountpoint), "--timeout", str(timeout_s)]
     child = subprocess.Popen(
         command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True, text=True, cwd="/"
@@ -93,7 +97,7 @@ def passed_through(
         if mounts.filesystem_at(mountpoint) is not None:
             mounts.detach(mountpoint, lazy=True)
         else:
-            child.kill()  # interrupted while it starts: it would mount, and wait for ever
+            child.kill()  # If it is still starting, it would go on to mount and then never exit.
         if wait_gone([child.pid], UNMOUNT_SECONDS_MAX):
             child.kill()
         child.wait()

@@ -1,12 +1,13 @@
-"""A plain pyfuse3 file system that passes everything on to a directory.
+"""A minimal pyfuse3 file system that forwards every request to a local directory.
 
-``python -m qunfs.bench.harness.passthrough DIR MOUNTPOINT``.
+Usage: ``python -m qunfs.bench.harness.passthrough DIR MOUNTPOINT``.
 
-The floor under a mount: what kernel, pyfuse3 and Python take when nobody has to be asked.  It keeps no state but the
-path of each inode and the names in open directories, and does one system call or two per request.  A file with
-several names is known by the one last made or looked up, which is enough for git.
+It measures the overhead of the kernel, pyfuse3 and Python alone, without any servers, which is a lower bound for a
+qunfs mount.  It stores only the path of each inode and the entries of open directories, and makes one or two system
+calls per request.  For a file with several hard links it stores the path that was last created or looked up, which is
+enough for git.
 """
-# ruff: noqa: ARG002 - pyfuse3 says what the parameters are
+# ruff: noqa: ARG002 - pyfuse3 defines the method signatures
 
 import argparse
 import errno
@@ -27,7 +28,7 @@ _SAME: Final = ("st_ino", "st_mode", "st_nlink", "st_uid", "st_gid", "st_rdev", 
 
 
 class Passthrough(pyfuse3.Operations):
-    """Every request becomes the same call on the directory."""
+    """FUSE operations that forward each request to the matching system call on the source directory."""
 
     enable_writeback_cache = False
 
@@ -73,7 +74,7 @@ class Passthrough(pyfuse3.Operations):
         return self._entry(self._path(parent_inode, name))
 
     async def forget(self, inode_list: Sequence[tuple[int, int]]) -> None:
-        pass  # an inode that is gone is overwritten when its number comes again
+        pass  # A stale entry is harmless, because it is overwritten when its inode number is reused.
 
     async def mkdir(self, parent_inode: int, name: bytes, mode: int, ctx: Any) -> pyfuse3.EntryAttributes:
         path = self._path(parent_inode, name)
@@ -89,7 +90,7 @@ class Passthrough(pyfuse3.Operations):
     async def rename(
         self, parent_inode_old: int, name_old: bytes, parent_inode_new: int, name_new: bytes, flags: int, ctx: Any
     ) -> None:
-        if flags & ~pyfuse3.RENAME_NOREPLACE:  # that one the kernel has checked
+        if flags & ~pyfuse3.RENAME_NOREPLACE:  # The kernel has already enforced RENAME_NOREPLACE.
             raise pyfuse3.FUSEError(errno.EINVAL)
         old, new = self._path(parent_inode_old, name_old), self._path(parent_inode_new, name_new)
         _call(os.rename, old, new)
@@ -149,7 +150,7 @@ class Passthrough(pyfuse3.Operations):
         return pyfuse3.FileInfo(fh=fd), self._entry(path)
 
     async def open(self, inode: int, flags: int, ctx: Any) -> pyfuse3.FileInfo:
-        # the kernel says where to write; a descriptor that appends would not listen
+        # Drop O_APPEND, because it would make pwrite() ignore the offsets that the kernel supplies.
         return pyfuse3.FileInfo(fh=_call(os.open, self._path(inode), flags & ~os.O_APPEND | os.O_CLOEXEC))
 
     async def read(self, fh: int, off: int, size: int) -> bytes:
@@ -189,7 +190,7 @@ class Passthrough(pyfuse3.Operations):
     async def readdir(self, fh: int, start_id: int, token: Any) -> None:
         inode, names = self._listings[fh]
         path = self._path(inode)
-        if start_id == 0:  # read once, so that places hold while the reader removes what it has seen
+        if start_id == 0:  # List the directory only once, so that offsets stay valid while the reader deletes entries.
             names[:] = sorted(_call(os.listdir, path))
         for place, name in enumerate(names[start_id:], start_id + 1):
             if not pyfuse3.readdir_reply(token, os.fsencode(name), self._entry(f"{path}/{name}"), place):
@@ -197,7 +198,7 @@ class Passthrough(pyfuse3.Operations):
 
 
 def _call(function: Any, *arguments: Any) -> Any:
-    """A system call whose error goes to the kernel."""
+    """Call ``function``, and convert an OSError to a FUSEError."""
     try:
         return function(*arguments)
     except OSError as error:
@@ -205,7 +206,7 @@ def _call(function: Any, *arguments: Any) -> Any:
 
 
 def main(arguments: Sequence[str] | None = None, kind: type[Passthrough] = Passthrough) -> int:
-    """Serve until unmounted; the exit code."""
+    """Mount the directory, serve requests until it is unmounted, and return the exit code."""
     parser = argparse.ArgumentParser(
         prog="python -m qunfs.bench.harness.passthrough",
         description="Mount a directory through pyfuse3, as it is.",

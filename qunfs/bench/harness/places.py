@@ -1,4 +1,8 @@
-"""The directories that take turns: mounts of ours, yardsticks and rivals; and how fast each is beside the others."""
+"""The file systems that a benchmark compares, and the speed ratios between them.
+
+A target is a qunfs mount, a local baseline (*yardstick*: the FUSE passthrough or a plain directory), or another file
+system that the user supplies (*rival*).
+"""
 
 import contextlib
 import shutil
@@ -22,21 +26,21 @@ _ALONE: Final = {"clients": 1, "processes": 1}
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where work is done."""
+    """A file system to run a workload on, with the means to mount and monitor it."""
 
     configuration: Figures
     root: Path
     servers: Servers
     mounted: Callable[[], contextlib.AbstractContextManager[Sequence[int]]]
-    """Mounts it afresh for a block, which is given the processes that serve it."""
+    """A context manager factory that mounts the file system afresh and yields the PIDs of the mount processes."""
     trial: Callable[[Callable[[Strike], Figures]], Figures] = lambda measure: measure(contextlib.nullcontext)
-    """Has the record of one run made, with this place's fault."""
+    """A wrapper that runs one measurement with this target's injected fault, if any, and returns the result record."""
     pids: Sequence[int] = ()
-    """Processes that, with their descendants, serve it all the time, besides those of ``servers``."""
+    """PIDs of long-running processes that, with their descendants, serve this target in addition to ``servers``."""
 
 
 def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> list[Place]:
-    """A system that is not mounted, with each variant's options."""
+    """Return one benchmark target per set of mount options in ``variants``.  The cluster must not be mounted yet."""
     return [
         Place(
             configuration(system, "", variant=variant, **_ALONE),
@@ -49,7 +53,7 @@ def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> 
 
 
 def yardsticks(scratch: Path, timeout_s: float) -> list[Place]:
-    """A passthrough and the directory beneath it."""
+    """Return the two local baselines: a FUSE passthrough mount, and the plain directory behind it."""
     below, top = passthrough_directories(scratch)
 
     @contextlib.contextmanager
@@ -65,7 +69,10 @@ def yardsticks(scratch: Path, timeout_s: float) -> list[Place]:
 
 @contextlib.contextmanager
 def rival(name: str, directory: Path) -> Iterator[Place]:
-    """A scratch directory in somebody's directory, for the block.  Raises LocalError."""
+    """Yield a benchmark target for a scratch directory on another file system, and remove the directory on exit.
+
+    Raises LocalError.
+    """
     own = directory.absolute() / scratch_name()
     try:
         try:
@@ -83,12 +90,13 @@ def rival(name: str, directory: Path) -> Iterator[Place]:
 
 
 def _as_it_is(name: str, directory: Path, **more: object) -> Place:
+    """Return a benchmark target for a directory that needs no mounting."""
     made = {"variant": name, **_ALONE, **WITHOUT_SERVERS, **more}
     return Place(made, directory, NoServers(), lambda: contextlib.nullcontext(()))
 
 
 def processes_behind(places: Sequence[Place]) -> list[int]:
-    """Return the lasting processes of all contestants.  Their background work does not count as a disturbance."""
+    """Return the PIDs of all targets' long-running processes, whose background work is not counted as disturbance."""
     found = list({pid for place in places for pid in (*place.servers.pids(), *place.pids) if pid})
     for pid in found:
         found += [child for child in children(pid) if child not in found]
@@ -96,14 +104,17 @@ def processes_behind(places: Sequence[Place]) -> list[int]:
 
 
 def judged(place: Place, run: Figures) -> Figures:
-    """Count only the hypervisor as disturbing a rival whose processes cannot be told from other people's."""
+    """Return ``run``, counting only hypervisor steal time as disturbance if the target is a rival with unknown PIDs.
+
+    Such a file system's own processes cannot be distinguished from unrelated programs.
+    """
     if place.pids or not place.configuration.get("rival"):
         return run
     return {**run, "foreign_cpu": run["stolen_cpu"], "disturbed": run["stolen_cpu"] > FOREIGN_MAX}
 
 
 def conditions_of(one: Mapping[str, Any]) -> str:
-    """What is unusual about a record's cluster, each part after a comma."""
+    """Return a label suffix with a record's non-default conditions, such as ", replicated, 10 ms"."""
     contents = ", replicated" if one.get("contents") == "replicated" else ""
     faulty = f", t={one['t']}" if one.get("t") not in (None, one["b"]) else ""
     fault = f", {one['fault']}" if "fault" in one else ""
@@ -111,14 +122,18 @@ def conditions_of(one: Mapping[str, Any]) -> str:
 
 
 def name_of(one: Mapping[str, Any]) -> str:
-    """Where a record was measured."""
+    """Return a display name for the file system and configuration that a record was measured on."""
     if one["b"] is None:
         return f"{one['variant']}{conditions_of(one)}"
     return f"b={one['b']} {one['durability']}{conditions_of(one)}: {one['variant']}"
 
 
 def set_shares(configurations: Sequence[Figures], runs: Sequence[Figures]) -> None:
-    """Within a round: each mount beside yardsticks and rivals, and beside those that differ from it in one thing."""
+    """Add ``share_of_*`` speed ratios to the runs of one round.
+
+    Compare each qunfs mount with the local baselines, the rivals, and the mounts that differ only by an easier setting:
+    no fsync, local contents, the least delay, or no fault.  Also compare the rivals with each other.
+    """
     least_delay = min((one["delay_ms"] for one in configurations if "delay_ms" in one), default=0)
     easier: dict[str, Figures] = {
         "async": {"durability": "async"},
@@ -133,7 +148,7 @@ def set_shares(configurations: Sequence[Figures], runs: Sequence[Figures]) -> No
             if (ours["b"] is None and not are_rivals) or theirs == ours:
                 continue
             if theirs["b"] is None and theirs.get("delay_ms") not in (None, ours.get("delay_ms")):
-                continue  # a rival behind another delay
+                continue  # Skip a rival that was measured with a different network delay.
             likes = [name for name, change in easier.items() if theirs == ours | change]
             for name in [theirs["variant"]] if theirs["b"] is None else likes:
                 pairs = zip((run, *run.get("parts", ())), (other, *other.get("parts", ())), strict=True)

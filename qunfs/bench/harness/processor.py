@@ -1,4 +1,4 @@
-"""Processor time and memory, as the kernel accounts for them: of processes, and of the machine as a whole."""
+"""Read the CPU time and memory use of processes and of the whole machine from the kernel."""
 
 import contextlib
 import os
@@ -12,29 +12,29 @@ from typing import Any, Final, NamedTuple
 TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 KTHREADD: Final = 2
-"""The parent of all kernel threads."""
+"""PID of kthreadd, the parent of all kernel threads."""
 PROCESSORS: Final = os.cpu_count() or 1
 
 
 class Spent(NamedTuple):
-    """A process has used so much processor time, and so much memory at most."""
+    """The total CPU time and peak resident memory of a process that has exited."""
 
     processor_s: float
     memory_mib: float
 
 
 def wait_for(child: subprocess.Popen[Any]) -> Spent:
-    """Wait until a child has ended, set its ``returncode``, and return what it has used."""
+    """Wait for a child process to exit, set its ``returncode``, and return its resource usage."""
     _, status, usage = os.wait4(child.pid, 0)
     child.returncode = os.waitstatus_to_exitcode(status)
     return Spent(usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024)
 
 
 def cpu_s(pid: int) -> float:
-    """Seconds of processor time that a process has used; 0 when it is gone.
+    """Return the CPU seconds that a process has used, or 0 if it no longer exists.
 
-    The scheduler counts nanoseconds per thread and forgets those of threads that have ended; the process's own count is
-    in ticks.  Neither is ever too high.
+    The scheduler counts nanoseconds per thread but omits threads that have exited.  The per-process count has only tick
+    resolution.  Neither overestimates, so use the larger.
     """
     ticks, fine_ns = 0, 0
     with contextlib.suppress(OSError, ValueError, IndexError):
@@ -47,7 +47,7 @@ def cpu_s(pid: int) -> float:
 
 
 def children_cpu_s(pid: int) -> float:
-    """Seconds of processor time of the children that a process has waited for; 0 when it is gone."""
+    """Return the CPU seconds used by the children that a process has waited for, or 0 if it no longer exists."""
     with contextlib.suppress(OSError, ValueError, IndexError):
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[13]) + int(fields[14])) / TICKS_PER_S
@@ -55,7 +55,7 @@ def children_cpu_s(pid: int) -> float:
 
 
 def children(pid: int) -> list[int]:
-    """The processes that a process has started; none when it is gone."""
+    """Return the PIDs of a process's children, or an empty list if it no longer exists."""
     found: list[int] = []
     with contextlib.suppress(OSError):
         for thread in os.listdir(f"/proc/{pid}/task"):
@@ -64,14 +64,17 @@ def children(pid: int) -> list[int]:
 
 
 def rss_bytes(pid: int) -> int:
-    """Resident memory of a process; 0 when it is gone."""
+    """Return a process's resident memory in bytes, or 0 if it no longer exists."""
     with contextlib.suppress(OSError, ValueError, IndexError):
         return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * PAGE_BYTES
     return 0
 
 
 def kernel_threads() -> list[int]:
-    """The kernel's own threads: they work for whoever uses disk and network, and are no users themselves."""
+    """Return the PIDs of all kernel threads.
+
+    They do disk and network I/O on behalf of other processes, so their CPU time is not counted as disturbance.
+    """
     found = []
     for name in os.listdir("/proc"):
         with contextlib.suppress(OSError, ValueError, IndexError):
@@ -82,17 +85,17 @@ def kernel_threads() -> list[int]:
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """The machine at one moment: the clock, seconds of all its processors that were busy or stolen, and our part."""
+    """A sample of the monotonic clock and of cumulative CPU seconds: busy, stolen, and used by the benchmark."""
 
     at: float
     busy_s: float
     stolen_s: float
     ours_s: float
-    """Of our processes and of the kernel's threads."""
+    """CPU seconds used by the benchmark's processes and by kernel threads."""
 
 
 def moment(pids: Iterable[int]) -> Moment:
-    """Now; ``pids`` are the processes that belong to the measurement, beside this one."""
+    """Sample the machine's CPU usage.  ``pids`` lists the benchmark's processes other than this one."""
     fields = [int(field) for field in Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:9]]
     at, ours = time.monotonic(), time.process_time() + sum(map(cpu_s, pids))
     user, nice, system, _idle, _waiting, interrupts, soft_interrupts, stolen = fields
@@ -102,15 +105,18 @@ def moment(pids: Iterable[int]) -> Moment:
 
 @dataclass(frozen=True, slots=True)
 class Foreign:
-    """Shares of the machine's processor time, from 0 to 1, that a measurement did without."""
+    """Fractions of the machine's CPU time, from 0 to 1, that were unavailable to the benchmark."""
 
     share: float
-    """Used by others, on this machine or (stolen) on the one beneath it."""
+    """Fraction used by unrelated programs or stolen by the hypervisor."""
     stolen: float
 
 
 def foreign(before: Moment, after: Moment, ours_s: float = 0.0) -> Foreign:
-    """What others took between two moments; ``ours_s``: of processes of ours that the moments do not know."""
+    """Return the CPU share that unrelated programs and the hypervisor took between two samples.
+
+    ``ours_s`` is CPU time of the benchmark's own processes that the samples do not include.
+    """
     capacity = max(1e-9, (after.at - before.at) * PROCESSORS)
     stolen = after.stolen_s - before.stolen_s
     others = after.busy_s - before.busy_s - (after.ours_s - before.ours_s) - ours_s

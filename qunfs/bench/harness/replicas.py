@@ -1,4 +1,4 @@
-"""The replicas of a system as the measuring code sees them: process numbers, and what each says of itself."""
+"""Monitor a cluster's replicas during a benchmark: find their PIDs and fetch their status counters."""
 
 import contextlib
 import threading
@@ -25,38 +25,42 @@ Opened = contextlib.AbstractAsyncContextManager[QuClient]
 
 
 class Replicas:
-    """Made by :func:`observed`; asks through a client of its own, in a thread."""
+    """A blocking interface to a cluster's replicas, created by :func:`observed`.
+
+    It uses a dedicated client that runs in a background thread.
+    """
 
     def __init__(self, system: System, core: QuClient, token: trio.lowlevel.TrioToken) -> None:
         self._system, self._core, self._token = system, core, token
         self.answer_seconds_max = ANSWER_SECONDS_MAX
-        """How long a replica may take to say how it is; shorter where some are not expected to."""
+        """Timeout for a replica's reply.  Benchmarks lower it when they expect some replicas not to reply."""
         self.dead: set[int] = set()
-        """Those that were killed, and are not asked."""
+        """Indexes of the replicas that were killed on purpose.  They get no status requests."""
 
     @property
     def n(self) -> int:
-        """How many."""
+        """Number of replicas."""
         return self._system.cluster.n
 
     @property
     def q(self) -> int:
-        """How many of them an operation goes to."""
+        """Quorum size: the number of replicas that each operation is sent to."""
         return self._system.cluster.quorums.q
 
     def pids(self) -> list[int]:
-        """Their process numbers; 0 for one that does not run."""
+        """Return each replica's PID, or 0 for a replica that is not running on this machine."""
         return [processes.replica_pid(self._system.cluster, server) or 0 for server in range(self.n)]
 
     def ask(self) -> list[dict[str, Any] | None]:
-        """What each counts; None for one that does not answer in time."""
-        if not self._system.is_temporary:  # one may be down, and is not waited for at each look
+        """Return each replica's status counters, or None for a replica that does not reply in time."""
+        # A user's cluster may have a server down, so avoid waiting out the full timeout at every sample.
+        if not self._system.is_temporary:
             return trio.from_thread.run(asking.ask_all, self._core, trio_token=self._token)
         alive, seconds = set(range(self.n)) - self.dead, self.answer_seconds_max
         return trio.from_thread.run(asking.answers_of, self._core, alive, seconds, trio_token=self._token)
 
     def query(self, call: Call) -> Answer:
-        """The answer to a query.  Raises LocalError when there is none in time."""
+        """Run a query and return its answer.  Raises LocalError on timeout."""
 
         async def ask() -> Answer:
             with trio.move_on_after(self.answer_seconds_max):
@@ -66,20 +70,21 @@ class Replicas:
         return trio.from_thread.run(ask, trio_token=self._token)
 
     def run(self, work: Callable[[QuClient], Awaitable[None]]) -> None:
-        """Do something with the client, while this thread can be interrupted."""
+        """Run ``work`` with the client in the background thread, and wait for it.  The wait can be interrupted."""
         trio.from_thread.run(work, self._core, trio_token=self._token)
 
 
 async def ask_all(core: QuClient, n: int, seconds_max: float = ANSWER_SECONDS_MAX) -> list[dict[str, Any] | None]:
-    """What each replica says of itself; None for one that does not answer in time."""
+    """Return each replica's status counters, or None for a replica that does not reply in time."""
     return await asking.answers_of(core, range(n), seconds_max)
 
 
 @contextlib.contextmanager
 def observed(system: System, opened: Opened | None = None) -> Iterator[Replicas]:
-    """The replicas of a system that runs, for the block.  Raises LocalError when they cannot be asked.
+    """Connect to a running cluster from a background thread, and yield a :class:`Replicas` monitor.
 
-    ``opened`` is the client to ask with; by default one of ours.
+    ``opened`` is an async context manager for the client to use, by default a Q/U client.  Raises LocalError if the
+    client cannot be started.
     """
     started = threading.Event()
     made: list[Replicas] = []
@@ -115,7 +120,7 @@ def observed(system: System, opened: Opened | None = None) -> Iterator[Replicas]
 
 
 def configuration(system: System, workload: str, **more: object) -> Figures:
-    """What a record of a system is of."""
+    """Return the configuration fields of a result record for a workload on this cluster."""
     quorums = system.cluster.quorums
     levels = {"b": quorums.b, "t": quorums.t, "n": quorums.n, "q": quorums.q}
     return {
@@ -132,10 +137,10 @@ def configuration(system: System, workload: str, **more: object) -> Figures:
 
 
 def running(system: System) -> Sequence[int]:
-    """Process numbers of the replicas that run."""
+    """Return the PIDs of the system's running replicas."""
     return running_pids(system.cluster)
 
 
 def running_pids(made: Cluster) -> list[int]:
-    """The same of a cluster."""
+    """Return the PIDs of the cluster's running replicas."""
     return [pid for server in range(made.n) if (pid := processes.replica_pid(made, server)) is not None]

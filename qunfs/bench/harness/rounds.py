@@ -1,4 +1,7 @@
-"""Configurations that take turns.  A shared machine changes its speed, so ratios are taken within each round."""
+"""Measure several configurations alternately, in rounds.
+
+The speed of a shared machine drifts, so ratios are computed only between runs of the same round.
+"""
 
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
@@ -10,18 +13,25 @@ from qunfs.bench.harness.runs import Tell
 from qunfs.protocol.model.errors import LocalError
 
 Turn = Callable[[int], Sequence[Figures]]
-"""What a contestant does in the round of a number, from 1: the same records each time, each of one run."""
+"""A function that measures one contestant, given the round number (from 1).
+
+It returns records of the same configurations in every round, each with a single run.
+"""
 
 PARTS: Final = 5
-"""A series of rounds is cut into this many consecutive parts, to see how well a ratio repeats."""
+"""Number of consecutive parts that the rounds are split into to check whether a ratio is reproducible."""
 ROUNDS_MIN: Final = 3
-"""Fewer rounds may agree by chance."""
+"""Minimum number of rounds for a conclusive ratio.  Fewer rounds may agree by chance."""
 SPREAD_MAX: Final = 0.15
-"""A ratio supports no conclusion if one of its parts is further from it than this."""
+"""Maximum relative deviation of any part's median from the overall ratio.  Beyond it, the ratio is inconclusive."""
 
 
 class Ratio(NamedTuple):
-    """The median of the ratios within rounds, and the lowest and highest median of a part of the rounds."""
+    """A ratio between two measured series, with its spread.
+
+    From :func:`ratio_of`, ``value`` is the median of the per-round ratios, and ``low`` and ``high`` are the lowest and
+    highest medians among consecutive groups of rounds.
+    """
 
     value: float
     low: float
@@ -30,22 +40,22 @@ class Ratio(NamedTuple):
 
     @property
     def strays(self) -> float:
-        """The greatest distance of a part from the value, as a share of the value."""
+        """The larger distance of ``low`` or ``high`` from ``value``, as a fraction of ``value``."""
         return max(self.high - self.value, self.value - self.low) / self.value if self.value else 0.0
 
     @property
     def is_steady(self) -> bool:
-        """Whether the parts agree.  A single round agrees with itself."""
+        """True if the spread is within ``SPREAD_MAX``.  That always holds for a single round."""
         return self.strays <= SPREAD_MAX
 
     @property
     def is_conclusive(self) -> bool:
-        """Whether the parts agree, and there are enough rounds for that to mean something."""
+        """True if the spread is small and there are at least ``ROUNDS_MIN`` rounds."""
         return self.is_steady and self.rounds >= ROUNDS_MIN
 
 
 def ratio_of(ours: Sequence[float], theirs: Sequence[float]) -> Ratio:
-    """Compare two series that have a value for each round."""
+    """Return the ratio of ``ours`` to ``theirs``, two series with one value per round."""
     ratios = [one / other for one, other in zip(ours, theirs, strict=True)]
     count, cuts = len(ratios), min(PARTS, len(ratios))
     parts = [median(ratios[count * part // cuts : count * (part + 1) // cuts]) for part in range(cuts)]
@@ -58,9 +68,9 @@ def in_rounds(
     step: Tell,
     set_ratios: Callable[[Sequence[Figures]], object] = lambda _: None,
 ) -> list[Figures]:
-    """Have named contestants take their turns, round after round; their records over all rounds.
+    """Run each named measurement once per round, and return one merged result record per configuration.
 
-    ``set_ratios`` is given the records of each round.  Raises LocalError that names the turn which failed.
+    ``set_ratios`` is called with the records of each round.  Raises LocalError naming the measurement that failed.
     """
     rounds = []
     for number in range(1, repeat + 1):
@@ -77,7 +87,7 @@ def in_rounds(
 
 @contextlib.contextmanager
 def blamed_on(what: str) -> Iterator[None]:
-    """Errors of the block become a LocalError that says what was going on."""
+    """Re-raise a LocalError or OSError from the ``with`` block as a LocalError prefixed with ``what``."""
     try:
         yield
     except (LocalError, OSError) as error:
@@ -85,16 +95,20 @@ def blamed_on(what: str) -> Iterator[None]:
 
 
 def set_ratio(name: str, run: Figures, yardstick: Figures) -> None:
-    """Note in a run how fast it was beside another; unknown when the other got nothing done."""
+    """Set ``run[name]`` to the run's throughput divided by the baseline's, or to None if the baseline's is zero."""
     run[name] = significant(run["ops_per_s"] / yardstick["ops_per_s"]) if yardstick["ops_per_s"] else None
 
 
 def over_rounds(rounds: Sequence[Sequence[Figures]]) -> list[Figures]:
-    """A record for each configuration, from rounds that each have a record of one run for each, in the same order."""
+    """Merge the rounds into one result record per configuration.
+
+    Each round must have one single-run record per configuration, in the same order.
+    """
     return [_together(turns) for turns in zip(*rounds, strict=True)]
 
 
 def _together(turns: Sequence[Figures]) -> Figures:
+    """Merge single-run records of the same configuration into one record."""
     first, runs = turns[0], [one["runs"][0] for one in turns]
     configuration = {name: value for name, value in first.items() if name not in (*runs[0], "repeat", "runs")}
     unknown = {name: None for name in runs[0] if all(name in one and one[name] is None for one in turns)}

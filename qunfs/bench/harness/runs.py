@@ -1,4 +1,4 @@
-"""One measured run of closed loops against servers, and runs that are repeated when others disturbed them."""
+"""Measure one run of clients against servers, and retry runs that other programs disturbed."""
 
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
@@ -13,43 +13,46 @@ from qunfs.bench.harness.processor import TICKS_PER_S, Moment, children, foreign
 from qunfs.bench.harness.servers import Counters, ServerMoment, Work, look_at, projected_ops_per_s
 
 ATTEMPTS: Final = 3
-"""How often a run is made at most because others disturbed it."""
+"""Maximum number of attempts at a run that other programs keep disturbing."""
 
 SHORTEST_S: Final = 0.001
-"""The output of a tiny PostMark comes in one piece: its phases have no length that could be seen."""
+"""Lower bound for a measured duration.
+
+A tiny PostMark run prints all its output at once, so its phases would otherwise appear to take no time.
+"""
 
 COUNTABLE_S: Final = 10 / TICKS_PER_S
-"""The kernel may count processor time in ticks, so a shorter window gives no projection."""
+"""Minimum run length for projecting throughput from CPU time, which the kernel may count only in ticks."""
 
 REPAIRS: Final = ("barrier", "copy", "inline_repair")
 
 Tell = Callable[[str], object]
-"""Takes a line on what goes on."""
+"""A callback that receives a one-line progress message."""
 Strike = Callable[[], contextlib.AbstractContextManager[object]]
-"""Goes round the measured part of a run, in which a fault may strike."""
+"""A context manager factory that wraps the measured part of a run, and may inject a fault during it."""
 
 
 class Servers(Protocol):
-    """The servers that are measured."""
+    """The interface through which a benchmark monitors its servers."""
 
     @property
     def n(self) -> int:
-        """How many."""
+        """Number of servers."""
 
     @property
     def q(self) -> int:
-        """How many of them an operation goes to."""
+        """Number of servers that each operation is sent to."""
 
     def pids(self) -> Sequence[int]:
-        """Their process numbers, in order; 0 for one that does not run."""
+        """Return each server's PID in server order, or 0 for a server that is not running."""
 
     def ask(self) -> Sequence[Counters | None]:
-        """What each of them counts."""
+        """Return each server's status counters, or None for a server that does not reply."""
 
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """How long a run is, how many make a record, and how often one is made again because of others."""
+    """The duration and warm-up of a run, the number of runs, and the maximum attempts at a disturbed run."""
 
     seconds: float
     warm_up_s: float = 1.0
@@ -59,23 +62,23 @@ class Timing:
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """Servers and machine at one moment."""
+    """A sample of the machine's CPU usage and of each server's resource usage and counters."""
 
     at: Moment
     servers: list[ServerMoment]
 
 
 def look(pids: Sequence[int], told: Sequence[Counters | None], others: Sequence[int] = ()) -> Look:
-    """Servers and machine now, with what the servers have just said of themselves.
+    """Sample the machine and the servers now.  ``told`` holds the counters that the servers have just reported.
 
-    ``others``: processes besides the servers and this one that belong to the measurement.
+    ``others`` lists the PIDs of the benchmark's processes other than the servers and this process.
     """
     block_servers = [child for pid in pids for child in children(pid)]
     return Look(moment({*pids, *block_servers, *others}), look_at(pids, told))
 
 
 class Window:
-    """The time between two looks."""
+    """A measurement interval that starts at one resource sample and computes the results from a second."""
 
     def __init__(self, n: int, q: int, before: Look) -> None:
         self._n, self._q, self._before = n, q, before
@@ -90,16 +93,17 @@ class Window:
         counters: Mapping[str, float],
         unknown_cpu_s: float = 0.0,
     ) -> Figures:
-        """All figures of a run, at the end of the window.
+        """Return the results of a run, given the sample ``after`` that ends the interval.
 
-        ``seconds`` is the time that the operations took, None for the window's own length; ``unknown_cpu_s`` that of
-        processes of ours that the window did not know of.
+        ``seconds`` is the time that the operations took, or None to use the interval's length.  ``unknown_cpu_s`` is
+        CPU time of the benchmark's own processes that the samples do not include.
         """
         began, ended = self._before.at, after.at
         work = Work(self._before.servers, after.servers)
         done, length = len(latencies_ns), max(SHORTEST_S, ended.at - began.at)
         seconds = length if seconds is None else max(SHORTEST_S, seconds)
-        scale = length / seconds  # the servers' counters are asked for a moment later, at full load many milliseconds
+        # Server counters are sampled after the run ends, many milliseconds later at full load, so correct for that.
+        scale = length / seconds
         others = foreign(began, ended, unknown_cpu_s + work.buried_cpu_s)
         rounds = per(counters.get("round_trips", 0), done)
         busiest = work.cpu_us_per_request()["max"]
@@ -128,7 +132,10 @@ class Window:
 
 
 def _is_countable(seconds: float, servers_cpu_s: float) -> bool:
-    """Whether a projection may rest on a window.  One that opened too late is long enough, but finds servers idle."""
+    """Return whether a run was long enough, and used enough server CPU time, to project throughput from it.
+
+    Both checks are needed, because a measurement that started late can be long enough but see only idle servers.
+    """
     return seconds >= COUNTABLE_S and servers_cpu_s >= 1 / TICKS_PER_S
 
 
@@ -149,9 +156,9 @@ def loops(
     others: Sequence[int] = (),
     strike: Strike = contextlib.nullcontext,
 ) -> tuple[Figures, Together]:
-    """One run of clients that are ready; the warm-up is cut off.
+    """Run the ready clients once, and return the results without the warm-up and the clients' merged reports.
 
-    ``others``: further processes that belong to the measurement.
+    ``others`` lists the PIDs of any further processes that belong to the benchmark.
     """
     ours = [*clients.pids, *others]
     schedule = clients.begin(timing.warm_up_s, timing.seconds)
@@ -166,13 +173,13 @@ def loops(
 
 
 def progress_of(what: str, timing: Timing, tell: Tell) -> Progress:
-    """Tells how far a run of :func:`loops` is."""
+    """Return a progress callback for :func:`loops` that formats a status line and passes it to ``tell``."""
     whole = timing.warm_up_s + timing.seconds
     return lambda done, at: tell(f"{what}: {min(at, whole):.1f} of {whole:.1f} s, {done} done")
 
 
 def undisturbed(once: Callable[[], Figures], attempts: int, tell: Tell) -> Figures:
-    """A run that others did not disturb, or the least disturbed of so many."""
+    """Call ``once`` up to ``attempts`` times, until a run is undisturbed, and return the least disturbed run."""
     best: Figures | None = None
     for attempt in range(attempts):
         run = once()
@@ -187,12 +194,12 @@ def undisturbed(once: Callable[[], Figures], attempts: int, tell: Tell) -> Figur
 
 
 def repeated(once: Callable[[int], Figures], repeat: int, attempts: int, tell: Tell) -> list[Figures]:
-    """So many runs, each :func:`undisturbed`; ``once`` is given the run's number, from 1."""
+    """Return ``repeat`` runs, each retried by :func:`undisturbed`.  ``once`` receives the run's number, from 1."""
     return [undisturbed(partial(once, number), attempts, tell) for number in range(1, repeat + 1)]
 
 
 def combined(parts: Sequence[Figures], latencies_ns: Sequence[int], n: int, q: int) -> Figures:
-    """One run that was measured in parts: what is per operation is weighted with the operations of each part."""
+    """Merge the separately measured phases of a run, weighting per-operation values by each phase's operation count."""
     done = sum(part["operations"] for part in parts)
     seconds = sum(part["seconds"] for part in parts)
 
@@ -202,7 +209,7 @@ def combined(parts: Sequence[Figures], latencies_ns: Sequence[int], n: int, q: i
             value = part
             for name in path:
                 value = value[name]
-            total += float(value) * part["operations"]  # type: ignore[arg-type]  # a figure, at the end of the path
+            total += float(value) * part["operations"]  # type: ignore[arg-type]  # The path ends at a number.
         return per(total, done)
 
     rounds, busiest = mean("round_trips_per_op"), mean("server_cpu_us_per_request", "max")

@@ -1,4 +1,4 @@
-"""What servers did between two moments, from the kernel's accounts and from their own counters."""
+"""Compute the servers' resource usage between two samples, from kernel accounting and the servers' own counters."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -11,12 +11,12 @@ from qunfs.bench.harness.processor import children, cpu_s, rss_bytes
 Counters = Mapping[str, Any]
 
 FEW: Final = 0.02
-"""A server with less than this share of the busiest one's requests was only asked how it is."""
+"""Fraction of the busiest server's requests below which a server counts as idle, having served only status requests."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServerMoment:
-    """One server at one moment; of its counters those that :class:`Work` names are looked at, if it has them."""
+    """A sample of one server's CPU time, memory and status counters.  Missing counters are treated as zero."""
 
     cpu_s: float
     rss_bytes: int
@@ -24,7 +24,10 @@ class ServerMoment:
 
 
 def look_at(pids: Sequence[int], counters: Sequence[Counters | None]) -> list[ServerMoment]:
-    """All servers now, each with its block server.  Of one on another machine there is only what it says."""
+    """Sample all servers, including the CPU time of each one's block server.
+
+    For a server on another machine, only its self-reported values are available.
+    """
     return [
         ServerMoment(sum(map(cpu_s, [pid, *children(pid)])) if pid else _figure(told, "cpu_s"), rss_bytes(pid), told)
         for pid, told in zip(pids, (one or {} for one in counters), strict=True)
@@ -32,7 +35,7 @@ def look_at(pids: Sequence[int], counters: Sequence[Counters | None]) -> list[Se
 
 
 class Work:
-    """What each server did between two moments, the two questions how it is left out of the count."""
+    """Each server's resource usage between two samples.  Request counts exclude the sampling's own status request."""
 
     def __init__(self, before: Sequence[ServerMoment], after: Sequence[ServerMoment]) -> None:
         pairs = list(zip(before, after, strict=True))
@@ -40,7 +43,10 @@ class Work:
             max(0.0, late.cpu_s - early.cpu_s) if early.cpu_s or early.counters else 0.0 for early, late in pairs
         ]
         self.buried_cpu_s = sum(early.cpu_s for early, late in pairs if early.rss_bytes and not late.rss_bytes)
-        """What servers that died here meanwhile had used before.  The kernel's accounts of them are gone."""
+        """CPU time that local servers which died during the interval had used before it.
+
+        The kernel no longer reports this time, so the second sample lacks it.
+        """
         self.requests = [max(0.0, grown(early, late, "frames") - 1) for early, late in pairs]
         self.wire_bytes = sum(grown(early, late, "wire_bytes") for early, late in pairs)
         self.fsyncs = sum(grown(early, late, "fsyncs") for early, late in pairs)
@@ -49,7 +55,7 @@ class Work:
         self.rss_mb = [late.rss_bytes / 1e6 for late in after]
 
     def cpu_us_per_request(self) -> dict[str, float]:
-        """Over the servers that had requests, in microseconds."""
+        """Return the median and maximum CPU microseconds per request among the servers that were not idle."""
         busy = FEW * max(self.requests, default=0.0)
         each = [cpu * 1e6 / n for cpu, n in zip(self.cpu_s, self.requests, strict=True) if n > busy]
         if not each:
@@ -57,7 +63,7 @@ class Work:
         return {"median": significant(median(each)), "max": significant(max(each))}
 
     def figures(self, operations: float) -> Figures:
-        """Those of a run that servers have a part in."""
+        """Return the server-side result fields for a run with the given number of operations."""
         return {
             "server_cpu_us_per_request": self.cpu_us_per_request(),
             "server_cpu_us_per_op": per(sum(self.cpu_s) * 1e6, operations),
@@ -66,16 +72,16 @@ class Work:
 
 
 def projected_ops_per_s(n: int, q: int, busiest_us: float, round_trips: float) -> float | None:
-    """What n servers with a machine each would do, going by the busiest one's time per request: a projection.
+    """Estimate the throughput if each server had its own machine, from the busiest server's CPU time per request.
 
-    Each round trip of an operation is a request to q of the n servers.
+    Each round trip of an operation sends a request to q of the n servers.
     """
     time_s = busiest_us * 1e-6 * round_trips
     return significant(n / q / time_s) if time_s > 0 else None
 
 
 def grown(early: ServerMoment, late: ServerMoment, name: str) -> float:
-    """By how much a counter grew; by nothing if the server did not answer, or has started anew."""
+    """Return the increase of a server's counter, or 0 if the server did not reply or a restart lowered the counter."""
     return max(0.0, _figure(late.counters, name) - _figure(early.counters, name)) if early.counters else 0.0
 
 

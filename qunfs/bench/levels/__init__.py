@@ -1,1 +1,10 @@
-"""What a fault level costs: workloads on healthy servers, with dead ones and with liars, the levels in turns."""
+"""Measure the cost of each fault level, with healthy, crashed and lying (Byzantine) servers.
+
+A *fault level* is a cluster's ``b`` and ``t``: how many Byzantine servers and how many faulty servers it tolerates.
+The levels are measured alternately, so that drift in the machine's speed affects all of them alike.
+
+* ``faults`` kills servers or makes them lie during a run.  Read it first.
+* ``turns`` schedules the runs of each level, workload and fault, and ``trials`` performs a single run.
+* ``short_turns`` compares healthy clusters in time slices of tens of milliseconds, using ``turn_client``.
+* ``places`` adds fault injection to the benchmarks that run on a mount.
+"""

@@ -1,4 +1,4 @@
-"""Servers of a temporary system that die or begin to lie during a run, and are whole again before the next."""
+"""Inject faults into a temporary cluster: kill servers or make them lie during a run, and restore them afterwards."""
 
 import contextlib
 import signal
@@ -20,56 +20,70 @@ from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 
 LIAR: Final = "fickle"
-"""It changes its lie in each round and leaves little proof.  One that is found out at once costs as much as a death."""
+"""The kind of Byzantine replica to run.
+
+It changes its lie every round and leaves little evidence.  A liar that is detected at once would cost no more than a
+crashed server.
+"""
 BLOCK_LIAR: Final = "none"
-"""It lies about puts too.  Most reads are answered from the mount's cache and would give a liar no chance."""
+"""The kind of Byzantine block server to run.
+
+This kind also lies about writes.  Lying only about reads would have little effect, because the mount's cache serves
+most of them.
+"""
 _SERVED: Final = ("method", "queries")
-"""A replica's counts of the updates and the queries of clients."""
+"""Names of the replica counters for client updates and client queries."""
 _LOOK_S: Final = 0.005
 _TRIES: Final = 3
-"""On a busy machine a short run may be over before the fault has struck."""
+"""Maximum attempts at a run with a fault.  On a busy machine, a short run may end before the fault is injected."""
 
 
 class Missed(LocalError):
-    """A fault has not met the workload."""
+    """Raised when an injected fault came too late to affect the run, or the lying servers never got to lie."""
 
 
 class Faults:
-    """The faults of one system, one run at a time."""
+    """A fault injector for one cluster.  It handles one run at a time."""
 
     def __init__(self, system: System, servers: Replicas) -> None:
         self.system, self.servers = system, servers
         self._cue = system.scratch / "lying"
-        """Liars are honest while this file is missing.  Block servers add a byte to it for each lie."""
+        """Trigger file.  Lying servers are honest until it exists, and block servers append a byte to it per lie."""
         self._liars: set[int] = set()
 
     @property
     def name(self) -> str:
-        """The system's level."""
+        """A label for the cluster: its fault level, such as "b=1", or its directory if it is a user's cluster."""
         quorums = self.system.cluster.quorums
         if not self.system.is_temporary:
             return str(self.system.cluster.directory)
         return f"b={quorums.b}" + (f", t={quorums.t}" if quorums.t != quorums.b else "")
 
     def victims(self, fault: str) -> list[int]:
-        """Whom a fault strikes.
+        """Return the indexes of the servers that a fault affects.
 
-        A liar must run before it is needed, so it cannot be chosen by its load.  From server 1 on they are in the
-        preferred quorums of the root directory and of the first counter.
+        A lying server must be started before the run, so it cannot be chosen by its load.  Numbering starts at server
+        1, because those servers are in the preferred quorums of the root directory and of the first counter.
         """
         quorums = self.system.cluster.quorums
         return list(range(1, 1 + {HEALTHY: 0, DEAD: quorums.t, LYING: quorums.b}[fault]))
 
     def among(self, faults: Sequence[str]) -> list[str]:
-        """Those that this system can have: it must tolerate them, and be the benchmark's own."""
+        """Return the faults that can be injected here.
+
+        A fault other than "healthy" needs a temporary cluster that tolerates it.
+        """
         return [fault for fault in faults if fault == HEALTHY or (self.system.is_temporary and self.victims(fault))]
 
     def described(self, fault: str) -> Figures:
-        """What the record of a fault says of it."""
+        """Return the result fields that name a fault and the servers that it affects."""
         return {"fault": fault, "struck": self.victims(fault)}
 
     def trial(self, fault: str, measure: Callable[[Strike], Figures]) -> Figures:
-        """The record of one run, and what the fault did in it.  Raises Missed unless it has met the workload."""
+        """Measure one run with a fault injected, and return its record, including the fault's effects.
+
+        Raises Missed if the fault affected the workload in none of the attempts.
+        """
         assert self.among([fault]), "somebody's cluster must never be struck"
         if fault == HEALTHY:
             self._prepare(fault)
@@ -80,7 +94,7 @@ class Faults:
         raise Missed(f"the run is too short for a fault of the servers {self.victims(fault)} to show; make it longer")
 
     def _struck(self, fault: str, measure: Callable[[Strike], Figures]) -> Figures | None:
-        """None if most of the run was healthy, or the liars had no chance."""
+        """Try one run with a fault.  Return None if the fault missed the run's first half, or no server got to lie."""
         self._prepare(fault)
         told: Figures = {}
         lies_before = sum(self._counted("lies"))
@@ -101,9 +115,10 @@ class Faults:
 
     @contextlib.contextmanager
     def _striking(self, fault: str, told: Figures) -> Iterator[None]:
-        """In the block the fault strikes, as soon as each victim has served the workload.  ``told`` gets the time.
+        """Inject the fault during the ``with`` block, as soon as every target server has handled a request.
 
-        In a run with several such blocks it strikes in the first where it can, and lasts.
+        Store the time of injection in ``told``.  If a run has several such blocks, inject the fault in the first one
+        possible, and leave it active.
         """
         if told:
             yield
@@ -132,7 +147,10 @@ class Faults:
         struck.result()
 
     def _prepare(self, fault: str) -> None:
-        """Have all servers run, and liars wait for their cue.  Who is about to die may be a liar still."""
+        """Restart servers as needed so that all are running, and those that will lie are waiting for the trigger file.
+
+        A server that is about to be killed may keep running the Byzantine code, which saves a restart.
+        """
         liars = {HEALTHY: set(), LYING: set(self.victims(LYING)), DEAD: self._liars - self.servers.dead}[fault]
         changing = sorted(self.servers.dead | (liars ^ self._liars))
         self._liars = liars
@@ -168,7 +186,7 @@ class Faults:
                 processes.detached([sys.executable, "-m", *module, *words], log)
 
     def _signal(self, servers: Sequence[int], number: signal.Signals) -> list[int]:
-        """Replicas and their block servers; those that ran."""
+        """Signal the given replicas and their block servers, and return the PIDs of those that were running."""
         made = self.system.cluster
         finders = [processes.replica_pid, *([block_pid] if made.replicates_contents else [])]
         pids = [pid for find in finders for server in servers if (pid := find(made, server)) is not None]
@@ -177,5 +195,5 @@ class Faults:
         return pids
 
     def _counted(self, *names: str) -> list[int]:
-        """By each server."""
+        """Return the sum of the named counters for each server."""
         return [sum(int((told or {}).get(name, 0)) for name in names) for told in self.servers.ask()]

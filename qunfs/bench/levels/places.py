@@ -1,4 +1,4 @@
-"""Mounts under faults, as places for ``work`` and ``postmark``."""
+"""Mounts with injected server faults, as targets for the ``work`` and ``postmark`` benchmarks."""
 
 import contextlib
 import http.client
@@ -20,7 +20,10 @@ from qunfs.protocol.model.errors import LocalError
 
 
 def under(faults: Faults, names: Sequence[str], variants: Mapping[str, str], *, with_waits: bool) -> list[Place]:
-    """Each variant under each fault that the system can have; ``with_waits`` for programs that tell no latencies."""
+    """Return a benchmark target for each combination of mount variant and fault that the cluster supports.
+
+    Set ``with_waits`` for workloads that report no latencies, to read them from the mount's metrics instead.
+    """
     places = []
     for name in faults.among(names):
         for place, options in zip(mounts_of(faults.system, faults.servers, variants), variants.values(), strict=True):
@@ -35,7 +38,10 @@ def under(faults: Faults, names: Sequence[str], variants: Mapping[str, str], *, 
 
 
 class Waits:
-    """How long a mount waited for the replicas, from its metrics.  Their buckets give upper bounds only."""
+    """A collector of the time that a mount waits for replicas, read from its metrics histogram.
+
+    Histogram buckets give only upper bounds.
+    """
 
     def __init__(self, system: System, options: str) -> None:
         self._system, self._options = system, options
@@ -43,7 +49,7 @@ class Waits:
 
     @contextlib.contextmanager
     def mounted(self) -> Iterator[Sequence[int]]:
-        """A new mount for the block; its processes."""
+        """Mount with metrics enabled, yield the mount's PIDs, and collect the latency histogram before unmounting."""
         with socket.create_server(("127.0.0.1", 0)) as free:
             host, port = free.getsockname()
         with mounted_with(self._system, f"{self._options},metrics={host}:{port}".strip(",")) as serving:
@@ -51,7 +57,7 @@ class Waits:
             self._within += buckets_of(_metrics(host, port))
 
     def trial(self, inner: Callable[..., Figures], measure: Callable[[Strike], Figures]) -> Figures:
-        """A record of one run, with the waits of all its mounts."""
+        """Measure one run through ``inner``, and take its p99 and maximum latency from its mounts' histograms."""
 
         def timed(strike: Strike) -> Figures:
             self._within.clear()
@@ -73,7 +79,7 @@ def _metrics(host: str, port: int) -> str:
 
 
 def buckets_of(page: str) -> Counter[float]:
-    """How many operations ended within so many seconds."""
+    """Parse a metrics page into a map from each latency bucket's upper bound, in seconds, to its cumulative count."""
     found: Counter[float] = Counter()
     for seconds, count in re.findall(r'^qunfs_client_operation_seconds_bucket\{.*le="([^"]+)".*\} (\S+)$', page, re.M):
         found[float(seconds)] += int(float(count))
@@ -81,6 +87,6 @@ def buckets_of(page: str) -> Counter[float]:
 
 
 def bound_us(within: Mapping[float, int], share: float) -> float | None:
-    """A time that such a share of the operations did not exceed; None beyond the last bucket."""
+    """Return an upper bound, in microseconds, on the latency quantile ``share``, or None if no finite bucket has it."""
     enough = [seconds for seconds, count in within.items() if count and count >= share * within[math.inf]]
     return min((seconds * 1e6 for seconds in enough if math.isfinite(seconds)), default=None)

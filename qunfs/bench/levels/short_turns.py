@@ -1,7 +1,8 @@
-"""Compare healthy levels in turns of some tens of milliseconds, so that all of them meet the same noise.
+"""Compare healthy clusters of different fault levels in alternating time slices, so that all see the same noise.
 
-The same rounds measure one replica's work for an update, from which the throughput with a machine for each server is
-projected.  Those replicas run in this process, one at a time, so they do not compete for the processors.
+Each slice (*turn*) lasts some tens of milliseconds.  The same rounds also measure one replica's time per update, from
+which the throughput with one machine per server is projected.  The replicas for that projection run in this process,
+one at a time, so they do not compete for CPUs.
 """
 
 import contextlib
@@ -32,18 +33,18 @@ from qunfs.protocol.model.quorum import threshold
 
 _MODULE: Final = "qunfs.bench.levels.turn_client"
 _TRANSACTIONS: Final = 6
-"""A count and not a time, so that neighbouring turns perform the same transactions."""
+"""PostMark transactions per time slice.  A fixed count makes all levels perform the same transactions in a round."""
 _LATENCY_S: Final = 0.015
 _THROUGHPUT_S: Final = 0.05
 _INCREMENTS: Final = 8
 _PASSES: Final = {"PostMark": 1, "latency": 3, "throughput": 1, "projection": 3}
-"""How many turns a level takes in each round.  The shortest turns vary most, and cost least."""
+"""Time slices per level and round, by metric.  The shortest slices vary most and cost least, so they get more."""
 _WARM_UP_ROUNDS: Final = 2
 
 
 @dataclass(slots=True)
 class _Series:
-    """The turns of one level at one measure."""
+    """The samples of one metric at one fault level, and the function that takes the next sample."""
 
     level: Figures
     take_turn: Callable[[], float]
@@ -51,10 +52,10 @@ class _Series:
 
 
 def compare(levels: Sequence[Faults], loads: Sequence[int], files: int | None, seconds: float, step: Tell) -> Figures:
-    """Let the levels take turns for about ``seconds``, and return the ``turns`` of levels.json.
+    """Measure the levels alternately for about ``seconds``, and return the ``turns`` object of levels.json.
 
-    ``loads`` are numbers of clients: the fewest give the latency and the most the throughput.  ``files`` is the size of
-    PostMark, or None to leave it out.  Raises LocalError.
+    ``loads`` lists numbers of clients.  The smallest is used for latency and the largest for throughput.  ``files`` is
+    the number of PostMark files, or None to skip PostMark.  Raises LocalError.
     """
     with contextlib.ExitStack() as stack:
         measures: dict[str, list[_Series]] = {}
@@ -84,13 +85,13 @@ def compare(levels: Sequence[Faults], loads: Sequence[int], files: int | None, s
 
 
 def _take_turns(measures: dict[str, list[_Series]], seconds: float, step: Tell) -> int:
-    """Fill the series until the time is over, and return the number of rounds."""
-    chance = random.Random(0)  # noqa: S311 - only an order
+    """Sample every series for ``seconds``, but for at least ``PARTS`` rounds, and return the number of rounds."""
+    chance = random.Random(0)  # noqa: S311 - only shuffles the measurement order
     began, rounds = time.monotonic(), -_WARM_UP_ROUNDS
     step(f"the healthy levels take short turns for {seconds:.0f} s")
     while rounds < PARTS or time.monotonic() - began < seconds:
         for name, same in measures.items():
-            # Servers tidy up after their turn.  In a fixed order, the same level would always pay for that.
+            # Servers do background cleanup after their time slice.  Shuffle, or the same level would always pay for it.
             for series in (one for _ in range(_PASSES[name]) for one in chance.sample(same, len(same))):
                 with blamed_on(f"short turns, {name}, b={series.level['b']}"):
                     value = series.take_turn()
@@ -101,7 +102,7 @@ def _take_turns(measures: dict[str, list[_Series]], seconds: float, step: Tell) 
 
 
 def _described(name: str, same: Sequence[_Series]) -> Iterator[Figures]:
-    """Yield the series of a measure, each with its share of the first."""
+    """Yield each series of one metric as a JSON object, with its ratio to the first series."""
     for series in same:
         share = ratio_of(series.values, same[0].values)
         shares = {"share": significant(share.value), "spread": [significant(share.low), significant(share.high)]}
@@ -114,7 +115,7 @@ def _client(level: Faults, loops: int, files: int | None) -> Iterator[Clients]:
     with counter.placed(system, level.servers, counter.Load(loops)) as load:
         task = {
             "cluster": str(system.cluster.directory),
-            "client": system.clients[-1],  # The mount takes the first.
+            "client": system.clients[-1],  # The mount uses the first client.
             "counters": counter.counters_of(load, system.cluster.n),
             "directory": str(system.mountpoint),
             "files": files,
@@ -139,8 +140,11 @@ def _throughput(client: Clients, loops: int) -> float:
 
 
 def _projections(levels: Sequence[Faults], stack: contextlib.ExitStack) -> Iterator[_Series]:
-    """Yield a series for the two levels that the paper compares, which need no cluster, and for each measured one."""
-    # Each replica warms the caches for the next.  A lone one lacks that, and would seem slower than it is.
+    """Yield a projected-throughput series for each measured level and for the two levels that the paper compares.
+
+    The replicas run in this process, so no cluster is needed.
+    """
+    # Skip single-server levels.  Replicas warm the caches for each other, so a lone one would seem too slow.
     measured = [(one.system.cluster.b, one.system.cluster.quorums.t) for one in levels if one.system.cluster.n > 1]
     for b, t in dict.fromkeys([*((b, b) for b in COMPARED_LEVELS), *measured]):
         quorums, directory = threshold(b, t), levels[0].system.scratch / f"projection-{b}-{t}"

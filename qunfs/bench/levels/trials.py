@@ -1,4 +1,7 @@
-"""One run of a workload with a fault in it.  Each has new clients, which know nothing of earlier liars."""
+"""Single benchmark runs with an injected fault.
+
+Each run starts new clients, so they do not remember which servers lied in earlier runs.
+"""
 
 from dataclasses import replace
 
@@ -13,7 +16,10 @@ from qunfs.bench.workloads.postmark.postmark import Progress
 
 
 def counters(faults: Faults, fault: str, load: counter.Load, timing: Timing, tell: Tell) -> Figures:
-    """The fault strikes after the warm-up.  Raises LocalError unless the counters have the right values afterwards."""
+    """Run the counter benchmark once, injecting the fault after the warm-up, and return the result record.
+
+    Raises LocalError if the counters have wrong values afterwards.
+    """
     once = replace(timing, repeat=1, attempts=1)
     return faults.trial(
         fault, lambda strike: counter.measure(faults.system, faults.servers, load, once, tell, strike=strike)
@@ -21,7 +27,10 @@ def counters(faults: Faults, fault: str, load: counter.Load, timing: Timing, tel
 
 
 def postmark(faults: Faults, fault: str, size: tuple[int, int], tell: Tell) -> Figures:
-    """On a mount without options.  The fault strikes when the transactions have begun.  Raises LocalError."""
+    """Run PostMark once on a default mount, injecting the fault in the transaction phase, and return the record.
+
+    Raises LocalError.
+    """
     system = faults.system
     made = configuration(system, "postmark", variant="fuse") | faults.described(fault)
 

@@ -1,7 +1,7 @@
-"""The client process that takes a level's short turns.
+"""The client process that runs one fault level's workloads in short time slices, on request.
 
-It lives through all turns, so its connections and caches stay warm.  Each turn begins with unmeasured work, because
-the level's servers have slept and other levels have filled the processors' caches.
+It stays alive between slices, so its connections and caches stay warm.  Each slice begins with an unmeasured warm-up,
+because the level's servers have been idle and other levels have filled the CPU caches.
 """
 
 import os
@@ -28,11 +28,11 @@ from qunfs.protocol.model.errors import LocalError
 _WARM_UP_S: Final = 0.01
 _WARM_UP_TRANSACTIONS: Final = 2
 _BUFFER_BYTES: Final = 4096
-"""PostMark reads and writes through the C library, which uses the file system's block size."""
+"""Size of each read and write.  PostMark uses C stdio, whose buffer has the file system's block size."""
 
 
 class Replay:
-    """PostMark's actions as system calls in a directory.  Unlike the program, this can pause between transactions."""
+    """A replay of PostMark's workload as system calls.  Unlike PostMark itself, it can pause between transactions."""
 
     def __init__(self, directory: Path, files: int) -> None:
         self._directory = directory
@@ -40,9 +40,12 @@ class Replay:
         self._sizes: dict[str, int] = {}
 
     def run(self, count: int) -> float:
-        """Perform the next transactions, and return how many that makes per second.  The first creates all files."""
+        """Run the next ``count`` transactions, and return their rate per second.
+
+        The very first transaction creates all the initial files.
+        """
         actions = [action for transaction in islice(self._transactions, count) for action in transaction]
-        # Random bytes, because replicated contents store no blocks of zeros.
+        # Write random bytes, because block servers do not store all-zero blocks.
         contents = [os.urandom(action.size) for action in actions]
         began = time.perf_counter()
         for action, data in zip(actions, contents, strict=True):
@@ -50,7 +53,7 @@ class Replay:
         return count / (time.perf_counter() - began)
 
     def clear(self) -> None:
-        """Remove the files that are left."""
+        """Remove the remaining files."""
         while self._sizes:
             (self._directory / self._sizes.popitem()[0]).unlink()
 
@@ -72,7 +75,7 @@ class Replay:
 
 
 async def run_for(seconds: float, operations: Sequence[Operation]) -> tuple[list[float], float]:
-    """Repeat each operation in a loop of its own, and return the latencies and the time until the last has ended."""
+    """Repeat each operation in its own concurrent loop for ``seconds``, and return the latencies and elapsed time."""
     latencies: list[float] = []
     start = time.perf_counter()
 
@@ -92,7 +95,7 @@ async def run_for(seconds: float, operations: Sequence[Operation]) -> tuple[list
 
 
 async def run(task: dict[str, Any]) -> None:
-    """Connect to the cluster, and take the turns that are asked for."""
+    """Connect to the cluster, and run each measurement that the parent process requests."""
     replay = Replay(Path(task["directory"]), task["files"])
     async with open_client(cluster.load(Path(task["cluster"])), task["client"], REGISTRY) as core:
         loops = [loop_of(core, counter, "increment") for counter in task["counters"]]

@@ -1,4 +1,7 @@
-"""Levels that take turns at each workload and fault, so that a machine which drifts does not pass for their cost."""
+"""Schedule the runs of each workload and fault, alternating between the fault levels.
+
+Alternating keeps drift in the machine's speed from being mistaken for the cost of a level.
+"""
 
 import math
 import time
@@ -18,22 +21,22 @@ from qunfs.host.fuse_checks import require_fuse
 from qunfs.protocol.model.errors import LocalError
 
 Trial = Callable[[Faults, str], Figures]
-"""A record of one run under a fault."""
+"""A function that measures one run on a cluster with the named fault, and returns the result record."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """How much of everything."""
+    """Durations and workload sizes for the comparison of fault levels."""
 
     timing: Timing
-    """Of the counters; its ``repeat`` is the number of rounds."""
+    """Timing of the counter benchmark.  Its ``repeat`` also sets the number of rounds."""
     postmark: tuple[int, int]
-    """Files and transactions."""
+    """Numbers of PostMark files and transactions."""
     clients: Sequence[int] = (1, 16)
     seconds_per_level: float = math.inf
-    """For the whole comparison."""
+    """Time budget of the whole comparison, in seconds per fault level."""
     short_turns_s: float = 0.0
-    """For each level: how long the healthy levels take short turns."""
+    """Seconds per fault level to spend on comparing healthy clusters in short time slices."""
 
 
 QUICK: Final = Plan(
@@ -43,7 +46,7 @@ FULL: Final = Plan(Timing(3.0, 0.7, repeat=3, attempts=2), postmark=(500, 2000),
 
 
 def why_no_postmark() -> str | None:
-    """What this machine lacks for it."""
+    """Return the reason why PostMark cannot run on this machine, or None if it can."""
     try:
         require_fuse()
         find_program()
@@ -53,7 +56,7 @@ def why_no_postmark() -> str | None:
 
 
 def trials_of(plan: Plan, tell: Tell, *, with_postmark: bool = True) -> dict[str, Trial]:
-    """What the table of levels needs, by name."""
+    """Return the benchmarks that fill the table of fault levels, keyed by display name."""
     found: dict[str, Trial] = {}
     if with_postmark:
         found["PostMark"] = partial(trials.postmark, size=plan.postmark, tell=tell)
@@ -73,11 +76,14 @@ def rounds(
     *,
     by_level: bool = False,
 ) -> Iterator[list[Figures]]:
-    """After each round, the records of all rounds so far.  Raises LocalError that names the turn which failed.
+    """Run every benchmark at every level and fault, and yield the merged records so far after each round.
 
-    Every other round has the levels in reverse.  No further round begins that would end after ``until``.  With
-    ``on_miss``, which is told its name, a turn that its fault has missed is left out, and is no error.  With
-    ``by_level``, a level's faults follow each other, which suits comparing them with its healthy run.
+    Alternate rounds reverse the order of the levels.  Do not start another round if it would probably end after the
+    monotonic time ``until``.  With ``by_level``, run all of a level's faults consecutively, which makes them easier to
+    compare with its healthy run.
+
+    If a fault fails to affect a run and ``on_miss`` is given, pass it the run's name and skip the run.  Otherwise a
+    failure raises LocalError naming the run.
     """
     cells: dict[tuple[str, str, Faults], list[list[Figures]]] = {
         (name, fault, one): [] for name in named for fault in faults for one in levels if one.among([fault])

@@ -1,4 +1,4 @@
-"""What terminal and page say of the levels: what tolerance, one more level and faults cost, and what to beware of."""
+"""Summarize the table of fault levels in sentences and warnings, for the terminal and the HTML report."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -23,7 +23,10 @@ _UNSTEADY: Final = "The runs differ too much to tell"
 
 
 def sentences(table: Table) -> list[str]:
-    """By PostMark where it has run, and otherwise by the throughput."""
+    """Return summaries of the cost of fault tolerance, of one more fault level, and of actual faults.
+
+    Use the PostMark results if there are any, and otherwise the update throughput.
+    """
     measure = POSTMARK if table.of(POSTMARK) else THROUGHPUT
     levels = [level for level in table.levels if table.value(level, HEALTHY, measure)]
     if not levels:
@@ -32,7 +35,7 @@ def sentences(table: Table) -> list[str]:
 
 
 def warnings(table: Table) -> list[str]:
-    """Return the reasons to distrust a whole table."""
+    """Return a warning if other programs disturbed most of the table's runs."""
     are_most = 2 * sum(table.is_disturbed(*cell) for cell in table.records) > len(table.records)
     return ["Other programs disturbed most of these runs. Measure again on an idle machine."] if are_most else []
 
@@ -45,7 +48,7 @@ def uncompiled(documents: Sequence[Figures]) -> list[str]:
 
 
 def for_want_of_time(documents: Sequence[Figures]) -> list[str]:
-    """Return a sentence on the levels at which ``compare`` has skipped some of the paper's benchmarks, if any."""
+    """Return a note naming the fault levels at which ``compare`` ran out of time and skipped benchmarks, if any."""
     names = ", ".join(dict.fromkeys(f"b={b}" for one in documents for b in one.get("left_out") or ()))
     return [f"For want of time only counters were measured at {names}, of the paper's benchmarks."] if names else []
 
@@ -59,11 +62,15 @@ def _too_few(question: str) -> str:
 
 
 def _doubt(ratio: Ratio, question: str) -> str:
-    """Say why an inconclusive ratio does not answer a question."""
+    """Return a sentence that explains why a ratio is inconclusive: too few runs, or too much variation."""
     return _too_few(question) if ratio.is_steady else f"{_UNSTEADY} {question}."
 
 
 def _tolerance(table: Table, measure: Measure, levels: list[Level]) -> str:
+    """Describe the healthy speed of the second and the highest fault level relative to the lowest.
+
+    With only one level, give its absolute rate.
+    """
     first, *others = levels
     if not others:
         rate = rounded(table.value(first, HEALTHY, measure) or 0)
@@ -91,16 +98,20 @@ def _tolerance(table: Table, measure: Measure, levels: list[Level]) -> str:
 
 
 def _step(table: Table, measure: Measure, levels: list[Level]) -> str:
-    """Between the lowest two levels that can have liars, if there are two."""
+    """Describe the cost of going up one fault level.
+
+    Compare the two lowest levels with b > 0 if there are two, and otherwise the two highest levels.
+    """
     if len(levels) < 2:
         return "Only one level was measured: give --faults 0-3, or report the results of several clusters together."
     with_liars = [level for level in levels if level.b]
     low, high = with_liars[:2] if len(with_liars) > 1 else levels[-2:]
     servers = "as many servers" if high.n == low.n else f"{high.servers} instead of {low.n}"
     ratios = {}
-    if low != levels[0]:  # The first sentence has the healthy step from the first level.
+    if low != levels[0]:  # If ``low`` is the first level, _tolerance() has already reported this ratio.
         ratios[""] = table.ratio(measure, (high, HEALTHY), (low, HEALTHY))
-    if not table.turns:  # Beside short turns, runs with liars are compared only with those of their own level.
+    # When healthy levels were measured in time slices, runs with liars are compared only within their own level.
+    if not table.turns:
         ratios[f" with liars ({high.b} lying against {low.b})"] = table.ratio(measure, (high, LYING), (low, LYING))
     changes = [_change(ratio) + when for when, ratio in ratios.items() if ratio and ratio.is_conclusive]
     speed = f", and {_subject(measure)} is {' without a liar and '.join(changes)}" if changes else ""
@@ -109,6 +120,7 @@ def _step(table: Table, measure: Measure, levels: list[Level]) -> str:
 
 
 def _faults(table: Table, measure: Measure, levels: list[Level]) -> str:
+    """Describe the slowdown that dead and lying servers cause, the longest stall, and the number of lies."""
     costs, doubts, scarce, most = [], [], [], 0.0
     for fault, who in ((DEAD, "dead servers"), (LYING, "liars")):
         kept = [ratio for level in levels if (ratio := table.ratio(measure, (level, fault), (level, HEALTHY)))]
@@ -140,7 +152,7 @@ def _faults(table: Table, measure: Measure, levels: list[Level]) -> str:
 
 
 def _change(speed: Ratio) -> str:
-    """Say how much slower or faster something is."""
+    """Format a speed ratio as, for example, "12% slower" or "about as fast"."""
     change = speed.value - 1
     if not round(change, 2) or speed.low <= 1 <= speed.high:
         return "about as fast"

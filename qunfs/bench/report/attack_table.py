@@ -1,4 +1,4 @@
-"""The results of `qunfs bench attack` as a table: a row for each attack, a column for each kind of work."""
+"""Format the results of `qunfs bench attack` as a table with a row per attack and a column per workload."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
@@ -12,7 +12,7 @@ WORKS: Final[Mapping[str, str]] = {
     "own": "counters of their own",
     "files": "PostMark's actions",
 }
-"""What correct clients do, by the name that records have for it."""
+"""Column titles for the workloads of the well-behaved clients, keyed by a record's ``work`` field."""
 LEGEND: Final = (
     "each: goodput / 99th percentile / longest wait, as shares of the row without attackers, which has operations/s "
     "and ms; what was not done in the end counts with what it had waited"
@@ -20,7 +20,7 @@ LEGEND: Final = (
 
 
 def rows(records: Iterable[Figures]) -> list[dict[str, Any]]:
-    """What each attack has records of, by kind of work."""
+    """Group result records into one row per fault level, attack and number of attackers, keyed by workload."""
     found: dict[tuple[Any, ...], dict[str, Any]] = {}
     for one in records:
         same = {name: one[name] for name in ("b", "variant", "attackers")}
@@ -29,13 +29,13 @@ def rows(records: Iterable[Figures]) -> list[dict[str, Any]]:
 
 
 def goodput(one: Figures) -> str:
-    """The share that is left beside attackers; without any, operations per second."""
+    """Format the fraction of goodput that remains under attack, or operations per second if there is no attacker."""
     text = shown(one["goodput_share"]) or "-" if one["attackers"] else f"{shown(one['ops_per_s'])}/s"
     return text + ("*" if one["disturbed"] else "")
 
 
 def cell(one: Figures) -> str:
-    """One kind of work beside one attack."""
+    """Format the goodput, 99th percentile latency and longest wait of one workload under one attack."""
     if not one["attackers"]:
         p99, longest = (shown(one["latency_us"][name] / 1000) for name in ("p99", "max"))
         return f"{goodput(one)} / {p99} / {longest} ms"

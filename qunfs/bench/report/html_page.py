@@ -1,4 +1,4 @@
-"""Results as one HTML page that needs nothing else: what fault levels cost at the top, all else folded away."""
+"""Render benchmark results as a self-contained HTML page, with the cost of fault levels first and details collapsed."""
 
 import base64
 import html
@@ -46,19 +46,22 @@ code { background: #f2f2f2; padding: 0 .2rem; } .small, dl { color: #444; font-s
 }
 """
 _MARKERS: Final = dict(zip(levels.SHOWN_FAULTS, ("&#9679;", "&#9632;", "&#9650;"), strict=True))
-"""As in the plots."""
+"""HTML symbols for the healthy, dead and lying states, matching the markers in the plots."""
 _LEFT_OUT: Final = frozenset({"postmark", "direct-calls", "server-cpu", "wire"})
-"""Plots that say no more than the table of levels, or than one column of the others."""
+"""Plots that the page omits, because they only repeat the table of fault levels or one column of another table."""
 
 
 def page_of(documents: Sequence[Figures], damaged: Sequence[str] = ()) -> str:
-    """The page for some documents, with the plots that they make."""
+    """Draw the plots for the result documents, if matplotlib is installed, and return the HTML page."""
     with tempfile.TemporaryDirectory(prefix="qunfs-report-") as made:
         return page(documents, [] if why_no_plots() else plot(documents, Path(made)), damaged)
 
 
 def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[str] = ()) -> str:
-    """The page for some documents and files of :func:`plot`; ``damaged`` says which results could not be read."""
+    """Return the HTML page for the result documents, embedding the SVG files that :func:`plot` wrote.
+
+    ``damaged`` lists error messages for result files that could not be read.
+    """
     tables, lack = levels.tables(documents), why_no_plots()
     missing = [*damaged, lack] if lack else damaged
     title = "What does a fault level cost?" if tables else "Benchmark results"
@@ -118,6 +121,7 @@ def _projection(table: levels.Table) -> str:
 
 
 def _answer(table: levels.Table) -> str:
+    """Render the summary sentences, table and plots that compare the fault levels."""
     said = "".join(f"<li>{html.escape(sentence)}</li>" for sentence in answers.sentences(table))
     said += "".join(f"<li><b>{warning}</b></li>" for warning in answers.warnings(table))
     about = "".join(f"<th class='text about'>{name}</th>" for name in ("level", "servers", "survives"))
@@ -132,7 +136,10 @@ def _answer(table: levels.Table) -> str:
 
 
 def _level(table: levels.Table, level: levels.Level) -> str:
-    """What a level is stands left of its figures, and on a phone in a band above them."""
+    """Render one fault level's table rows.
+
+    The level's description appears to the left of its results, or in a header row above them on a narrow screen.
+    """
     faults, name = table.faults(level), f"<b>{html.escape(level.name)}</b>"
     band = f"<th colspan='{1 + len(levels.HEAD)}'>{name}: {level.servers}, survives {level.survives}</th>"
     about = "".join(
@@ -158,7 +165,7 @@ def _image(name: str, svg: bytes) -> str:
 
 
 def _conditions(documents: Iterable[Figures]) -> str:
-    """Where the documents were measured; once for each place."""
+    """Render the machine and software versions, with one paragraph per distinct combination."""
     seen: dict[str, None] = {}
     for one in documents:
         rows = [(name, value) for part in ("machine", "versions") for name, value in one.get(part, {}).items()]
@@ -167,6 +174,7 @@ def _conditions(documents: Iterable[Figures]) -> str:
 
 
 def _section(document: Figures) -> str:
+    """Render the detailed result tables of one document."""
     workload = str(document["workload"])
     results = document["results"]
     command, finished = (html.escape(str(document[name])) for name in ("command", "finished"))
@@ -205,7 +213,7 @@ def _cell(text: str) -> str:
 
 
 def shown(value: Any) -> str:
-    """A value for a reader."""
+    """Format a value for a table cell.  Larger numbers get fewer decimals, and None becomes an empty string."""
     if value is None or value == "":
         return ""
     if isinstance(value, bool | str):
@@ -215,7 +223,7 @@ def shown(value: Any) -> str:
 
 
 def at(*path: str) -> Cell:
-    """A value of a record, by where it is."""
+    """Return a function that formats the value at a path of nested keys in a result record."""
 
     def cell(one: Figures) -> str:
         value: Any = one
@@ -236,7 +244,7 @@ def _range(one: Figures) -> str:
 
 
 _SETTINGS: Final = frozenset({"workload", "variant", "operation", "cluster", "clients", "durability", "contents"})
-"""Columns that are said once, above a table, where all its rows agree."""
+"""Columns that move into a note above the table if all rows have the same value."""
 _COSTS: Final = (
     ("p50 us", at("latency_us", "p50")),
     ("p99", at("latency_us", "p99")),

@@ -1,4 +1,4 @@
-"""A table of levels as a plot: a panel for each measure, a line for each fault, and a panel for the projection."""
+"""Plot the table of fault levels, with a panel per metric, a line per fault, and a panel for projected throughput."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -28,11 +28,14 @@ _TITLES: Final = {
 }
 _PAPER: Final = "paper, a machine each"
 _OFFSETS: Final = (0.0, -0.08, 0.08)
-"""Move the faults' points aside, so that their error bars do not cover each other."""
+"""Horizontal offsets for each fault's points, which keep their error bars from overlapping."""
 
 
 def draw(documents: Sequence[Figures], stem: Path) -> list[Path]:
-    """The plot of the first table as PNG and SVG; no files where there is nothing to compare."""
+    """Save a plot of the first fault-level table as PNG and SVG, and return the paths.
+
+    Write nothing if there is nothing to compare.
+    """
     for table in tables(documents)[:1]:
         if shown := panels(table):
             require_matplotlib()
@@ -41,18 +44,18 @@ def draw(documents: Sequence[Figures], stem: Path) -> list[Path]:
 
 
 def plotted(table: Table) -> list[Measure]:
-    """The measures that have a yardstick, and something to hold against it."""
+    """Return the metrics that have a healthy result at the first level and at least one other result to compare."""
     first = table.levels[0]
     return [one for one in MEASURES if table.value(first, HEALTHY, one) and len(table.of(one)) > 1]
 
 
 def panels(table: Table) -> list[Panel]:
-    """Return a panel for each measure that can be :func:`plotted`, and then the projection's."""
+    """Return the panels of the measured metrics, followed by the panel of projected throughput."""
     return [*measured(table), *projected(table)]
 
 
 def measured(table: Table) -> list[Panel]:
-    """Return the panels of what was measured."""
+    """Return one panel for each measured metric that can be plotted."""
     first, names = table.levels[0], _names(table.levels)
     where = "Your clusters" if first.cluster else "One machine"
     return [
@@ -62,17 +65,18 @@ def measured(table: Table) -> list[Panel]:
 
 
 def projected(table: Table) -> list[Panel]:
-    """Return the panel of the projection, if there is one."""
+    """Return a list with the panel of projected throughput, or an empty list if the table has no projection."""
     if not table.projected:
         return []
     shares = projection.shares(table)
-    # Levels without a point keep their place, or the slope would be wrong.
+    # Keep unmeasured levels on the x axis, because omitting them would distort the slope.
     levels = sorted({*shares, *(Level(b, b, 5 * b + 1, "") for b in range(min(shares).b, max(shares).b))})
     line = Line("projected, a machine each", projected=True)
     for level, share in shares.items():
         line.add(levels.index(level), share.value, (share.low, share.high))
     theirs = paper_line(_PAPER, {levels.index(level): share for level, share in projection.OF_THE_PAPER.items()})
-    lines = [*(Line("") for _ in SHOWN_FAULTS), line, theirs]  # The empty lines hold the faults' colours.
+    # The empty lines use up the faults' colours, so the projection gets a colour of its own.
+    lines = [*(Line("") for _ in SHOWN_FAULTS), line, theirs]
     title = "Projection: throughput with\na machine for each server" + " (disturbed)" * table.are_turns_disturbed
     return [Panel(title, lines, _names(levels), f"where {projection.YARDSTICK.name} is 1")]
 
@@ -86,7 +90,8 @@ def _lines(table: Table, measure: Measure) -> list[Line]:
     for line, fault, offset in zip(lines, SHOWN_FAULTS, _OFFSETS, strict=True):
         for x, level in enumerate(table.levels):
             if share := table.estimate(level, fault, measure):
-                # A single run would show only the spread of its level's healthy share, and look better than it is.
+                # Omit error bars for a single run.  They would show only the healthy level's spread, and look too
+                # precise.
                 spread = (share.low, share.high) if share.rounds > 1 else ()
                 line.add(x + offset, share.value, spread, disturbed=table.is_disturbed(level, fault, measure))
     if measure is POSTMARK:
@@ -95,6 +100,7 @@ def _lines(table: Table, measure: Measure) -> list[Line]:
 
 
 def _of_the_paper(table: Table) -> Line:
+    """Return the Q/U paper's PostMark rates as a line, relative to the table's first level."""
     rates = {x: paper.POSTMARK_PER_S.get(one.b) for x, one in enumerate(table.levels) if one.b == one.t}
     first = rates.get(0)
     shares = {x: rate / first for x, rate in rates.items() if rate and first}

@@ -1,4 +1,8 @@
-"""The table of fault levels: which records go into it, and what its cells say."""
+"""Build the table that compares fault levels: select its result records, and format its cells and legend.
+
+A *share* is a result relative to that of the first level with healthy servers.  *Short turns* are the brief,
+alternating time slices in which healthy levels are measured (:mod:`qunfs.bench.levels.short_turns`).
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -17,55 +21,55 @@ DISTURBED: Final = "* Disturbed: other programs or virtual machines used more th
 
 
 class Level(NamedTuple):
-    """A row."""
+    """A fault level: a cluster of ``n`` servers that tolerates ``t`` faulty ones, of which ``b`` may be Byzantine."""
 
     b: int
     t: int
     n: int
     cluster: str
-    """Empty for a temporary one."""
+    """Path or short name of a user's cluster.  Empty for a temporary cluster."""
 
     @property
     def name(self) -> str:
-        """As short as tells it from others."""
+        """A short label such as "b=1", which includes ``t`` and the cluster only where needed."""
         name = f"b={self.b}" if self.t == self.b else f"b={self.b}, t={self.t}"
         return f"{name} ({self.cluster})" if self.cluster else name
 
     @property
     def servers(self) -> str:
-        """How many it needs."""
+        """The number of servers as text, such as "6 servers"."""
         return counted(self.n, "server")
 
     @property
     def survives(self) -> str:
-        """What may go wrong."""
+        """A description of the server failures that this level tolerates, such as "1 dead or lying"."""
         if self.t == self.b:
             return f"{self.b} dead or lying" if self.b else "nothing"
         return f"{self.t} dead, or {self.b} lying and {self.t - self.b} dead" if self.b else f"{self.t} dead"
 
     def state(self, fault: str) -> str:
-        """What went wrong in a run."""
+        """Return a label for the servers' state under a fault, such as "2 dead"."""
         return {HEALTHY: HEALTHY, DEAD: f"{self.t} dead", LYING: f"{self.b} lying"}[fault]
 
 
 Place = tuple[Level, str]
-"""A level under a fault."""
+"""A table row's key: a fault level and the name of the injected fault."""
 
 
 @dataclass(frozen=True, slots=True)
 class Measure:
-    """A column."""
+    """A metric that forms one column of the table.  ``takes`` selects the result records that belong to it."""
 
     name: str
     takes: Callable[[Figures], bool]
     value: Callable[[Figures], float | None]
-    """Of a record or of one of its runs."""
+    """A function that extracts the metric from a result record or from one of its runs."""
     is_time: bool = False
-    """Then less is better, and the fewest clients count; otherwise the most."""
+    """True for a latency, where lower is better and the record with the fewest clients is used instead of the most."""
 
 
 def _is_postmark(one: Figures) -> bool:
-    """The program itself, on a mount."""
+    """Return whether a record comes from the real PostMark program on a mount, rather than from direct calls."""
     return bool(one["workload"] == "postmark" and one["variant"] != "direct")
 
 
@@ -86,7 +90,7 @@ HEAD: Final = (*(measure.name for measure in MEASURES), "p99", "stall")
 
 
 class Cell(NamedTuple):
-    """A figure as a share of the first row's, where that has one, and as it is."""
+    """The text of a table cell: the value relative to the first row, if available, and the absolute value."""
 
     share: str = ""
     figure: str = "-"
@@ -97,46 +101,52 @@ class Cell(NamedTuple):
 
 @dataclass(slots=True)
 class Table:
-    """Levels that were measured under the same conditions."""
+    """A comparison of fault levels that were measured under the same conditions."""
 
     conditions: str
     without_postmark: str = ""
-    """Why."""
+    """The reason why PostMark was not run, if known."""
     records: dict[tuple[Level, str, Measure], Figures] = field(default_factory=dict)
     missed: Sequence[str] = ()
-    """The names of the runs that were left out because their fault did not show."""
+    """Names of the runs that were skipped because the injected fault did not affect them."""
     turns: dict[tuple[Level, str], Sequence[float]] = field(default_factory=dict)
-    """The values of the healthy levels' short turns, by the measure's name.  Empty unless all levels took part."""
+    """Samples from the healthy levels' short time slices, by level and metric name.
+
+    Empty unless all levels were measured in the same comparison.
+    """
     are_turns_disturbed: bool = False
     projected: dict[Level, Sequence[float]] = field(default_factory=dict)
-    """The throughput with a machine for each server, in each round of short turns."""
+    """Projected throughput with one machine per server, by level, with one value per round."""
 
     @property
     def levels(self) -> list[Level]:
-        """The first is the yardstick."""
+        """The table's fault levels in ascending order.  The first is the baseline for relative values."""
         return sorted({level for level, _, _ in self.records})
 
     def of(self, measure: Measure) -> list[Figures]:
-        """The records of a column."""
+        """Return the result records in a metric's column."""
         return [one for (_, _, its), one in self.records.items() if its is measure]
 
     def faults(self, level: Level) -> list[str]:
-        """Those under which a level was measured."""
+        """Return the faults, including "healthy", under which a level was measured."""
         return [fault for fault in SHOWN_FAULTS if any((level, fault, one) in self.records for one in MEASURES)]
 
     def value(self, level: Level, fault: str, measure: Measure) -> float | None:
-        """A figure, if it was measured."""
+        """Return a cell's absolute value, or None if it was not measured."""
         if fault == HEALTHY and (level, measure.name) in self.turns:
             return median(self.turns[level, measure.name])
         one = self.records.get((level, fault, measure))
         return None if one is None else measure.value(one)
 
     def runs(self, level: Level, fault: str, measure: Measure) -> list[float]:
-        """The same in each run."""
+        """Return a cell's value in each individual run, omitting missing and zero values."""
         return [value for run in self.records[level, fault, measure]["runs"] if (value := measure.value(run))]
 
     def ratio(self, measure: Measure, ours: Place, theirs: Place) -> Ratio | None:
-        """Compare two cells of a column, by their short turns if both have some."""
+        """Return the ratio of two cells in a column, or None if either is missing.
+
+        Use the samples from short time slices if both cells have them.
+        """
         turns = [self.turns.get((level, measure.name)) for level, fault in (ours, theirs) if fault == HEALTHY]
         if len(turns) == 2 and turns[0] and turns[1]:
             return ratio_of(turns[0], turns[1])
@@ -147,16 +157,17 @@ class Table:
             return None
         one, other = self.runs(*ours, measure) or [value], self.runs(*theirs, measure) or [yardstick]
         rounds = min(len(one), len(other))
-        if len(one) != len(other):  # Their rounds cannot be paired, so assume the worst.
+        if len(one) != len(other):  # The runs cannot be paired by round, so assume the widest possible spread.
             one, other = [min(one), max(one)], [max(other), min(other)]
         ratios = [value / yardstick, *(mine / its for mine, its in zip(one, other, strict=True))]
         return Ratio(ratios[0], min(ratios), max(ratios), rounds)
 
     def estimate(self, level: Level, fault: str, measure: Measure) -> Ratio | None:
-        """Compare a cell with the first level, healthy.
+        """Return the ratio of a cell to the first level's healthy result, or None if data is missing.
 
-        Runs with faults are longer than short turns and made later.  Each is therefore compared with a healthy run of
-        its own level, and the result is scaled by that level's share.
+        Runs with faults are longer than the healthy levels' short time slices, and happen later.  If the table has time
+        slices, such a run is therefore compared with a healthy run of its own level, and then scaled by that level's
+        ratio.
         """
         first = self.levels[0], HEALTHY
         if fault == HEALTHY or not self.turns:
@@ -167,12 +178,12 @@ class Table:
         return Ratio(kept.value * share.value, kept.low * share.low, kept.high * share.high, kept.rounds)
 
     def share(self, level: Level, fault: str, measure: Measure) -> float | None:
-        """A figure over that of the first level, healthy."""
+        """Return a cell's value divided by the first level's healthy value, or None if data is missing."""
         found = self.estimate(level, fault, measure)
         return None if found is None else found.value
 
     def is_disturbed(self, level: Level, fault: str, measure: Measure) -> bool:
-        """Return whether others disturbed any measurement that a cell rests on."""
+        """Return whether other programs disturbed any measurement that a cell is computed from."""
         if not self.turns:
             return bool(self.records[level, fault, measure]["disturbed"])
         runs = [self.records.get((level, its, measure), {}) for its in (fault, HEALTHY) if fault != HEALTHY]
@@ -180,16 +191,16 @@ class Table:
 
     @property
     def waits(self) -> Measure:
-        """Whose p99 and stall are shown."""
+        """The metric whose records supply the p99 and stall columns: PostMark if it has latencies, or else updates."""
         return POSTMARK if any(_ms(one, "p99") for one in self.of(POSTMARK)) else LATENCY
 
     def stall_ms(self, level: Level, fault: str) -> float | None:
-        """The longest wait of any run."""
+        """Return the duration of the slowest operation in any run of a level under a fault, in milliseconds."""
         runs = self.records.get((level, fault, self.waits), {}).get("runs", ())
         return max(filter(None, (run.get("stall_ms") or _ms(run, "max") for run in runs)), default=None)
 
     def cells(self, level: Level, fault: str) -> list[Cell]:
-        """One for each of HEAD."""
+        """Return a row's cells, one for each column in ``HEAD``."""
         waited = self.records.get((level, fault, self.waits))
         waits = (None if waited is None else _ms(waited, "p99"), self.stall_ms(level, fault))
         return [*(self._cell(level, fault, one) for one in MEASURES), *(Cell("", milliseconds(ms)) for ms in waits)]
@@ -206,11 +217,15 @@ class Table:
         return Cell(text, mark if self.turns and fault != HEALTHY else figure + mark)
 
     def _is_uncertain(self, share: Ratio) -> bool:
-        """Without short turns, the legend already says if all figures are from one run."""
+        """Return whether a ratio gets a question mark, because it varies too much or has too few rounds.
+
+        The number of rounds matters only in a table with time slices.  In other tables, the legend already notes if all
+        values come from a single run.
+        """
         return not share.is_steady or (bool(self.turns) and share.rounds < ROUNDS_MIN)
 
     def legend(self) -> list[str]:
-        """What the columns mean, and how far to trust them."""
+        """Return the lines that explain the columns and how reliable their values are."""
         lines = [f"Shares are of {self.levels[0].name}, healthy. {self.conditions}."]
         if postmarks := self.of(POSTMARK):
             one = postmarks[0]
@@ -250,7 +265,7 @@ class Table:
         ]
 
     def _spread(self) -> list[str]:
-        """Return how the figures were measured, and how well they repeat."""
+        """Return legend lines on how the values were measured and how much they vary between runs."""
         if self.turns:
             return self._spread_of_turns()
         spreads = [max(runs) / min(runs) - 1 for key in self.records if len(runs := self.runs(*key)) > 1]
@@ -274,27 +289,30 @@ class Table:
 
 
 def counted(number: int, thing: str) -> str:
-    """So many things."""
+    """Format a count with its noun, such as "1 server" or "6 servers"."""
     return f"{number:,} {thing}{'s' * (number != 1)}"
 
 
 def rounded(value: float) -> str:
-    """With no more digits than mean something."""
+    """Format a number with no decimals from 10 upward, one decimal from 1 upward, and two below that."""
     return f"{value:,.{0 if value >= 10 else 1 if value >= 1 else 2}f}"
 
 
 def milliseconds(value: float | None) -> str:
-    """A time."""
+    """Format a time in milliseconds, or a dash for None."""
     return "-" if value is None else f"{rounded(value)} ms"
 
 
 def percent_range(low: float, high: float) -> str:
-    """Format a range of shares."""
+    """Format two fractions as a range such as "80% to 95%", or as one percentage if they round to the same."""
     return " to ".join(dict.fromkeys((f"{low:.0%}", f"{high:.0%}")))
 
 
 def tables(documents: Sequence[Figures]) -> list[Table]:
-    """One for each set of conditions, the fullest first.  Of two records for one cell the later counts."""
+    """Return one fault-level table per set of measurement conditions, largest first.
+
+    If two records belong in the same cell, the later one wins.
+    """
     groups: dict[str, list[tuple[Figures, Figures]]] = {}
     for document, one in _candidates(documents):
         groups.setdefault(_conditions(document, one), []).append((document, one))
@@ -314,14 +332,14 @@ def tables(documents: Sequence[Figures]) -> list[Table]:
 
 
 def _short_names(levels: set[Level]) -> dict[Level, Level]:
-    """Shorten the paths of clusters to their last part, if that tells them apart."""
+    """Map each level to a copy whose cluster path is cut to its last component, unless that would be ambiguous."""
     paths = {level.cluster for level in levels}
     are_unlike = len({PurePath(path).name for path in paths}) == len(paths)
     return {level: level._replace(cluster=PurePath(level.cluster).name) if are_unlike else level for level in levels}
 
 
 def _add_turns(table: Table, of_records: Sequence[Figures | None], names: Mapping[Level, Level]) -> None:
-    """Give a table the latest projection, and the short turns if all its records are from the same comparison."""
+    """Add the latest projection to a table, and the time-slice samples if all its records share one comparison."""
     turns = next(filter(None, reversed(of_records)), None)
     if turns is None:
         return
@@ -335,7 +353,11 @@ def _add_turns(table: Table, of_records: Sequence[Figures | None], names: Mappin
 
 
 def _candidates(documents: Sequence[Figures]) -> Iterable[tuple[Figures, Figures]]:
-    """What ``compare`` has measured besides its levels counts only in the results of releases that had none."""
+    """Yield the (document, record) pairs that may appear in a fault-level table, oldest first.
+
+    Use the results of the paper's benchmarks from ``compare`` only if no document has dedicated fault-level results, as
+    with output from older releases.
+    """
     has_levels = any(one["workload"] == "levels" or "levels" in one for one in documents)
     for document in sorted(documents, key=lambda one: str(one["finished"])):
         is_besides = has_levels and "quick" in document and document["workload"] != "levels"
@@ -350,7 +372,7 @@ def _level(one: Figures) -> Level:
 
 
 def _conditions(document: Figures, one: Figures) -> str:
-    """All that must be the same for a share to mean anything."""
+    """Describe the conditions that two records must share to be comparable: machine, fsync, contents and network."""
     machine = document.get("machine", {})
     where = f"{machine.get('processors', '?')} processors ({machine.get('processor') or 'unknown'})"
     parts = [
@@ -366,10 +388,10 @@ def _conditions(document: Figures, one: Figures) -> str:
 
 
 def _comparable(records: Sequence[Figures], measure: Measure, planned: set[int]) -> list[Figures]:
-    """Return the records of that size of the workload which fills the most cells.
+    """Return the records of the workload size that fills the most cells of a metric's column.
 
-    Of several numbers of clients, measured or ``planned``, the fewest never give the throughput, nor the most the
-    latency.  Otherwise one run that was left out would give a column the figures of the other.
+    If several client counts were measured or ``planned``, never use the smallest for throughput or the largest for
+    latency.  Otherwise one skipped run could fill a column with the other column's records.
     """
     loads = planned | {one["clients"] for one in records}
     if measure is not POSTMARK and len(loads) > 1:
@@ -384,7 +406,7 @@ def _comparable(records: Sequence[Figures], measure: Measure, planned: set[int])
 
 
 def rows(table: Table) -> list[list[str]]:
-    """A table as plain text, the head first."""
+    """Return the table as rows of plain-text cells, starting with the header row."""
     found = [["level", "servers", "survives", "state", *HEAD]]
     for level in table.levels:
         for place, fault in enumerate(table.faults(level)):

@@ -1,4 +1,4 @@
-"""The comparison of fault levels as Markdown."""
+"""Format the comparison of fault levels as Markdown."""
 
 from collections.abc import Sequence
 

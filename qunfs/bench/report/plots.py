@@ -1,4 +1,8 @@
-"""Which plots there are, and what each shows of which records."""
+"""The plots of the benchmark report.
+
+Each plot function selects its result records and returns a figure, or None if it has no data.  Figure and table numbers
+refer to the Q/U paper.
+"""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
@@ -19,12 +23,12 @@ Getter = Callable[[Figures], float | None]
 
 FAULTS: Final = "malevolent servers tolerated, b"
 _GROUPS_MAX: Final = 4
-"""Bars side by side that can still be told apart."""
+"""Maximum number of adjacent bars in an attack plot.  More would be hard to distinguish."""
 PROTOCOLS: Final = {"counter": "Q/U", "pbft": "PBFT"}
 
 
 def figure(*path: str, scale: float = 1.0) -> Getter:
-    """Reads a figure off a record, by where it is; None where the record has none."""
+    """Return a function that reads the scaled number at a path of nested keys in a record, or None if it is missing."""
 
     def get(one: Figures) -> float | None:
         value: Any = one
@@ -43,7 +47,10 @@ kilobytes: Final = figure("wire_bytes_per_op", scale=1e-3)
 
 
 def by_faults(label: str, records: Iterable[Figures], get: Getter, *, best: bool = False) -> Line:
-    """One line over b; where several records are of one b, the peak throughput's, or that of the fewest clients."""
+    """Return a line that plots a value against the fault level b.
+
+    If a level has several records, use the one with the fewest clients, or with ``best`` the highest throughput.
+    """
     chosen: dict[int, Figures] = {}
     for one in records:
         if one["b"] is None:
@@ -65,7 +72,7 @@ def _transport(one: Figures) -> str:
 
 
 def _conditions(one: Figures, among: Sequence[Figures]) -> str:
-    """The end of a label: a record's conditions, where the records of its plot differ in them."""
+    """Return a label suffix with those of a record's conditions that vary among the records of its plot."""
     aspects: tuple[Callable[[Figures], str], ...] = (
         lambda other: f"durability {other['durability']}",
         _transport,
@@ -79,7 +86,7 @@ def _conditions(one: Figures, among: Sequence[Figures]) -> str:
 
 
 def _series(records: Sequence[Figures], name: Callable[[Figures], str]) -> dict[str, list[Figures]]:
-    """The records that may share a line, by its label: those of one name, durability and transport."""
+    """Group records that have the same name and measurement conditions, keyed by the label of their line."""
     found: dict[str, list[Figures]] = {}
     for one in records:
         found.setdefault(name(one) + _conditions(one, records), []).append(one)
@@ -87,7 +94,7 @@ def _series(records: Sequence[Figures], name: Callable[[Figures], str]) -> dict[
 
 
 def _of(records: Sequence[Figures], workload: str) -> list[Figures]:
-    """The records of a workload that were measured with servers."""
+    """Return a workload's records, excluding baselines that have no servers."""
     return [one for one in records if one["workload"] == workload and one["b"] is not None]
 
 
@@ -96,7 +103,10 @@ def _variant(one: Figures) -> str:
 
 
 def _loops(records: Sequence[Figures], operation: str) -> list[tuple[str, list[Figures]]]:
-    """The records of closed loops of an operation, by the label of their line; shared counters have their own."""
+    """Return (label, records) pairs for one counter operation under Q/U and PBFT.
+
+    Runs in which clients share counters get separate lines.
+    """
 
     def name(one: Figures) -> str:
         return PROTOCOLS[one["workload"]] + (f", {one['variant']}" if "counters" in one else "")
@@ -107,7 +117,7 @@ def _loops(records: Sequence[Figures], operation: str) -> list[tuple[str, list[F
 
 
 def throughput(records: Sequence[Figures]) -> "Figure | None":
-    """Figure 4 as it is on one machine."""
+    """Plot the peak throughput measured on one machine against b, like Figure 4 of the Q/U paper."""
     lines = [
         by_faults(f"{label}, {operation}", ours, ops_per_s, best=True)
         for operation in ("increment", "fetch")
@@ -119,7 +129,7 @@ def throughput(records: Sequence[Figures]) -> "Figure | None":
 
 
 def capacity(records: Sequence[Figures]) -> "Figure | None":
-    """Figure 4 as it would be with a machine per server."""
+    """Plot the projected throughput with one machine per server against b, next to Figure 4 of the Q/U paper."""
     lines = [
         by_faults(f"{label}, projected", ours, projected, best=True) for label, ours in _loops(records, "increment")
     ]
@@ -130,7 +140,7 @@ def capacity(records: Sequence[Figures]) -> "Figure | None":
 
 
 def latency(records: Sequence[Figures]) -> "Figure | None":
-    """Response time of the smallest number of clients, one as a rule."""
+    """Plot the median response time against b for the fewest clients measured, usually one."""
     lines = [
         by_faults(f"{label}, {operation}", ours, p50_us)
         for operation in ("increment", "fetch")
@@ -141,7 +151,7 @@ def latency(records: Sequence[Figures]) -> "Figure | None":
 
 
 def server_cpu(records: Sequence[Figures]) -> "Figure | None":
-    """Processor time of the busiest server per request."""
+    """Plot the busiest server's CPU time per request against b."""
     lines = []
     for label, ours in _loops(records, "increment"):
         lines.append(by_faults(f"{label}, fewest clients", ours, server_us))
@@ -151,7 +161,7 @@ def server_cpu(records: Sequence[Figures]) -> "Figure | None":
 
 
 def wire(records: Sequence[Figures]) -> "Figure | None":
-    """Bytes on the wire."""
+    """Plot a client's network traffic per operation against b."""
     lines = [
         by_faults(f"{label}, {operation}", ours, kilobytes)
         for operation in ("increment", "fetch")
@@ -161,14 +171,14 @@ def wire(records: Sequence[Figures]) -> "Figure | None":
 
 
 def details(records: Sequence[Figures]) -> "Figure | None":
-    """Figure 5."""
+    """Plot the projected throughput of each protocol variant against b, like Figure 5 of the Q/U paper."""
     series = _series(_of(records, "details"), _variant)
     lines = [by_faults(label, same, projected, best=True) for label, same in series.items()]
     return lines_plot(lines, "Projected capacity, what costs how much (increments)", FAULTS, "increments/s")
 
 
 def contention(records: Sequence[Figures]) -> "Figure | None":
-    """Table 2."""
+    """Plot the response time against the number of contending clients, next to Table 2 of the Q/U paper."""
     lines = []
     for one in records:
         if one["workload"] == "contention":
@@ -190,7 +200,7 @@ def contention(records: Sequence[Figures]) -> "Figure | None":
 
 
 def nfs(records: Sequence[Figures]) -> "Figure | None":
-    """Table 3."""
+    """Plot the response time of each NFS procedure, next to Table 3 of the Q/U paper."""
     ours = [one for one in records if one["workload"] == "nfs"]
     if not ours:
         return None
@@ -204,7 +214,10 @@ def nfs(records: Sequence[Figures]) -> "Figure | None":
 
 
 def postmark(records: Sequence[Figures]) -> "Figure | None":
-    """Table 4.  Direct calls are not PostMark."""
+    """Plot PostMark's transaction rate against b, next to Table 4 of the Q/U paper.
+
+    Exclude the variant that calls the metadata service directly, because it does not run the PostMark program.
+    """
     series = _series([one for one in _of(records, "postmark") if one["variant"] != "direct"], _way)
     lines = [by_faults(label, same, ops_per_s) for label, same in series.items()]
     lines.append(paper_line("paper (a machine per server)", paper.POSTMARK_PER_S))
@@ -212,20 +225,24 @@ def postmark(records: Sequence[Figures]) -> "Figure | None":
 
 
 def _way(one: Figures) -> str:
+    """Return a label for how a record's workload accessed qunfs: through FUSE or by direct calls."""
     if one["variant"] == "direct":
         return "straight at MetadataService"
     return _variant(one).replace("fuse, ", "fuse -o ", 1).replace("fuse", "through FUSE", 1)
 
 
 def direct_calls(records: Sequence[Figures]) -> "Figure | None":
-    """Transactions on files without a mount."""
+    """Plot the rate of file transactions that call the metadata service directly, without a mount, against b."""
     series = _series([one for one in _of(records, "postmark") if one["variant"] == "direct"], _way)
     lines = [by_faults(label, same, ops_per_s) for label, same in series.items()]
     return lines_plot(lines, "Direct calls that create, change and remove files", FAULTS, "transactions/s")
 
 
 def real_work(records: Sequence[Figures]) -> "Figure | None":
-    """Each step beside the passthrough, their mean, and what stays out of it."""
+    """Plot the speed of each everyday-program step relative to a FUSE passthrough.
+
+    The geometric mean follows the steps that it covers.  Cold-cache steps, which it excludes, come last.
+    """
     ours, mean = _of(records, "work"), "geometric mean"
     cold = {part["operation"]: part["cold"] for one in ours for part in one["parts"]}
     names = [*(name for name in cold if not cold[name]), mean, *(name for name in cold if cold[name])]
@@ -233,14 +250,15 @@ def real_work(records: Sequence[Figures]) -> "Figure | None":
     for label, same in _series(ours, lambda one: f"b={one['b']}, {_way(one)}").items():
         fullest = max(same, key=lambda one: len(one["parts"]))
         shares = {part["operation"]: part["share_of_passthrough"] for part in fullest["parts"]}
-        if all(name in shares for name in cold if not cold[name]):  # a mean of fewer steps is not comparable
+        # Omit the mean if steps are missing, because it would not be comparable.
+        if all(name in shares for name in cold if not cold[name]):
             shares[mean] = fullest["share_of_passthrough"]
         groups.append((label, [shares.get(name) for name in names]))
     return bars_plot(names, groups, "Everyday programs", "share of a passthrough's speed") if ours else None
 
 
 def creates(records: Sequence[Figures]) -> "Figure | None":
-    """Creates in one directory, by the number of clients."""
+    """Plot the rate of file creation in one directory against the number of clients."""
     lines = []
     for label, same in _series(_of(records, "creates"), lambda one: f"b={one['b']}, {_way(one)}").items():
         lines.append(Line(label))
@@ -250,7 +268,7 @@ def creates(records: Sequence[Figures]) -> "Figure | None":
 
 
 def scale(quantity: str, label: str) -> "Callable[[Sequence[Figures]], Figure | None]":
-    """The plot of one quantity that grows."""
+    """Return a function that plots response time against a growing ``quantity``, such as the number of objects."""
 
     def draw(records: Sequence[Figures]) -> "Figure | None":
         ours = [one for one in records if (one["workload"], one["variant"]) == ("scale", quantity)]
@@ -269,7 +287,7 @@ def scale(quantity: str, label: str) -> "Callable[[Sequence[Figures]], Figure | 
 
 
 def sync(records: Sequence[Figures]) -> "Figure | None":
-    """Object sync and inline repair."""
+    """Plot the latency of an increment that needs object sync or inline repair, next to that of a normal one."""
     ours = [one for one in records if one["workload"] == "sync"]
     groups = [(name, [p50_us(part) for one in ours for part in one["parts"] if part["operation"] == name])
               for name in ("first", "again")]  # fmt: skip
@@ -278,7 +296,7 @@ def sync(records: Sequence[Figures]) -> "Figure | None":
 
 
 def attack(work: str, title: str) -> "Callable[[Sequence[Figures]], Figure | None]":
-    """The plot of what is left of one kind of work beside attackers."""
+    """Return a function that plots the fraction of a workload's goodput that remains under each attack."""
 
     def draw(records: Sequence[Figures]) -> "Figure | None":
         ours = [one for one in records if one["workload"] == "attack" and one["work"] == work and one["attackers"]]
@@ -299,7 +317,10 @@ def _by_attackers(one: Figures) -> int:
 
 
 def registers(records: Sequence[Figures]) -> "Figure | None":
-    """What an object costs over a register; Q/U is measured first, and so is the first line."""
+    """Plot the cost of a Q/U object next to that of read/write registers.
+
+    Q/U is measured first, so it becomes the first line, which is drawn as the baseline.
+    """
     ours = [one for one in records if one["workload"] == "registers"]
     if not ours:
         return None
@@ -349,11 +370,14 @@ ALL: Final[Mapping[str, "Callable[[Sequence[Figures]], Figure | None]"]] = {
     "attack-own": attack("own", "counters of their own"),
     "attack-files": attack("files", "PostMark's actions"),
 }
-"""Every plot, by the name of its file."""
+"""Map from each plot's file name, without extension, to the function that draws it."""
 
 
 def plot(documents: Sequence[Figures], directory: Path) -> list[Path]:
-    """Draw what the documents have results for; the files that were written.  Levels have a plot of their own."""
+    """Save every plot that the documents have data for in ``directory``, and return the paths.
+
+    Skip the fault-level comparison, which :mod:`qunfs.bench.report.level_plot` draws.
+    """
     require_matplotlib()
     records = [one for document in documents if document["workload"] != "levels" for one in document["results"]]
     written: list[Path] = []

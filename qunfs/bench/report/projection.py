@@ -1,4 +1,4 @@
-"""The projection of what fault levels would cost with a machine for each server."""
+"""Format the estimated throughput of each fault level if every server had its own machine."""
 
 from statistics import median
 from typing import Final
@@ -11,7 +11,7 @@ MEASURED_TITLE: Final = "With all servers on one machine (measured)"
 TITLE: Final = "With a machine for each server (a projection)"
 YARDSTICK, _HIGHEST = (Level(b, b, 5 * b + 1, "") for b in paper.COMPARED_LEVELS)
 OF_THE_PAPER: Final = {YARDSTICK: 1.0, _HIGHEST: 1 - paper.LOST["Q/U"]}
-"""The shares that the paper measured."""
+"""Throughput at b=1 and b=5 relative to b=1, as measured in the Q/U paper."""
 LEGEND: Final = (
     "It is calculated as n/q divided by one replica's time for an update, because each update needs q of n servers.",
     "It leaves out the network and fsync, and assumes healthy servers and enough clients.",
@@ -20,12 +20,12 @@ LEGEND: Final = (
 
 
 def shares(table: Table) -> dict[Level, Ratio]:
-    """Return each level's projected throughput as a share of the yardstick's."""
+    """Return each level's projected throughput relative to that of b=1."""
     return {level: ratio_of(rates, table.projected[YARDSTICK]) for level, rates in sorted(table.projected.items())}
 
 
 def rows(table: Table) -> list[list[str]]:
-    """Return the projection as a table of plain text, the head first."""
+    """Return the projection as rows of plain-text cells, starting with the header row."""
     found = [["level", "servers", "projected throughput", "spread", "the paper"]]
     for level, share in shares(table).items():
         rate = f"{rounded(median(table.projected[level]))}/s{'*' * table.are_turns_disturbed}"
@@ -42,7 +42,7 @@ def legend(table: Table) -> list[str]:
 
 
 def sentence(table: Table) -> str:
-    """Return the conclusion, beside the paper's."""
+    """Return a summary that compares the projected throughput at b=5, relative to b=1, with the Q/U paper's result."""
     share = shares(table)[_HIGHEST]
     if not share.is_steady:
         return f"The runs differ too much for a projection ({percent_range(share.low, share.high)} at {_HIGHEST.name})."

@@ -1,8 +1,8 @@
-"""The tables of a comparison for a document.
+"""Format the results of ``qunfs bench compare`` as Markdown tables.
 
-``python -m qunfs.bench.report.tables DIR`` prints Markdown from the JSON files in DIR.
+``python -m qunfs.bench.report.tables DIR`` prints the tables for the JSON files in DIR.
 
-An asterisk stands beside the median of runs of which some were disturbed by others.
+An asterisk marks a median for which other programs disturbed at least one run.
 """
 
 import argparse
@@ -17,11 +17,11 @@ from qunfs.bench.workloads.counters.counter import peak
 Row = Sequence[str]
 
 _WORKLOADS = ("counter", "pbft", "nfs", "postmark", "attack")
-"""What `qunfs bench compare` calls its files, and what may lie beside them; others are left alone."""
+"""Base names of the JSON files to read: those from `qunfs bench compare`, and the attack results."""
 
 
 def markdown(documents: Iterable[Figures]) -> str:
-    """Counters, the baseline, and what a file system does, by the faults that are tolerated."""
+    """Return Markdown tables of the counter, PBFT and file system results, with one row per fault level."""
     records = [one for document in documents for one in document["results"] if _is_plain(one)]
     counters = [one for one in records if one["workload"] == "counter" and one["operation"] == "increment"]
     baseline = [one for one in records if one["workload"] == "pbft"]
@@ -57,7 +57,7 @@ _FILES = (
 
 
 def beside_the_baseline(documents: Iterable[Figures], faults: Sequence[int], clients: Sequence[int]) -> str:
-    """Increments by Q/U and by the baseline, a column for each at every level, a row for each figure."""
+    """Return a Markdown table of increment results, with Q/U and PBFT columns per fault level and a row per metric."""
     records = [one for document in documents for one in document["results"] if one["operation"] == "increment"]
     records = [one for one in records if _is_plain(one)]
     columns = [
@@ -74,6 +74,7 @@ def beside_the_baseline(documents: Iterable[Figures], faults: Sequence[int], cli
 
 
 def _is_plain(one: Figures) -> bool:
+    """Return whether a record was measured without shared counters and without an injected fault."""
     return "counters" not in one and fault_of(one) == HEALTHY
 
 
@@ -173,7 +174,10 @@ def _mark(one: Figures) -> str:
 
 
 def beside_attackers(documents: Iterable[Figures]) -> str:
-    """The share of goodput that is left beside each attack, the fewest attackers first; without any, operations/s."""
+    """Return a Markdown table of the fraction of goodput that remains under each attack.
+
+    Each cell starts with the fewest attackers.  The row without attackers shows operations per second.
+    """
     records = [one for document in documents for one in document["results"] if one["workload"] == "attack"]
     columns = [(b, work) for b, _ in _levels(records) for work in attack_table.WORKS]
     rows = [
@@ -193,7 +197,7 @@ def _table(head: Row, rows: Sequence[Row]) -> str:
 
 
 def main(argv: Sequence[str]) -> int:
-    """The exit code."""
+    """Print the tables for the directory named in ``argv``, and return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m qunfs.bench.report.tables", description=__doc__)
     parser.add_argument("directory", type=Path, metavar="DIR", help="where `qunfs bench compare --out DIR` wrote")
     directory = parser.parse_args(argv).directory

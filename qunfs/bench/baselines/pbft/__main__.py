@@ -1,7 +1,9 @@
-"""Measures the baseline: ``python -m qunfs.bench.baselines.pbft --faults 1 --clients 1 --seconds 5 --json -``.
+"""Benchmark the PBFT baseline.
 
-Castro and Liskov's PBFT, failure-free runs only, on the same counters, network, MAC and storage code as ours and in the
-same harness as ``qunfs bench counter``.
+Example: ``python -m qunfs.bench.baselines.pbft --faults 1 --clients 1 --seconds 5 --json -``
+
+This runs Castro and Liskov's PBFT, for failure-free runs only.  It uses the same counter objects, network, MAC and
+storage code as qunfs, and the same harness as ``qunfs bench counter``.
 """
 
 import argparse
@@ -22,7 +24,10 @@ INTERRUPTED = 130
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """The exit code: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted."""
+    """Run the benchmark, and return the exit code: 0 for success, 1 for failure, or 130 if interrupted.
+
+    A failure prints a one-line reason.  A usage error exits with code 2.
+    """
     parser = _parser()
     options = parser.parse_args(arguments)
     if min(options.repeat, options.attempts, *options.clients) < 1:
@@ -81,7 +86,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _numbers(text: str) -> list[int]:
-    """Numbers of a list of numbers and ranges."""
+    """Parse a comma-separated list of numbers and ranges, such as "1,4" or "0-5"."""
     found: list[int] = []
     for part in text.split(","):
         low, dash, high = part.partition("-")
@@ -96,7 +101,7 @@ def _tell(text: str) -> None:
 
 
 def _progress(text: str) -> None:
-    """Only for a terminal, where the line is written over."""
+    """Overwrite the current line on stderr with a progress message, but only if stderr is a terminal."""
     if sys.stderr.isatty():
         print(f"\r\x1b[K{text}", end="\r", file=sys.stderr, flush=True)
 

@@ -1,4 +1,4 @@
-"""The baseline's client over the network: our own driver, with another protocol's client in it."""
+"""The PBFT network client: qunfs's client driver with the PBFT state machine in place of Q/U's."""
 
 import os
 import secrets
@@ -20,7 +20,7 @@ CONNECT_S = 10.0
 
 
 class PbftDriver(QuClient):
-    """Operations for one client process; made by :func:`open_client` under trio.  Implements QueryUpdate."""
+    """A PBFT client that implements the QueryUpdate interface under trio.  Create it with :func:`open_client`."""
 
     def __init__(self, cluster: Cluster, name: str | None, tuning: Tuning = DEFAULT_TUNING) -> None:
         super().__init__(cluster, name, REGISTRY)
@@ -33,17 +33,17 @@ class PbftDriver(QuClient):
             keys.client_macs(cluster, principal.name),
             tuning,
         )
-        self._client = cast(Client, core)  # it has what the driver asks of one
+        self._client = cast(Client, core)  # PbftClient has all the methods that the driver calls on a Client.
 
     def _use_limits(self) -> None:
-        """The baseline has only one protocol."""
+        """Do nothing, because PBFT has no protocol versions with different limits."""
 
 
 @asynccontextmanager
 async def open_client(
     cluster: Cluster, name: str | None = None, tuning: Tuning = DEFAULT_TUNING
 ) -> AsyncIterator[PbftDriver]:
-    """A client of a cluster that :func:`keys.create` made, under one of its names (None: the first)."""
+    """Connect to a cluster made by :func:`keys.create` as the client ``name``, or as its first client by default."""
     client = PbftDriver(cluster, name, tuning)
     try:
         async with trio.open_nursery() as nursery:

@@ -1,8 +1,9 @@
-"""The baseline's cluster: one of ours with ``n = 3f+1``, whose clients share MAC keys with the servers too.
+"""Create a PBFT cluster and derive its MAC keys.
 
-``b = 0, t = f`` makes exactly 3f+1 servers with quorums of 2f+1.  On top of what ``qunfs init`` makes there are::
+A PBFT cluster is a qunfs cluster with ``b = 0, t = f``, which gives exactly 3f+1 servers and quorums of 2f+1.  Its
+clients also share MAC keys with the servers, so it has these files in addition to those from ``qunfs init``::
 
-    DIR/pbft-clients            public: each client's X25519 key, a line each
+    DIR/pbft-clients            public: each client's X25519 key, one per line
     DIR/clients/NAME/mac.key    private to client NAME
 """
 
@@ -20,7 +21,7 @@ _INFO: Final = b"qunfs pbft request authenticator"
 
 
 def create(directory: Path, faults: int, clients: int) -> Cluster:
-    """Make a cluster in a new directory.  Raises LocalError."""
+    """Create a PBFT cluster, including its clients' MAC keys, in a new directory.  Raises LocalError."""
     from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
     made = clusters.create(directory, b=0, t=faults, clients=clients)
@@ -36,7 +37,7 @@ def create(directory: Path, faults: int, clients: int) -> Cluster:
 
 
 def faults_of(cluster: Cluster) -> int:
-    """f of the papers.  Raises LocalError for a cluster of another kind."""
+    """Return f, the number of faults that a PBFT cluster tolerates.  Raises LocalError for any other cluster."""
     if cluster.b or cluster.n != 3 * cluster.t + 1 or not (cluster.directory / PUBLIC).exists():
         raise LocalError(
             f"{cluster.directory} was not made for this baseline: python -m qunfs.bench.baselines.pbft makes one"
@@ -45,7 +46,7 @@ def faults_of(cluster: Cluster) -> int:
 
 
 def replica_macs(cluster: Cluster, server: int, authenticators: bool) -> ReplicaMacs:
-    """What a replica shares with the others and with the clients."""
+    """Load the MAC keys that a replica shares with the other replicas and with the clients."""
     keys: dict[int, bytes] = {}
     private = bytes.fromhex((cluster.data_directory(server).parent / "mac.key").read_text("ascii"))
     for line in (cluster.directory / PUBLIC).read_text("ascii").splitlines():
@@ -55,7 +56,7 @@ def replica_macs(cluster: Cluster, server: int, authenticators: bool) -> Replica
 
 
 def client_macs(cluster: Cluster, name: str) -> ClientMacs:
-    """What a client shares with the replicas."""
+    """Load the MAC keys that a client shares with the replicas."""
     private = bytes.fromhex(_private_path(cluster, name).read_text("ascii"))
     index = cluster.client(name).index
     servers = cluster.servers
@@ -67,6 +68,7 @@ def _private_path(cluster: Cluster, name: str) -> Path:
 
 
 def _shared(cluster: Cluster, private: bytes, public: bytes, server: int, client: int) -> bytes:
+    """Derive the MAC key for one server and one client with X25519 and HKDF."""
     from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
     from cryptography.hazmat.primitives.hashes import SHA256
     from cryptography.hazmat.primitives.kdf.hkdf import HKDF

@@ -1,8 +1,7 @@
-"""A client process of the baseline's counter benchmark.
+"""The load-generating client process of the PBFT counter benchmark.
 
-``python -m qunfs.bench.baselines.pbft.loops DIR``, told its task.
-
-The same loops as those of :mod:`qunfs.bench.workloads.counters.counter_client`, on the same driver.
+It runs as ``python -m qunfs.bench.baselines.pbft.loops DIR`` and reads its task from stdin.  It uses the same loops and
+network driver as :mod:`qunfs.bench.workloads.counters.counter_client`.
 """
 
 import sys
@@ -20,24 +19,24 @@ from qunfs.bench.workloads.counters.counter_client import loop_of
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """What one client process does."""
+    """The parameters of one PBFT client process."""
 
     cluster: str
     client: str
     counters: tuple[int, ...]
-    """The counter of each loop."""
+    """IDs of the counter objects to operate on, one per closed loop."""
     operation: str
     tuning: dict[str, Any]
 
 
 async def run(fields: dict[str, Any]) -> None:
-    """Be ready, and run what comes."""
+    """Connect to the cluster, and run the counter loops for each schedule that the parent process sends."""
     task = Task(**fields)
     loaded = cluster.load(Path(task.cluster))
     async with open_client(loaded, task.client, Tuning(**task.tuning)) as core:
         loops = [loop_of(core, counter, task.operation) for counter in task.counters]
         for loop in loops:
-            await loop()  # which says what is wrong before anything is measured
+            await loop()  # Run each operation once, so that errors surface before the measurement starts.
         await closed_loop.serve_through(core, loops)
 
 

@@ -1,4 +1,4 @@
-"""The tuning on command lines: every field of :class:`Tuning` is an option."""
+"""Convert between PBFT's :class:`Tuning` parameters and command-line options."""
 
 import argparse
 import dataclasses
@@ -7,7 +7,7 @@ from qunfs.bench.baselines.pbft.core.tuning import DEFAULT_TUNING, Tuning
 
 
 def add_tuning(parser: argparse.ArgumentParser) -> None:
-    """An option for every field, such as --commit-delay-s."""
+    """Add an option for each :class:`Tuning` field to the parser, such as --commit-delay-s."""
     group = parser.add_argument_group("tuning", "of the protocol; the defaults are the fastest that were found")
     for field in dataclasses.fields(Tuning):
         default = getattr(DEFAULT_TUNING, field.name)
@@ -19,12 +19,12 @@ def add_tuning(parser: argparse.ArgumentParser) -> None:
 
 
 def tuning_of(options: argparse.Namespace) -> Tuning:
-    """What the options say."""
+    """Build a :class:`Tuning` from parsed command-line options."""
     return Tuning(**{field.name: getattr(options, field.name) for field in dataclasses.fields(Tuning)})
 
 
 def arguments_of(tuning: Tuning) -> list[str]:
-    """The options that say it."""
+    """Return the command-line arguments that reproduce ``tuning``."""
     words: list[str] = []
     for field in dataclasses.fields(Tuning):
         value = getattr(tuning, field.name)

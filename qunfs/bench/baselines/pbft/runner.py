@@ -1,4 +1,4 @@
-"""Measuring the baseline as ``qunfs bench counter`` measures ours: the same harness, figures and schema of results."""
+"""Run the counter benchmark on PBFT, with the same harness and result format as ``qunfs bench counter``."""
 
 import contextlib
 import time
@@ -25,13 +25,13 @@ from qunfs.protocol.model.errors import LocalError
 SERVE: Final = "qunfs.bench.baselines.pbft.serve"
 CLIENT: Final = "qunfs.bench.baselines.pbft.loops"
 LABEL: Final = "failure-free"
-"""In every record: this baseline is no more than the normal case."""
+"""Label on every PBFT result record, as a reminder that only the failure-free case is implemented."""
 MEET_SECONDS_MAX: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """A group that runs, as the measuring code sees it."""
+    """A running PBFT cluster, with the ``Servers`` interface that the benchmark harness monitors."""
 
     system: System
     tuning: Tuning
@@ -39,20 +39,20 @@ class Group:
 
     @property
     def n(self) -> int:
-        """How many replicas."""
+        """Number of replicas."""
         return self.replicas.n
 
     @property
     def q(self) -> int:
-        """How many of them an operation goes to: all, which is what projections divide by."""
+        """Number of replicas that handle each operation, which in PBFT is all of them.  Projections divide by this."""
         return self.replicas.n
 
     def pids(self) -> Sequence[int]:
-        """Their process numbers."""
+        """Return the replicas' PIDs."""
         return self.replicas.pids()
 
     def ask(self) -> Sequence[Counters | None]:
-        """What each counts."""
+        """Return each replica's status counters."""
         return self.replicas.ask()
 
 
@@ -66,7 +66,7 @@ def temporary_group(
     *,
     clients: int = 16,
 ) -> Iterator[Group]:
-    """A fresh group of 3f+1 replicas for the block, all connected to each other; nothing is left of it."""
+    """Start a temporary cluster of 3f+1 PBFT replicas, and yield it once they are all connected.  Remove it on exit."""
     with temporary_directory(where, tell) as directory:
         mountpoint, scratch = directory / "mnt", directory / "scratch"
         scratch.mkdir()
@@ -93,7 +93,7 @@ def _wait_connected(replicas: Replicas) -> None:
 
 
 def measure(group: Group, load: Load, timing: Timing, tell: Tell) -> Figures:
-    """The record of one load on a group that runs; ``tell`` is told how far it is."""
+    """Measure one load on a running PBFT cluster, and return the record.  ``tell`` receives progress messages."""
     what = f"PBFT, f={group.system.cluster.t}, {load.clients} clients, {load.operation}"
     tell(f"{what}: starting")
     with client_processes(CLIENT, [asdict(task) for task in _tasks(group, load)], group.system.scratch) as clients:
@@ -115,10 +115,10 @@ def _counters(load: Load) -> list[int]:
 def _tasks(group: Group, load: Load) -> list[Task]:
     counters = _counters(load)
     made, count = group.system.cluster, load.process_count
-    if count >= len(made.clients):  # the first name is the observer's
+    if count >= len(made.clients):  # The first client name is reserved for the client that monitors the replicas.
         raise LocalError(f"{count} client processes need {count + 1} names, and there are {len(made.clients)}")
     shares = [tuple(counters[first::count]) for first in range(count)]
-    # replies go to the newest connection of a name
+    # Give each process its own client name, because replicas reply on a client's newest connection.
     names = [client.name for client in reversed(made.clients)]
     return [
         Task(str(made.directory), names[i], share, load.operation, asdict(group.tuning))
@@ -143,7 +143,10 @@ def _configuration(group: Group, load: Load) -> Figures:
 
 
 def _agreement(before: Sequence[Counters | None], after: Sequence[Counters | None]) -> Figures:
-    """What batching made of it, from the primary's counters over a whole run, warm-up included."""
+    """Return batching statistics from the primary's counters over a whole run, including the warm-up.
+
+    Also return the total number of STATUS broadcasts by all replicas since they started.
+    """
     if before[0] is None or after[0] is None:
         return {}
     early, late = before[0]["agreement"], after[0]["agreement"]

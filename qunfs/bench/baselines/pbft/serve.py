@@ -1,4 +1,4 @@
-"""Runs one replica of the baseline: ``python -m qunfs.bench.baselines.pbft.serve DIR --server I``."""
+"""Run one PBFT replica: ``python -m qunfs.bench.baselines.pbft.serve DIR --server I``."""
 
 import argparse
 import logging
@@ -13,7 +13,7 @@ from qunfs.protocol.model.errors import QunfsError
 
 
 def main() -> int:
-    """The exit code: 0 after SIGTERM or SIGINT, 1 when it could not start or had to stop."""
+    """Run the replica, and return the exit code: 0 after SIGTERM or SIGINT, or 1 if it failed to start or to run."""
     parser = argparse.ArgumentParser(prog="python -m qunfs.bench.baselines.pbft.serve", description=__doc__)
     parser.add_argument("directory", type=Path, help="the cluster's directory")
     parser.add_argument("--server", type=int, required=True, help="number of the replica, from 0")
@@ -23,7 +23,7 @@ def main() -> int:
     logging.basicConfig(level=logging.INFO, format="%(message)s")
     try:
         loaded = load(options.directory)
-        loaded.data_directory(options.server)  # refuses a number that the cluster does not have
+        loaded.data_directory(options.server)  # This raises an error if the cluster has no such server.
         with processes.registered(loaded, options.server):
             return service.run(loaded.directory, options.server, options.durability, tuning_of(options))
     except QunfsError as error:

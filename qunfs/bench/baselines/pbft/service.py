@@ -1,4 +1,4 @@
-"""The service loop of one replica of the baseline: like ours, one storage transaction and one flush per wake-up."""
+"""The event loop of a PBFT replica.  Like a Q/U replica, it commits to storage and flushes once per wake-up."""
 
 import logging
 import os
@@ -30,7 +30,7 @@ REDIAL_S: Final = 0.2
 
 
 class Service:
-    """One replica on its sockets and its disk."""
+    """A PBFT replica server, which connects the protocol state machine to sockets and storage."""
 
     def __init__(self, cluster: Cluster, server: int, rows: DiskRows, durability: Durability, tuning: Tuning) -> None:
         self._cluster, self._server, self._durability = cluster, server, durability
@@ -43,9 +43,9 @@ class Service:
         self._replica = Replica(server, keys.faults_of(cluster), macs, self._state, tuning)
         self._origins: dict[Connection, Origin] = {}
         self._peers: dict[int, Connection] = {}
-        """Replicas, by number."""
+        """Connections to the other replicas, by replica index."""
         self._links: dict[int, Connection] = {}
-        """Clients' connections."""
+        """Connections from clients, by connection ID."""
         self._next_link = 1
         self._redial: dict[int, float] = {}
         self._stopping = Stopping()
@@ -55,15 +55,16 @@ class Service:
         self._bytes_closed = 0
         self._warned = False
 
-    # ---- life
+    # ---- startup, main loop and shutdown
 
     def listen(self) -> None:
-        """Take calls, and orders to stop, from now on.  Raises LocalError for an address that cannot be had."""
+        """Start accepting connections and handling stop signals.  Raises LocalError if the address cannot be bound."""
         self._stopping.listen()
         finish_requests_first()
         mine = self._cluster.servers[self._server]
         self._reactor.listen(mine.host, mine.port, self._cluster.local_directory(self._server))
-        for other in range(self._server):  # the higher one of two calls the lower
+        # In each pair of replicas, the one with the higher index connects to the other.
+        for other in range(self._server):
             self._redial[other] = 0.0
         log.info("server %d listens on %s:%d, durability %s", self._server, mine.host, mine.port, self._durability)
 
@@ -87,7 +88,7 @@ class Service:
             log.info("server %d stops on %s", self._server, self._stopping.signal.name)
 
     def close(self) -> None:
-        """Put everything into the database.  Raises StorageError."""
+        """Write all pending state changes to the database.  Raises StorageError."""
         self._state.apply()
 
     def _tick(self) -> None:
@@ -101,6 +102,7 @@ class Service:
             )
 
     def _dial(self, now: float) -> None:
+        """Start connecting to each replica whose retry time has come."""
         for other, at in list(self._redial.items()):
             if at <= now:
                 del self._redial[other]
@@ -108,10 +110,10 @@ class Service:
                 directory = self._cluster.local_directory(other)
                 self._reactor.dial(Peer("server", other), peer.host, peer.port, directory)
 
-    # ---- what the reactor tells
+    # ---- reactor callbacks
 
     def on_connected(self, connection: Connection) -> None:
-        """A client or another replica has called, or has been reached."""
+        """Register a new connection to a client or to another replica."""
         link, self._next_link = self._next_link, self._next_link + 1
         peer = connection.peer
         origin = self._origins[connection] = Origin(peer.kind == "server", peer.index, link)
@@ -122,14 +124,14 @@ class Service:
         self._replica.connected(origin)
 
     def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
-        """Step through everything that has come, make it durable, then send."""
+        """Process a batch of received messages, make the resulting state durable, and then send the output."""
         now = time.monotonic()
         self._batches += 1
         self._frames += len(batch)
         step, origins = self._replica.step, self._origins
         for connection, payload in batch:
             origin = origins.get(connection)
-            if origin is None:  # it has ended
+            if origin is None:  # The connection has been closed.
                 continue
             try:
                 if not origin.is_replica and payload[:1] == _DESCRIBE:
@@ -138,7 +140,9 @@ class Service:
                     step(origin, payload, now)
             except MalformedMessage as error:
                 log.warning("%s sent a malformed message: %s", connection.peer, error)
-                if not origin.is_replica:  # the others are known to be correct, or there would be a view change
+                # Keep connections to replicas.  They are assumed correct, because a faulty one could require a view
+                # change.
+                if not origin.is_replica:
                     connection.close(f"malformed message: {error}")
         self._finish(now)
 
@@ -151,7 +155,7 @@ class Service:
             send_each(self._links, outgoing.to_links)
 
     def on_closed(self, connection: Connection, reason: str) -> None:
-        """A connection is over; another replica that this one has called is called again."""
+        """Forget a closed connection, and schedule a reconnect if this replica had opened it."""
         log.debug("connection to %s ended: %s", connection.peer, reason)
         self._bytes_closed += connection.bytes_in + connection.bytes_out
         origin = self._origins.pop(connection)
@@ -163,12 +167,15 @@ class Service:
                 self._redial[origin.principal] = time.monotonic() + REDIAL_S
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
-        """Another replica cannot be reached yet."""
+        """Schedule another attempt to connect to a replica that is not reachable yet."""
         log.info("cannot reach %s: %s", peer, reason)
         self._redial[peer.index] = time.monotonic() + REDIAL_S
 
     def _describe(self) -> dict[str, Any]:
-        """As our replicas describe themselves; "frames" are clients' operations here, and questions like this."""
+        """Return status counters in the same format as a Q/U replica.
+
+        Here, "frames" counts client operations and status requests rather than network messages.
+        """
         self._questions += 1
         return {
             "server": self._server,
@@ -192,9 +199,9 @@ _DESCRIBE: Final = bytes((TYPE_DESCRIBE,))
 
 
 def run(directory: Path, server: int, durability: Durability, tuning: Tuning) -> int:
-    """Run a replica until it is told to stop; the exit code (0 after SIGTERM or SIGINT, 1 when it had to stop).
+    """Run a replica until it stops, and return the exit code: 0 after SIGTERM or SIGINT, or 1 after a fatal error.
 
-    Raises QunfsError when it could not even start.
+    Raises QunfsError if the replica cannot start.
     """
     cluster = load(directory)
     rows = DiskRows(cluster.data_directory(server), durability)

@@ -1,7 +1,6 @@
-"""Agreement on the sequence of batches: the three phases, the water marks, and sending again what may be lost.
+"""PBFT agreement on the order of batches: the three phases, checkpoints, water marks and retransmission.
 
-Who makes the batches and what executing them does is the replica's business (:mod:`ordering`).  The sections named are
-those of Castro and Liskov, OSDI 1999.
+:mod:`ordering` forms the batches and executes them.  Section numbers refer to Castro and Liskov, OSDI 1999.
 """
 
 from collections import Counter
@@ -29,20 +28,23 @@ from qunfs.bench.baselines.pbft.core.tuning import PRIMARY, VIEW, Tuning, replic
 from qunfs.protocol.model.errors import MalformedMessage, QunfsError
 
 STATUS_AFTER_S: Final = 0.25
-"""A replica that waits for others for so long says how far it has got, and says again what it has said."""
+"""Seconds without progress after which a waiting replica broadcasts a STATUS and retransmits its messages."""
 _RESENT_MAX: Final = 32
-"""Batches sent again at a time."""
+"""Maximum number of batches to retransmit at a time."""
 
 
 class StateDiffers(QunfsError):
-    """2f+1 replicas have another state than this one: something is not deterministic, or the disk has failed."""
+    """Raised when 2f+1 replicas agree on a state that differs from this replica's.
+
+    Either execution is not deterministic, or the disk has failed.
+    """
 
 
 class Agreement:
-    """One replica's part in it.
+    """One replica's side of the PBFT agreement protocol.
 
-    ``execute`` is called once for each batch, in order, ``digest`` after some, and ``forget`` when a batch leaves the
-    log.  ``bundles`` are those that have come from their clients themselves, by digest.
+    It calls ``execute`` once per batch in sequence order, ``digest`` at each checkpoint, and ``forget`` when a batch is
+    dropped from the log.  ``bundles`` maps digests to the request bundles received directly from clients.
     """
 
     def __init__(
@@ -59,13 +61,13 @@ class Agreement:
     ) -> None:
         self.log = Log(start, tuning.log_batches_max)
         self.executed = start
-        """All batches up to here are executed; the last one of them perhaps tentatively."""
+        """Sequence number of the last executed batch.  That batch may have been executed only tentatively."""
         self.committed = start
-        """All batches up to here are committed."""
+        """Highest sequence number up to which all batches are committed."""
         self.outgoing: list[tuple[int, bytes]] = []
-        """What is to be sent to other replicas."""
+        """Messages to send to other replicas, as (replica index, payload) pairs."""
         self.hurry = False
-        """Whether somebody waits for the COMMITs."""
+        """True if pending COMMITs must be sent at once, because a read or a later batch is waiting for them."""
         self.counters: Counter[str] = Counter()
         self.peers: Final = tuple(other for other in range(replicas_for(faults)) if other != replica)
         self._me = replica
@@ -78,15 +80,15 @@ class Agreement:
         self._execute, self._digest, self._forget = execute, digest, forget
         self._bundles = bundles
         self._waiting_for: dict[bytes, list[Slot]] = {}
-        """Batches that lack a bundle."""
+        """Map from the digest of each missing request bundle to the log slots that are waiting for it."""
         self._newest = start
-        """The last batch that was heard of."""
+        """Highest sequence number seen in any PRE-PREPARE, PREPARE or COMMIT."""
         self._accepted = start
-        """The last one that was accepted."""
+        """Highest sequence number of a batch that this replica has accepted."""
         self._checkpoints: dict[int, dict[int, bytes]] = {}
-        """Digests of states by batch and replica, as far as they are not stable."""
+        """State digests of the checkpoints that are not yet stable, by sequence number and replica."""
         self._claimed: dict[int, int] = {}
-        """Checkpoints beyond the water marks, by replica."""
+        """The latest checkpoint above the high water mark that each replica has announced."""
         self._stable: Checkpoint | None = None
         self._prepares_out: list[tuple[int, tuple[bytes, ...]]] = []
         self._commits_out: list[tuple[int, tuple[bytes, ...]]] = []
@@ -98,7 +100,10 @@ class Agreement:
     # ---- PRE-PREPARE (section 4.2)
 
     def propose(self, sequence: int, entries: list[Entry], vectors: Sequence[tuple[bytes, ...]]) -> None:
-        """The primary orders a batch; ``vectors`` are the clients' MACs, by entry and replica."""
+        """Assign ``sequence`` to a batch and broadcast its PRE-PREPARE.  Only the primary calls this.
+
+        ``vectors`` holds the clients' MACs, indexed by entry and then by replica.
+        """
         slot = self.log.slot(sequence)
         assert slot is not None
         assert slot.tags is None
@@ -117,7 +122,10 @@ class Agreement:
         self.outgoing += [(p, pack_pre_prepare(VIEW, sequence, issued[p], macs[p], batch)) for p in peers]
 
     def on_pre_prepare(self, sender: int, message: PrePrepare) -> None:
-        """A batch from the primary.  Raises MalformedMessage when it is not, or not its clients'."""
+        """Handle a PRE-PREPARE.
+
+        Raises MalformedMessage if it is not from the primary, or if the primary's or a client's MAC is invalid.
+        """
         if sender != PRIMARY or self._me == PRIMARY or message.view != VIEW:
             raise MalformedMessage("a batch from another than the primary")
         slot = self.log.slot(message.sequence)
@@ -142,7 +150,10 @@ class Agreement:
             self._accept(slot)
 
     def _check_clients_untrusted(self, entries: Sequence[Entry], macs: Sequence[bytes]) -> None:
-        """Raises MalformedMessage unless each client has made its request; those it has sent itself it has."""
+        """Verify the client's MAC on each inline request, unless that request also arrived directly from the client.
+
+        Raises MalformedMessage.
+        """
         if len(entries) != len(macs):
             raise MalformedMessage("another number of MACs than of requests")
         for entry, mac in zip(entries, macs, strict=True):
@@ -150,14 +161,14 @@ class Agreement:
                 self._macs.check_request_untrusted(entry.client, entry.digest, mac)
 
     def bundle_came(self, digest: bytes) -> None:
-        """A client has sent a bundle that batches may wait for."""
+        """Handle the arrival of a request bundle from a client, and accept any batch that lacked only this bundle."""
         for slot in self._waiting_for.pop(digest, ()):
             slot.missing.discard(digest)
             if not slot.missing and slot.tags is None and slot.sequence > self.log.low:
                 self._accept(slot)
 
     def _accept(self, slot: Slot) -> None:
-        """The batch is complete and authentic: say so, and look at what others have said already."""
+        """Accept a complete, authenticated batch, queue a PREPARE if this is a backup, and count early votes."""
         for place, entry in enumerate(slot.entries):
             if not entry.bundle:
                 slot.entries[place] = entry._replace(bundle=self._bundles[entry.digest])
@@ -179,7 +190,7 @@ class Agreement:
     # ---- PREPARE and COMMIT (section 4.2)
 
     def on_votes(self, sender: int, payload: bytes) -> None:
-        """What another replica says of some batches."""
+        """Handle a message with another replica's PREPARE and COMMIT votes."""
         view, prepares, commits = parse_votes_untrusted(payload)
         if view != VIEW:
             raise MalformedMessage("votes of another view")
@@ -219,7 +230,7 @@ class Agreement:
         return True
 
     def _progress(self, slot: Slot) -> None:
-        """A vote has come for an accepted batch."""
+        """Mark an accepted batch as prepared or committed if it has enough votes, and execute what is ready."""
         if not slot.prepared:
             if slot.prepares.bit_count() < self._prepares_needed:
                 return
@@ -229,7 +240,9 @@ class Agreement:
             if not self._commits_out:
                 self._commits_due = self._now + self._tuning.commit_delay_s
             self._commits_out.append((slot.sequence, slot.tags.commit_issued))
-            if self._accepted > slot.sequence:  # nothing that it could travel with, and that one waits for it
+            # A later batch is waiting for this COMMIT, and its PREPARE is already out, so the COMMIT cannot be
+            # piggybacked.
+            if self._accepted > slot.sequence:
                 self.hurry = True
         elif slot.committed:
             return
@@ -238,7 +251,7 @@ class Agreement:
         self._advance()
 
     def _advance(self) -> None:
-        """Execute what is prepared when all before it is committed (section 5.1), and count what is committed."""
+        """Execute each prepared batch once all earlier ones are committed (section 5.1), and advance ``committed``."""
         find = self.log.find
         while True:
             if self.executed == self.committed:
@@ -269,7 +282,7 @@ class Agreement:
             self.outgoing.append((peer, pack_checkpoint(Checkpoint(sequence, digest, mac))))
 
     def on_checkpoint(self, sender: int, checkpoint: Checkpoint) -> None:
-        """The digest of another replica's state.  Raises MalformedMessage, and StateDiffers."""
+        """Handle another replica's CHECKPOINT message.  Raises MalformedMessage or StateDiffers."""
         sequence, digest, mac = checkpoint
         if not compare_digest(self._macs.checkpoint(sender, sequence, digest, issued=False), mac):
             raise MalformedMessage("a checkpoint with a forged MAC")
@@ -282,7 +295,7 @@ class Agreement:
             self._stabilise(sequence)
 
     def _stabilise(self, sequence: int) -> None:
-        """When 2f+1 replicas have the same state as this one, nobody needs the log before it."""
+        """Make a checkpoint stable and truncate the log, if 2f+1 replicas including this one report the same state."""
         digests = self._checkpoints[sequence]
         mine = digests.get(self._me)
         if mine is None:
@@ -301,7 +314,10 @@ class Agreement:
     # ---- sending
 
     def finish(self, now: float) -> None:
-        """Votes of this wake-up together; COMMITs wait for a vote or a batch to travel with."""
+        """End an event-loop iteration by packing the queued votes into one message per peer.
+
+        Unless they are urgent or overdue, hold COMMITs back until they can be piggybacked on a PREPARE or PRE-PREPARE.
+        """
         if not self._waits():
             self._status_due = 0.0
         elif not self._status_due:
@@ -316,22 +332,25 @@ class Agreement:
             self._prepares_out, self._commits_out = [], []
 
     def begin(self, now: float) -> None:
-        """A wake-up begins."""
+        """Record the current time before a message or timer is handled."""
         self._now = now
 
     def is_behind(self) -> bool:
-        """Whether others have gone beyond the water marks: then only a state transfer could help this replica."""
+        """Return whether more than f replicas have announced checkpoints above this replica's high water mark.
+
+        The replica could then catch up only by state transfer, which is not implemented.
+        """
         return sum(1 for sequence in self._claimed.values() if sequence > self.log.high) > self._faults
 
     def due(self) -> float | None:
-        """When time has to pass, at the latest."""
+        """Return the time of the next timer (delayed COMMITs or a STATUS), or None if none is pending."""
         status = self._status_due or None
         if self._commits_out:
             return self._commits_due if status is None else min(status, self._commits_due)
         return status
 
     def tick(self, now: float) -> None:
-        """Let time pass: where nothing has moved for a while, something may be lost."""
+        """Broadcast a STATUS and retransmit if there has been no progress for a while, since messages may be lost."""
         if not self._status_due or now < self._status_due:
             return
         self._status_due = now + STATUS_AFTER_S
@@ -344,15 +363,15 @@ class Agreement:
         self._reached = reached
 
     def _waits(self) -> bool:
-        """Whether others have to do something for this replica to get on."""
+        """Return whether this replica is waiting for others to commit a batch or to confirm a checkpoint."""
         return self.committed < self._newest or bool(self._checkpoints)
 
     def on_status(self, sender: int, status: Status) -> None:
-        """Another replica waits: say again what it may not have heard."""
+        """Handle a stalled replica's STATUS by retransmitting the messages that it may have missed."""
         self._say_again(status, (sender,))
 
     def _say_again(self, status: Status, peers: Sequence[int]) -> None:
-        """All that this replica has said, as far as it matters to somebody who has got so far."""
+        """Retransmit this replica's checkpoints, PRE-PREPAREs and votes that are newer than ``status``."""
         if self._stable is not None and status.stable < self._stable.sequence:
             self._send_checkpoint(self._stable, peers)
         for sequence, digests in self._checkpoints.items():

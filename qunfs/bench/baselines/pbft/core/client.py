@@ -1,8 +1,8 @@
-"""The client's state machine: operations in, requests out; replies in, answers out.  No I/O, no clock.
+"""The PBFT client's state machine, without I/O or a clock.  It turns operations into requests and replies into answers.
 
-It has the methods that :class:`~qunfs.driver.client.QuClient` needs of a protocol's client, so that one driver serves
-both.  Operations that come while others are under way are bundled until the driver next lets time pass, which it does
-as soon as all tasks that can run have run.
+It has the methods that :class:`~qunfs.driver.client.QuClient` calls on a protocol client, so the same driver serves Q/U
+and PBFT.  Operations submitted while others are in flight are collected into a bundle until the next ``tick``.  The
+driver calls ``tick`` as soon as all runnable tasks have run.
 """
 
 from collections import Counter, deque
@@ -33,19 +33,19 @@ from qunfs.protocol.model.messages import StatusReply
 from qunfs.protocol.model.operation import NO_SESSION, SESSION_BYTES, Answer, Call, Code, Operation
 
 PATIENCE_S: Final = 1.0
-"""Until a request is sent again, to all replicas; doubles each time."""
+"""Initial timeout after which a request is resent to all replicas.  It doubles with each retry."""
 GIVE_UP_S: Final = 30.0
-"""A request that is not answered by then fails: without a view change it may never be."""
+"""Timeout after which an unanswered request fails.  Without a view change, a reply might never come."""
 NAME_BYTES: Final = 6
-"""What distinguishes the sessions of client processes: the rest is the object's or a number."""
+"""Length of the session ID prefix that identifies the client process.  The rest is an object ID or a serial number."""
 
 
 class PrimaryFailed(QunfsError):
-    """Requests are not ordered any more."""
+    """Raised when the primary is unreachable or has stopped ordering requests."""
 
 
 class _Work:
-    """What one caller waits for: one update, or some queries."""
+    """One caller's pending submission: a single update or a list of queries."""
 
     __slots__ = ("began", "home", "operations", "ticket")
 
@@ -53,12 +53,12 @@ class _Work:
         self.ticket: Final = ticket
         self.operations: Final = operations
         self.home: Final = home
-        """Of an update; 0 for queries."""
+        """ID of the update's session object (``Call.home``), or 0 for queries."""
         self.began: Final = began
 
 
 class _Bundle:
-    """Operations sent together, and what replicas reply."""
+    """Operations that were sent in one request, and the replies received for them so far."""
 
     __slots__ = (
         "data",
@@ -91,22 +91,23 @@ class _Bundle:
         self.vector: Final = vector
         self.is_read: Final = is_read
         self.short_bytes_max: Final = short_bytes_max
-        """Of a longer body, replicas may send the digest."""
+        """Maximum length of a reply body that every replica sends in full.  Longer ones may arrive as a digest."""
         self.sent_at: Final = now
         self.patience = PATIENCE_S
         self.due = now + PATIENCE_S
         self.votes: dict[bytes, int] = {}
-        """Who has replied what: bitmaps, by the body or the digest of a long one."""
+        """Map from each reply body, or the digest of a long one, to a bitmap of the replicas that sent it."""
         self.lasting: dict[bytes, int] = {}
-        """The same of replies that are not tentative."""
+        """The same map as ``votes``, but counting only replies that are not tentative."""
         self.whole: dict[bytes, bytes] = {}
-        """Long bodies by their digests."""
+        """Long reply bodies that were received in full, by digest."""
 
 
 class PbftClient:
-    """One client process; ``name`` is random and distinguishes it from others of the same principal.
+    """The PBFT protocol state of one client process.
 
-    ``first_number`` is random too: replies to another process with the same key must not be taken for ours.
+    ``name`` is random, and distinguishes processes that use the same client identity.  ``first_number`` is also random,
+    so that replies to another process with the same key are not mistaken for replies to this one.
     """
 
     def __init__(
@@ -124,7 +125,7 @@ class PbftClient:
         self.completions: list[Completion] = []
         self.counters: Counter[str] = Counter()
         self.rpc: Final = self
-        """Where the driver looks for counters and silent servers."""
+        """Alias of ``self``, because the driver reads counters and unreachable servers from ``client.rpc``."""
         self._client = client
         self._name = name
         self._faults = faults
@@ -137,21 +138,21 @@ class PbftClient:
         self._sequence = 0
         self._works: dict[int, _Work] = {}
         self._homes: dict[int, deque[_Work]] = {}
-        """Updates by home object, the first of each under way: a session has one at a time (section 4.1)."""
+        """Queues of updates by session object.  A session allows only the first to be in flight (section 4.1)."""
         self._updates: list[_Work] = []
-        """To be sent with the next bundle."""
+        """Updates that are waiting to be sent in the next bundle."""
         self._queries: list[_Work] = []
         self._bundles: dict[int, _Bundle] = {}
         self._questions: dict[int, int] = {}
         self._connected: set[int] = set()
         self._lost = ""
-        """Why the primary is gone for good."""
+        """The reason why the primary is considered permanently failed, or "" if it is not."""
         self._due: float | None = None
 
-    # ---- the driver's side
+    # ---- interface for the driver
 
     def submit_update(self, call: Call, now: float) -> int:
-        """Begin an update; the ticket of its completion, whose result is the answer."""
+        """Start an update, and return a ticket.  The completion with that ticket will carry the answer."""
         self._sequence += 1
         session = self._name + call.home.to_bytes(SESSION_BYTES - NAME_BYTES, "big")
         operation = self._operation(call, self.wall_ns, call.home, session, self._sequence)
@@ -165,25 +166,25 @@ class PbftClient:
         return work.ticket
 
     def submit_query(self, calls: Sequence[Call], now: float) -> int:
-        """Begin queries; the ticket of their completion, whose result is a list of Answer in the order of the calls."""
+        """Start queries, and return a ticket.  The ticket's completion will carry one Answer per call, in order."""
         work = self._begin([self._operation(call, 0, 0, NO_SESSION, 0) for call in calls], 0, now)
         self._send_soon(self._queries, work, now)
         return work.ticket
 
-    def submit_question(self, server: int, question: object, now: float) -> int:  # noqa: ARG002 - as the driver calls it
-        """Ask one replica how it is; the ticket of the completion, whose result is a StatusReply."""
+    def submit_question(self, server: int, question: object, now: float) -> int:  # noqa: ARG002 - driver interface
+        """Request one replica's status, and return a ticket.  The ticket's completion will carry a StatusReply."""
         self._ticket += 1
         self._questions[self._ticket] = server
         self.outgoing.append((server, pack_describe(self._ticket)))
         return self._ticket
 
     def take_output(self) -> Output:
-        """What is to be sent and what is complete, since the last call."""
+        """Return and clear the outgoing messages and the completions produced since the last call."""
         output = self.outgoing, self.completions
         self.outgoing, self.completions = [], []
         return output
 
-    def cancel(self, ticket: int, now: float) -> None:  # noqa: ARG002 - the driver's
+    def cancel(self, ticket: int, now: float) -> None:  # noqa: ARG002 - driver interface
         """Stop waiting for an operation; an update may still take effect."""
         self._questions.pop(ticket, None)
         work = self._works.pop(ticket, None)
@@ -197,38 +198,38 @@ class PbftClient:
         elif work.home and self._homes[work.home][0] is not work:
             self._homes[work.home].remove(work)
 
-    def connected(self, server: int, now: float) -> None:  # noqa: ARG002 - as the driver calls it
-        """A connection to a replica is up."""
+    def connected(self, server: int, now: float) -> None:  # noqa: ARG002 - driver interface
+        """Record that a replica is connected."""
         self._connected.add(server)
 
-    def disconnected(self, server: int, now: float) -> None:  # noqa: ARG002 - as the driver calls it
-        """The connection to a replica is gone; without the primary there is nothing more to be had."""
+    def disconnected(self, server: int, now: float) -> None:  # noqa: ARG002 - driver interface
+        """Record that a replica has disconnected.  If it is the primary, fail all current and future operations."""
         self._connected.discard(server)
         if server == PRIMARY:
             self._fail("the connection to it is lost")
 
-    def malformed(self, server: int, why: str) -> None:  # noqa: ARG002 - as the driver calls it
-        """A replica has sent what makes no sense."""
+    def malformed(self, server: int, why: str) -> None:  # noqa: ARG002 - driver interface
+        """Count a malformed reply from a replica."""
         self.counters["malformed_replies"] += 1
 
     def findings(self) -> list[Finding]:
-        """What speaks against replicas: nobody collects it here."""
+        """Return an empty list, because this client collects no evidence of faulty replicas."""
         return []
 
-    def silent(self, now: float) -> list[int]:  # noqa: ARG002 - as the driver calls it
-        """The replicas that cannot be reached."""
+    def silent(self, now: float) -> list[int]:  # noqa: ARG002 - driver interface
+        """Return the indexes of the replicas that are not connected."""
         return [server for server in self._all if server not in self._connected]
 
     def overdue(self, since: float) -> list[float]:
-        """When the operations that were begun before a time and are not complete were begun."""
+        """Return the start times of the pending operations that started at or before ``since``."""
         return [work.began for work in self._works.values() if work.began <= since]
 
     def next_tick(self) -> float | None:
-        """When :meth:`tick` has something to do next."""
+        """Return the time at which :meth:`tick` should next be called, or None."""
         return self._due
 
     def tick(self, now: float) -> None:
-        """Send what was held back for a bundle, and again what has not been answered."""
+        """Send the queued operations in bundles, and retry or fail requests that have timed out."""
         self._send_bundles(now)
         for bundle in [bundle for bundle in self._bundles.values() if bundle.due <= now]:
             if not bundle.is_read and now - bundle.sent_at >= GIVE_UP_S:
@@ -241,7 +242,7 @@ class PbftClient:
         self._due = min([bundle.due for bundle in self._bundles.values()], default=None)
 
     def receive(self, server: int, payload: bytes, now: float) -> None:
-        """Take in what a replica sent.  Raises MalformedMessage; the driver then closes the connection."""
+        """Handle a message from a replica.  Raises MalformedMessage, on which the driver closes the connection."""
         if payload[:1] == _DESCRIPTION:
             ticket, values = parse_description_untrusted(payload)
             if self._questions.get(ticket) == server:
@@ -269,7 +270,7 @@ class PbftClient:
         return work
 
     def _send_soon(self, waiting: list[_Work], work: _Work, now: float) -> None:
-        """At once when nothing else is under way; otherwise others may be about to begin something too."""
+        """Send an operation at once if no other is pending, or else at the next tick, bundled with any others."""
         waiting.append(work)
         if self._lost:
             self._fail(self._lost)
@@ -288,7 +289,7 @@ class PbftClient:
             self._send_read(reads, now)
 
     def _send_request(self, works: list[_Work], operations: list[bytes], now: float) -> None:
-        """To the primary, which includes the request in a batch; a long one to all (section 5.1 of the journal)."""
+        """Send a bundle to the primary for ordering, or to all replicas if it is long (TOCS 2002, section 5.1)."""
         self._number += 1
         data = pack_bundle(self._number, operations)
         vector = self._macs.vector(request_digest(self._client, data))
@@ -315,6 +316,7 @@ class PbftClient:
         self.counters["round_trips"] += len(works)
 
     def _await(self, works: list[_Work], data: bytes, vector: bytes, is_read: bool, count: int, now: float) -> None:
+        """Register a bundle as awaiting replies, and start its retransmission timer."""
         short_bytes_max = short_body_bytes(self._tuning, count)
         bundle = _Bundle(self._number, works, data, vector, is_read, short_bytes_max, now)
         self._bundles[bundle.number] = bundle
@@ -322,7 +324,7 @@ class PbftClient:
             self._due = bundle.due
 
     def _replier(self) -> int:
-        """Replicas take turns in sending long results whole."""
+        """Return the replica that should send long results in full.  The role rotates with each bundle."""
         return self._number % len(self._all)
 
     def _send_again(self, bundle: _Bundle, now: float) -> None:
@@ -334,7 +336,7 @@ class PbftClient:
         self.counters["retries"] += 1
 
     def _order_reads(self, bundle: _Bundle, now: float) -> None:
-        """Not enough replicas agree on what was read: have it ordered like an update (section 5.1)."""
+        """Resubmit a read-only bundle for ordering like an update, because too few replies matched (section 5.1)."""
         del self._bundles[bundle.number]
         operations: list[bytes] = []
         for operation in [operation for work in bundle.works for operation in work.operations]:
@@ -348,6 +350,10 @@ class PbftClient:
     # ---- replies
 
     def _count(self, bundle: _Bundle, bit: int, reply: Reply, now: float) -> None:
+        """Tally a reply, and complete the bundle on 2f+1 matching replies or f+1 matching committed ones.
+
+        Read-only bundles always need 2f+1.  Resubmit one for ordering as soon as that has become impossible.
+        """
         flags, _, body = reply
         if flags & DIGEST:
             key = body + _OF_LONG
@@ -390,7 +396,7 @@ class PbftClient:
         self._leave(work, now)
 
     def _leave(self, work: _Work, now: float | None = None) -> None:
-        """The next update with the same home object may go."""
+        """Remove a finished or cancelled update from its session's queue, and release the next update in that queue."""
         queue = self._homes.get(work.home)
         if queue is None or queue[0] is not work:
             return
@@ -404,7 +410,7 @@ class PbftClient:
             self._send_soon(self._updates, queue[0], now)
 
     def _fail(self, why: str) -> None:
-        """The primary is gone, and there is nobody to take its place."""
+        """Fail all pending operations with PrimaryFailed.  Without view changes, no replica can replace the primary."""
         self._lost = why
         for ticket in self._works:
             text = f"the primary, server {PRIMARY}, has failed ({why}): this baseline has no view change; start again"
@@ -419,7 +425,7 @@ class PbftClient:
 _DESCRIPTION: Final = bytes((TYPE_DESCRIPTION,))
 _OF_LONG: Final = b" of a long result"
 _NO_OBJECT: Final = 1 << 64
-"""Sessions of ordered reads follow those of objects."""
+"""Offset for the session numbers of ordered reads, which keeps them above all object IDs."""
 _ANSWERS: Final = (int(Code.OK), int(Code.FAILED))
 
 

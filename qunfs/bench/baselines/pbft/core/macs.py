@@ -1,9 +1,11 @@
-"""MACs: by pair of replicas for what they say about a batch, and by client and replica for requests.
+"""PBFT's MACs: between pairs of replicas for votes on a batch, and between client and replica for requests.
 
-The construction is that of :mod:`qunfs.protocol.model.authenticator`: keyed BLAKE2b, the key a prefix of fixed length,
-and one hash per pair of replicas whose parts serve the two directions.  Here it has four: the PREPARE (or PRE-PREPARE)
-and the COMMIT of either.  The text is view, sequence number and digest of the batch, so a replica that has accepted the
-batch checks what others say of it by comparison, and a vote need not name the digest: a MAC for another one is invalid.
+The construction follows :mod:`qunfs.protocol.model.authenticator`.  It uses keyed BLAKE2b with the key as a
+fixed-length prefix, and splits one hash per pair of replicas into MACs for both directions.  Here each hash yields four
+MACs: a PREPARE (or PRE-PREPARE) and a COMMIT for each direction.
+
+The hashed text is the batch's view, sequence number and digest.  A replica that has accepted a batch can therefore
+verify votes by simple comparison.  A vote need not include the digest, because a MAC for any other digest is invalid.
 """
 
 import struct
@@ -24,17 +26,17 @@ _CLIENT_PERSON: Final = b"qunfs-pbft-user"
 
 
 def digest_of(data: bytes) -> bytes:
-    """What stands for a batch, a result or a state."""
+    """Return the BLAKE2b digest that identifies a batch, a result or a state."""
     return blake2b(data, digest_size=DIGEST_BYTES).digest()
 
 
 def request_digest(client: int, bundle: bytes) -> bytes:
-    """What stands for a request: whose it is, and what."""
+    """Return the digest of a request, which covers the client's index and the bundle of operations."""
     return blake2b(_CLIENT.pack(client) + bundle, digest_size=DIGEST_BYTES).digest()
 
 
 class Tags:
-    """What one replica says, and expects to hear, about one batch: a MAC per replica in each."""
+    """The PREPARE and COMMIT MACs that a replica sends and expects for one batch, each indexed by peer."""
 
     __slots__ = ("commit_awaited", "commit_issued", "prepare_awaited", "prepare_issued")
 
@@ -52,7 +54,10 @@ class Tags:
 
 
 class ReplicaMacs:
-    """The MACs of one replica.  ``pair_keys[s]`` is shared with replica s, ``client_keys[c]`` with client c."""
+    """One replica's MAC keys, with methods to compute and verify MACs.
+
+    ``pair_keys[s]`` is shared with replica s, and ``client_keys[c]`` with client c.
+    """
 
     def __init__(
         self, replica: int, pair_keys: Mapping[int, bytes], client_keys: Mapping[int, bytes], enabled: bool = True
@@ -67,7 +72,7 @@ class ReplicaMacs:
         self._enabled = enabled
 
     def tags(self, view: int, sequence: int, digest: bytes) -> Tags:
-        """All MACs about a batch."""
+        """Compute all PREPARE and COMMIT MACs that this replica sends and expects for a batch."""
         if not self._enabled:
             same = (digest[:MAC_BYTES],) * self._n
             return Tags(same, same, same, same)
@@ -79,7 +84,7 @@ class ReplicaMacs:
             hashes.append(keyed.digest())
         parts, me = self._parts.unpack(b"".join(hashes)), self._me
         prepare_low, prepare_high, commit_low, commit_high = parts[::4], parts[1::4], parts[2::4], parts[3::4]
-        # towards lower ones this replica is the higher of the pair
+        # Send the "high" MAC to peers with a lower index and the "low" MAC to the others, and expect the opposite.
         return Tags(
             prepare_high[:me] + prepare_low[me:],
             prepare_low[:me] + prepare_high[me:],
@@ -88,7 +93,7 @@ class ReplicaMacs:
         )
 
     def checkpoint(self, peer: int, sequence: int, digest: bytes, issued: bool) -> bytes:
-        """The MAC of a CHECKPOINT to a peer, or the one awaited from it."""
+        """Return the MAC for a CHECKPOINT sent to ``peer`` if ``issued`` is true, or else the MAC expected from it."""
         if not self._enabled:
             return digest[:MAC_BYTES]
         keyed = self._pairs[peer].copy()
@@ -98,7 +103,7 @@ class ReplicaMacs:
         return pair[:MAC_BYTES] if low else pair[MAC_BYTES : 2 * MAC_BYTES]
 
     def check_request_untrusted(self, client: int, digest: bytes, mac: bytes) -> None:
-        """Raises MalformedMessage unless the client has made the request for this replica too."""
+        """Verify a client's MAC on a request digest.  Raises MalformedMessage if it is not valid for this replica."""
         key = self._clients.get(client)
         if key is not None:
             keyed = key.copy()
@@ -109,13 +114,13 @@ class ReplicaMacs:
 
 
 class ClientMacs:
-    """The MACs of one client; ``keys[s]`` is shared with replica s."""
+    """One client's MAC keys.  ``keys[s]`` is shared with replica s."""
 
     def __init__(self, keys: Mapping[int, bytes]) -> None:
         self._keyed = [_keyed(keys[s], _CLIENT_PERSON, MAC_BYTES) for s in range(len(keys))]
 
     def vector(self, digest: bytes) -> bytes:
-        """The authenticator of a request: a MAC for each replica."""
+        """Return a request's authenticator: the concatenation of one MAC per replica."""
         macs: list[bytes] = []
         for key in self._keyed:
             keyed = key.copy()

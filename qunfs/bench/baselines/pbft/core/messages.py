@@ -1,8 +1,9 @@
-"""Every message of the baseline and its form on the wire.
+"""The PBFT messages and their wire format.
 
-A client's *bundle* is the msgpack of (number, operations); its number is how replies name it.  What is ordered is a
-*batch*: msgpack of entries (client, replier, bundle, digest); where the bundle travels separately ``bundle`` is empty,
-otherwise ``digest``.  MACs stand before the bodies, so that a body is packed once for all receivers.
+A client sends a *bundle*: the msgpack encoding of (number, operations).  Replies refer to the bundle by its number.
+The primary orders a *batch*: a msgpack list of (client, replier, bundle, digest) entries.  ``bundle`` is empty if the
+client sent the bundle separately, and ``digest`` is empty otherwise.  The *replier* is the replica that sends long
+results in full.  MACs precede message bodies, so a body is packed only once for all receivers.
 """
 
 import struct
@@ -18,13 +19,13 @@ from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.packing import pack
 
 ALL_REPLY: Final = 255
-"""In the place of the replica that is to send a long result whole: all are."""
+"""Special value of the ``replier`` field that asks every replica to send long results in full."""
 TENTATIVE: Final = 1
-"""Flag of a reply: the batch is not known to be committed."""
+"""Reply flag: the batch was executed but is not yet known to be committed."""
 DIGEST: Final = 2
-"""Flag of a reply: its body is the digest of the results."""
+"""Reply flag: the body holds the digest of the results instead of the results."""
 OPERATIONS_MAX: Final = 1024
-"""In one bundle: more than a client process has closed loops."""
+"""Maximum number of operations in a bundle.  It exceeds the number of concurrent loops in any client process."""
 ENTRIES_MAX: Final = 1024
 
 _REQUEST: Final = struct.Struct(">BB")
@@ -41,7 +42,7 @@ _ENTRY_SHAPE: Final = (int, int, bytes, bytes)
 _unpack: Final = msgpack.unpackb
 
 
-# The first byte of a payload: plain numbers, which are compared for every message.
+# Message types, stored in a payload's first byte.  They are plain ints because every message compares them.
 TYPE_REQUEST: Final = 33
 TYPE_READ: Final = 34
 TYPE_FORWARD: Final = 35
@@ -55,18 +56,18 @@ TYPE_DESCRIPTION: Final = 50
 
 
 class Entry(NamedTuple):
-    """One bundle of a batch."""
+    """One client's request bundle within a batch."""
 
     client: int
     replier: int
     bundle: bytes
-    """Empty when only the digest is ordered."""
+    """The packed operations.  Empty if the batch carries only the bundle's digest."""
     digest: bytes
-    """Always there in memory."""
+    """The request's digest.  Always set in memory, although the wire format omits it for an inline bundle."""
 
 
 class Request(NamedTuple):
-    """A bundle as a client sends it, or another replica on its behalf."""
+    """A request bundle with its authenticator, as sent by a client or forwarded by a backup."""
 
     client: int
     replier: int
@@ -75,18 +76,18 @@ class Request(NamedTuple):
 
 
 class PrePrepare(NamedTuple):
-    """A batch with what authenticates it to one replica."""
+    """A PRE-PREPARE message: a batch with the MACs that authenticate it to one replica."""
 
     view: int
     sequence: int
     tag: bytes
     macs: tuple[bytes, ...]
-    """The clients', by entry."""
+    """The clients' MACs for the receiving replica, one per batch entry."""
     batch: bytes
 
 
 class Checkpoint(NamedTuple):
-    """The digest of the state after a batch."""
+    """A CHECKPOINT message: the digest of a replica's state after the batch ``sequence``."""
 
     sequence: int
     digest: bytes
@@ -94,7 +95,7 @@ class Checkpoint(NamedTuple):
 
 
 class Status(NamedTuple):
-    """How far a replica has got that may lack something."""
+    """A STATUS message, in which a stalled replica reports its progress so that others retransmit what it lacks."""
 
     stable: int
     executed: int
@@ -102,23 +103,23 @@ class Status(NamedTuple):
 
 
 class Reply(NamedTuple):
-    """Results of a bundle, or their digest."""
+    """A REPLY message: the results of a bundle's operations, or their digest."""
 
     flags: int
     number: int
     body: bytes
 
 
-# ---- clients' messages
+# ---- messages between clients and replicas
 
 
 def pack_bundle(number: int, operations: Sequence[bytes]) -> bytes:
-    """What a request or a read consists of."""
+    """Encode a bundle of operations, which is the body of a REQUEST or READ message."""
     return pack((number, operations))
 
 
 def parse_bundle_untrusted(bundle: bytes) -> tuple[int, tuple[bytes, ...]]:
-    """The number and the operations of a bundle.  Raises MalformedMessage."""
+    """Parse a bundle into its number and its operations.  Raises MalformedMessage."""
     fields = _fields_untrusted(bundle)
     if type(fields) is tuple and len(fields) == 2:
         number, operations = fields
@@ -134,12 +135,12 @@ def parse_bundle_untrusted(bundle: bytes) -> tuple[int, tuple[bytes, ...]]:
 
 
 def pack_request(replier: int, vector: bytes, bundle: bytes) -> bytes:
-    """A REQUEST."""
+    """Encode a REQUEST message."""
     return b"".join((_REQUEST.pack(TYPE_REQUEST, replier), vector, bundle))
 
 
 def parse_request_untrusted(payload: bytes, client: int, n: int) -> Request:
-    """A REQUEST of a client."""
+    """Parse a REQUEST message from ``client`` in a cluster of ``n`` replicas."""
     start = _REQUEST.size + n * MAC_BYTES
     if len(payload) <= start:
         raise MalformedMessage("a request without a bundle")
@@ -147,12 +148,12 @@ def parse_request_untrusted(payload: bytes, client: int, n: int) -> Request:
 
 
 def pack_read(replier: int, number: int, bundle: bytes) -> bytes:
-    """A READ; the number stands in the bundle too, where it cannot be had without parsing."""
+    """Encode a READ message.  The header repeats the bundle's number, so that it is available without parsing."""
     return _READ.pack(TYPE_READ, replier, number) + bundle
 
 
 def parse_read_untrusted(payload: bytes) -> tuple[int, int, bytes]:
-    """Replier, number and bundle of a READ."""
+    """Parse a READ message into the replier's index, the bundle's number and the bundle."""
     if len(payload) <= _READ.size:
         raise MalformedMessage("a read without a bundle")
     _, replier, number = _READ.unpack_from(payload)
@@ -160,17 +161,17 @@ def parse_read_untrusted(payload: bytes) -> tuple[int, int, bytes]:
 
 
 def short_body_bytes(tuning: Tuning, results: int) -> int:
-    """So long the body of a reply with so many results may be to come whole from every replica."""
+    """Return the maximum length of a reply body with ``results`` results that every replica sends in full."""
     return (results + 1) * tuning.whole_result_bytes_max
 
 
 def pack_reply(flags: int, number: int, body: bytes) -> bytes:
-    """A REPLY."""
+    """Encode a REPLY message."""
     return _REPLY.pack(TYPE_REPLY, flags, number) + body
 
 
 def parse_reply_untrusted(payload: bytes) -> Reply:
-    """A REPLY; its body is looked at only when enough replicas have sent the same."""
+    """Parse a REPLY message's header.  The body is parsed only after enough replicas have sent a matching one."""
     if len(payload) <= _REPLY.size or payload[0] != TYPE_REPLY:
         raise MalformedMessage("no reply")
     _, flags, number = _REPLY.unpack_from(payload)
@@ -178,7 +179,7 @@ def parse_reply_untrusted(payload: bytes) -> Reply:
 
 
 def parse_results_untrusted(body: bytes, count: int) -> list[tuple[int, bytes]]:
-    """Code and answer of each operation of a bundle."""
+    """Parse a reply body into a (code, answer) pair for each of the bundle's ``count`` operations."""
     results = _fields_untrusted(body)
     if type(results) is not tuple or len(results) != count:
         raise MalformedMessage("results of another bundle")
@@ -189,17 +190,17 @@ def parse_results_untrusted(body: bytes, count: int) -> list[tuple[int, bytes]]:
 
 
 def pack_describe(number: int) -> bytes:
-    """A question about a replica itself."""
+    """Encode a request for a replica's status counters."""
     return _NUMBER.pack(number).rjust(_NUMBER.size + 1, bytes((TYPE_DESCRIBE,)))
 
 
 def pack_description(question: bytes, values: dict[str, Any]) -> bytes:
-    """The answer to it."""
+    """Encode the reply to the status request ``question``."""
     return bytes((TYPE_DESCRIPTION,)) + question[1 : 1 + _NUMBER.size] + pack(values)
 
 
 def parse_description_untrusted(payload: bytes) -> tuple[int, dict[str, Any]]:
-    """The number of the question, and the values."""
+    """Parse a status reply into the request's number and the replica's counters."""
     if len(payload) <= 1 + _NUMBER.size:
         raise MalformedMessage("no description")
     values = _fields_untrusted(payload[1 + _NUMBER.size :])
@@ -208,16 +209,16 @@ def parse_description_untrusted(payload: bytes) -> tuple[int, dict[str, Any]]:
     return _NUMBER.unpack_from(payload, 1)[0], values
 
 
-# ---- replicas' messages
+# ---- messages between replicas
 
 
 def pack_forward(request: Request) -> bytes:
-    """A request that a backup passes on to the primary."""
+    """Encode a client's request for forwarding from a backup to the primary."""
     return b"".join((_FORWARD.pack(TYPE_FORWARD, request.replier, request.client), request.vector, request.bundle))
 
 
 def parse_forward_untrusted(payload: bytes, n: int) -> Request:
-    """A request that a backup has passed on."""
+    """Parse a client's request that a backup has forwarded."""
     start = _FORWARD.size + n * MAC_BYTES
     if len(payload) <= start:
         raise MalformedMessage("a request without a bundle")
@@ -226,12 +227,12 @@ def parse_forward_untrusted(payload: bytes, n: int) -> Request:
 
 
 def pack_batch(entries: Sequence[Entry]) -> bytes:
-    """What is ordered."""
+    """Encode a batch.  Each entry carries either its bundle or, if that is empty, its digest."""
     return pack([(e.client, e.replier, e.bundle, b"" if e.bundle else e.digest) for e in entries])
 
 
 def parse_batch_untrusted(batch: bytes) -> list[Entry]:
-    """The entries of a batch, all with digests.  Raises MalformedMessage."""
+    """Parse a batch into entries, computing the digests of inline bundles.  Raises MalformedMessage."""
     fields = _fields_untrusted(batch)
     if type(fields) is not tuple or not 0 < len(fields) <= ENTRIES_MAX:
         raise MalformedMessage("no batch")
@@ -247,17 +248,17 @@ def parse_batch_untrusted(batch: bytes) -> list[Entry]:
 
 
 def batch_digest(entries: Sequence[Entry]) -> bytes:
-    """What is agreed on: which requests, in which order."""
+    """Return the digest that replicas agree on, which covers the batch's requests and their order."""
     return digest_of(b"".join([entry.digest for entry in entries]))
 
 
 def pack_pre_prepare(view: int, sequence: int, tag: bytes, macs: Sequence[bytes], batch: bytes) -> bytes:
-    """A PRE-PREPARE for one replica."""
+    """Encode a PRE-PREPARE message for one replica."""
     return b"".join((_PRE_PREPARE.pack(TYPE_PRE_PREPARE, view, sequence, len(macs)), tag, *macs, batch))
 
 
 def parse_pre_prepare_untrusted(payload: bytes) -> PrePrepare:
-    """A PRE-PREPARE; the batch is still to be parsed."""
+    """Parse a PRE-PREPARE message, leaving its batch encoded."""
     if len(payload) <= _PRE_PREPARE.size:
         raise MalformedMessage("no batch")
     _, view, sequence, count = _PRE_PREPARE.unpack_from(payload)
@@ -275,7 +276,10 @@ def pack_votes(
     commits: Sequence[tuple[int, tuple[bytes, ...]]],
     peers: Sequence[int],
 ) -> list[tuple[int, bytes]]:
-    """PREPAREs and COMMITs, each a sequence number with a MAC per replica: a payload for each peer."""
+    """Encode PREPARE and COMMIT votes, and return a (peer, payload) pair for each peer.
+
+    Each vote is given as a sequence number and a tuple with one MAC per replica.
+    """
     head = _VOTES.pack(TYPE_VOTES, view, len(prepares), len(commits))
     votes = [(_NUMBER.pack(sequence), issued) for sequence, issued in (*prepares, *commits)]
     if len(votes) == 1:
@@ -290,7 +294,7 @@ def pack_votes(
 
 
 def parse_votes_untrusted(payload: bytes) -> tuple[int, list[tuple[int, bytes]], list[tuple[int, bytes]]]:
-    """The view, PREPAREs and COMMITs."""
+    """Parse a message of votes into the view, the PREPAREs and the COMMITs.  Each vote is (sequence number, MAC)."""
     size = len(payload) - _VOTES.size
     if size < _VOTE.size or size % _VOTE.size:
         raise MalformedMessage("votes of a wrong length")
@@ -302,24 +306,24 @@ def parse_votes_untrusted(payload: bytes) -> tuple[int, list[tuple[int, bytes]],
 
 
 def pack_checkpoint(checkpoint: Checkpoint) -> bytes:
-    """A CHECKPOINT for one replica."""
+    """Encode a CHECKPOINT message for one replica."""
     return _CHECKPOINT.pack(TYPE_CHECKPOINT, *checkpoint)
 
 
 def parse_checkpoint_untrusted(payload: bytes) -> Checkpoint:
-    """A CHECKPOINT."""
+    """Parse a CHECKPOINT message."""
     if len(payload) != _CHECKPOINT.size:
         raise MalformedMessage("no checkpoint")
     return Checkpoint._make(_CHECKPOINT.unpack(payload)[1:])
 
 
 def pack_status(status: Status) -> bytes:
-    """A STATUS."""
+    """Encode a STATUS message."""
     return _STATUS.pack(TYPE_STATUS, *status)
 
 
 def parse_status_untrusted(payload: bytes) -> Status:
-    """A STATUS."""
+    """Parse a STATUS message."""
     if len(payload) != _STATUS.size:
         raise MalformedMessage("no status")
     return Status._make(_STATUS.unpack(payload)[1:])
@@ -328,5 +332,5 @@ def parse_status_untrusted(payload: bytes) -> Status:
 def _fields_untrusted(data: bytes) -> Any:
     try:
         return _unpack(data, use_list=False)
-    except Exception as error:  # msgpack raises half a dozen unrelated types on bad input
+    except Exception as error:  # On bad input, msgpack raises several unrelated exception types.
         raise MalformedMessage("not msgpack") from error

@@ -1,7 +1,7 @@
-"""The replica's state machine: messages in, messages out; no I/O, no clock.
+"""The PBFT replica's state machine, without I/O or a clock.
 
-``step`` takes in one message, ``finish`` ends a wake-up: it orders what can be ordered and says what is to be sent once
-the state is durable.  The sections named are those of Castro and Liskov, OSDI 1999.
+``step`` handles one message.  ``finish`` ends an event-loop iteration: it orders the queued requests, and returns the
+messages to send once the state is durable.  Section numbers refer to Castro and Liskov, OSDI 1999.
 """
 
 from collections import deque
@@ -41,11 +41,14 @@ from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.packing import pack
 
 BUNDLES_MAX: Final = 4096
-"""Bundles that came from clients themselves and are kept; beyond this the oldest go and have to come again."""
+"""Maximum number of client bundles that a backup stores.  Beyond it, the oldest are dropped and must be resent."""
 
 
 class Origin(NamedTuple):
-    """Who sent a message: replicas count from 0, clients from 1; ``link`` is the connection."""
+    """The sender of a message.
+
+    ``principal`` is a replica index (from 0) or a client index (from 1).  ``link`` is the connection's ID.
+    """
 
     is_replica: bool
     principal: int
@@ -53,14 +56,14 @@ class Origin(NamedTuple):
 
 
 class Outgoing(NamedTuple):
-    """What is to be sent, in order, by replica and by connection."""
+    """Messages to send, in order: to replicas by replica index, and to clients by connection ID."""
 
     to_replicas: list[tuple[int, bytes]]
     to_links: list[tuple[int, bytes]]
 
 
 class Replica:
-    """One replica.  ``faults`` is f of the papers."""
+    """The state machine of one PBFT replica.  ``faults`` is f, the number of Byzantine replicas tolerated."""
 
     def __init__(
         self, replica: int, faults: int, macs: ReplicaMacs, state: ServiceState, tuning: Tuning = DEFAULT_TUNING
@@ -71,37 +74,37 @@ class Replica:
         self._state = state
         self._tuning = tuning
         self._links: dict[int, int] = {}
-        """The newest connection of each client."""
+        """Map from client index to the ID of that client's newest connection."""
         self._bundles: dict[bytes, bytes] = {}
-        """What came from clients themselves, by digest."""
+        """Request bundles received directly from clients, by digest."""
         self.agreement: Final = Agreement(
             replica, faults, macs, tuning, state.executed, self._execute, state.digest, self._forget, self._bundles
         )
         self.counters: Final = self.agreement.counters
         self._queue: deque[tuple[Request, bytes]] = deque()
-        """At the primary: requests to be ordered, with their digests."""
+        """Requests that are waiting to be ordered, with their digests.  Used only by the primary."""
         self._known: set[bytes] = set()
-        """At the primary: the digests of all bundles in the queue and in the log."""
+        """Digests of all bundles in the queue or the log, to detect duplicates.  Used only by the primary."""
         self._ordered = state.executed
-        """At the primary: the last sequence number given."""
+        """The last sequence number assigned.  Used only by the primary."""
         self._reads: deque[tuple[int, int, bytes]] = deque()
-        """Replies that wait for a batch to be committed: batch, connection and payload."""
+        """Replies to reads that are held until a batch commits, as (sequence number, connection ID, payload)."""
         self._to_links: list[tuple[int, bytes]] = []
 
-    # ---- the driver's side
+    # ---- interface for the event loop
 
     def connected(self, origin: Origin) -> None:
-        """A connection is up; replies to a client go to its newest."""
+        """Register a new connection.  Replies to a client go to its newest connection."""
         if not origin.is_replica:
             self._links[origin.principal] = origin.link
 
     def disconnected(self, origin: Origin) -> None:
-        """A connection is gone."""
+        """Forget a closed client connection."""
         if not origin.is_replica and self._links.get(origin.principal) == origin.link:
             del self._links[origin.principal]
 
     def step(self, origin: Origin, payload: bytes, now: float) -> None:
-        """Take in a message.  Raises MalformedMessage, for which the sender is to blame."""
+        """Handle one message.  Raises MalformedMessage if the sender has violated the protocol."""
         agreement = self.agreement
         agreement.begin(now)
         kind = payload[0] if payload else 0
@@ -126,7 +129,7 @@ class Replica:
             raise MalformedMessage(f"a replica's message of type {kind}")
 
     def finish(self, now: float) -> Outgoing:
-        """End a wake-up: what is to be sent as soon as the state is durable."""
+        """End an event-loop iteration, and return the messages to send once the state is durable."""
         agreement = self.agreement
         if self._queue:
             self._order()
@@ -138,16 +141,16 @@ class Replica:
         return outgoing
 
     def due(self) -> float | None:
-        """When time has to pass, at the latest: :meth:`tick`, then :meth:`finish`."""
+        """Return the time by which :meth:`tick` and then :meth:`finish` must be called, or None."""
         return self.agreement.due()
 
     def tick(self, now: float) -> None:
-        """Let time pass."""
+        """Run the retransmission timer."""
         self.agreement.begin(now)
         self.agreement.tick(now)
 
     def describe(self) -> dict[str, Any]:
-        """How far it has got, and its counters."""
+        """Return the replica's progress (sequence numbers and log size) and its counters."""
         agreement = self.agreement
         reached = {"executed": agreement.executed, "committed": agreement.committed, "stable": agreement.log.low}
         return {**reached, "log": len(agreement.log), **self.counters}
@@ -155,7 +158,7 @@ class Replica:
     # ---- requests (section 4.1)
 
     def _on_request(self, request: Request) -> None:
-        """A request from the client itself."""
+        """Handle a request that came directly from a client."""
         digest = request_digest(request.client, request.bundle)
         if self._me == PRIMARY:
             if self._enqueue(request, digest):
@@ -171,7 +174,7 @@ class Replica:
             self._reply_again(request)
 
     def _on_forward(self, request: Request) -> None:
-        """A request that a backup passes on: its client has to have made it for this replica."""
+        """Handle a request that a backup has forwarded, after verifying the client's MAC for this replica."""
         digest = request_digest(request.client, request.bundle)
         mine = request.vector[self._me * MAC_BYTES : (self._me + 1) * MAC_BYTES]
         self._macs.check_request_untrusted(request.client, digest, mine)
@@ -179,7 +182,7 @@ class Replica:
             self._enqueue(request, digest)
 
     def _enqueue(self, request: Request, digest: bytes) -> bool:
-        """Have a request ordered unless it is in the log or waits already."""
+        """Queue a request for ordering and return True, or return False if it is already queued or in the log."""
         if digest in self._known:
             self.counters["repeated_requests"] += 1
             return False
@@ -188,7 +191,7 @@ class Replica:
         return True
 
     def _reply_again(self, request: Request) -> None:
-        """The client has waited in vain: reply to what has been executed."""
+        """Resend the stored results for a retransmitted request, if it has already been executed."""
         repeated = self._state.repeat(request.client, request.bundle)
         if repeated is not None:
             self._reply(request.client, repeated[0], repeated[1], ALL_REPLY)
@@ -201,14 +204,14 @@ class Replica:
             self._to_links.append((link, self._pack_reply(flags, number, results, replier)))
 
     def _pack_reply(self, flags: int, number: int, results: list[Result], replier: int) -> bytes:
-        """Long results come whole from one replica only (section 5.1)."""
+        """Encode a reply.  For long results, send only a digest unless this replica is the replier (section 5.1)."""
         body = pack(results)
         if replier in (self._me, ALL_REPLY) or len(body) <= short_body_bytes(self._tuning, len(results)):
             return pack_reply(flags, number, body)
         return pack_reply(flags | DIGEST, number, digest_of(body))
 
     def _on_read(self, link: int, replier: int, number: int, bundle: bytes) -> None:
-        """Queries, answered at once, but nothing is shown that may not last (section 5.1)."""
+        """Execute read-only queries at once, but hold the reply until the state they read commits (section 5.1)."""
         agreement = self.agreement
         agreement.hurry = True
         results = self._state.read(bundle)
@@ -222,7 +225,7 @@ class Replica:
     # ---- batches
 
     def _order(self) -> None:
-        """The primary gives sequence numbers to what waits, as long as few batches are on their way."""
+        """Form batches from the queued requests and propose them, while the window and the high water mark allow."""
         agreement, tuning, queue = self.agreement, self._tuning, self._queue
         starts = range(0, self._n * MAC_BYTES, MAC_BYTES)
         while queue and self._ordered - agreement.executed < tuning.window and self._ordered < agreement.log.high:
@@ -254,7 +257,7 @@ class Replica:
                 self._reply(entry.client, result[0], result[1], entry.replier)
 
     def _forget(self, slot: Slot) -> None:
-        """A batch has left the log."""
+        """Discard the stored bundles and digests of a batch that was dropped from the log."""
         for entry in slot.entries:
             self._known.discard(entry.digest)
             self._bundles.pop(entry.digest, None)

@@ -1,4 +1,4 @@
-"""The log: what a replica knows of each batch between the water marks."""
+"""The PBFT message log, which holds the agreement state of each batch between the water marks."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -8,7 +8,7 @@ from qunfs.bench.baselines.pbft.core.messages import Entry
 
 
 class Slot:
-    """One sequence number."""
+    """The log entry for one sequence number: its batch and the votes received for it."""
 
     __slots__ = (
         "batch",
@@ -30,64 +30,66 @@ class Slot:
     def __init__(self, sequence: int) -> None:
         self.sequence: Final = sequence
         self.tags: Tags | None = None
-        """Set when the batch is there with all its bundles: only then are votes looked at."""
+        """The MACs for votes on this batch.  None until all its bundles have arrived; votes count only then."""
         self.tags_to_be: Tags | None = None
         self.digest = b""
         self.batch = b""
-        """As it travels."""
+        """The batch in its wire format."""
         self.entries: list[Entry] = []
-        """All of it, once ``tags`` are set."""
+        """The batch's entries.  They include all request bundles once ``tags`` is set."""
         self.macs: tuple[tuple[bytes, ...], ...] = ()
-        """At the primary, for sending it again: by replica, the clients' MACs for it."""
+        """The clients' MACs, by replica and entry.  Only the primary stores them, to retransmit the PRE-PREPARE."""
         self.missing: set[bytes] = set()
-        """Digests of bundles that the clients have not sent yet."""
+        """Digests of the batch's bundles that have not yet arrived from their clients."""
         self.prepares = 0
-        """Bitmap of the backups whose PREPARE is valid."""
+        """Bitmap of the backups that have sent a valid PREPARE."""
         self.commits = 0
         self.early_prepares: dict[int, bytes] = {}
-        """What came before the batch."""
+        """Unverified MACs of PREPAREs that arrived before the batch was accepted, by sender."""
         self.early_commits: dict[int, bytes] = {}
         self.prepared = False
         self.committed = False
 
 
 class Log:
-    """The slots between the water marks, and those of the interval before: where messages are lost, replicas that have
-    fallen behind by no more than that are helped without a state transfer.
+    """The log slots between the water marks, plus those of the previous checkpoint interval.
+
+    Keeping the previous interval lets a replica that has lost messages catch up by retransmission, without a state
+    transfer, if it is no further behind than that.
     """
 
     def __init__(self, start: int, batches_max: int) -> None:
         self.low = start
-        """The newest stable checkpoint."""
+        """The low water mark: the sequence number of the latest stable checkpoint."""
         self._kept_from = start
         self._batches_max = batches_max
         self._slots: dict[int, Slot] = {}
 
     @property
     def high(self) -> int:
-        """The last sequence number that may be talked about."""
+        """The high water mark: the highest sequence number that the log accepts."""
         return self.low + self._batches_max
 
     def find(self, sequence: int) -> Slot | None:
-        """A slot that something has been heard of."""
+        """Return the slot for a sequence number if it exists, or else None."""
         return self._slots.get(sequence)
 
     def slot(self, sequence: int) -> Slot | None:
-        """The slot of a sequence number, None when it is forgotten or beyond the water marks."""
+        """Return the slot for a sequence number, creating it if needed.  Return None if it is out of range."""
         slot = self._slots.get(sequence)
         if slot is None and self.low < sequence <= self.low + self._batches_max:
             slot = self._slots[sequence] = Slot(sequence)
         return slot
 
     def above(self, sequence: int, count_max: int) -> Iterator[Slot]:
-        """Some slots behind a sequence number, in order."""
+        """Yield the existing slots among the ``count_max`` sequence numbers after ``sequence``, in order."""
         for number in range(max(sequence, self._kept_from) + 1, min(sequence + count_max, self.high) + 1):
             slot = self._slots.get(number)
             if slot is not None:
                 yield slot
 
     def stabilise(self, sequence: int) -> list[Slot]:
-        """The low water mark rises to a stable checkpoint; the slots that are forgotten."""
+        """Raise the low water mark to a stable checkpoint.  Remove and return the slots up to the previous mark."""
         first, last = self._kept_from + 1, self.low
         self._kept_from, self.low = self.low, sequence
         return [self._slots.pop(number) for number in range(first, last + 1) if number in self._slots]

@@ -1,10 +1,11 @@
-"""The service's state: objects and last replies, executed upon batch by batch, all of it in memory and on disk.
+"""The replicated state of a PBFT replica: its objects and each session's last reply, held in memory and on disk.
 
-Objects, methods and their execution are the project's own (:mod:`qunfs.protocol.replica.execution`), and so is the
-storage: a log in front of a map of rows.  What is logged are the batches themselves, one record for all of a wake-up;
-what they do to the rows goes there when the log is full.  A state that finds records executes them again.
+Objects and method execution are the same as in Q/U (:mod:`qunfs.protocol.replica.execution`).  So is the storage, a
+write-ahead log in front of a key-value store.  The log holds the batches themselves, in one record per event-loop
+iteration.  Their effects are written to the store when the log is full.  On startup, logged batches are executed again.
 
-Rows: "r" object key, "c" client session for the last reply, "s" for the number of batches executed.
+Keys in the store: "r" + object + key for an object's row, "c" + client + session for a last reply, and "s" for the
+number of executed batches.
 """
 
 import struct
@@ -25,7 +26,7 @@ from qunfs.protocol.replica.execution import run_query, run_update
 from qunfs.protocol.store.interface import NO_ROWS, Overlay, Rows
 
 SESSIONS_MAX: Final = 65_536
-"""Last replies kept per client; the least recently executed go first."""
+"""Maximum number of sessions per client whose last reply is cached.  The least recently executed is evicted first."""
 _OBJECT: Final = struct.Struct(">cQ")
 _SESSION: Final = struct.Struct(">cI")
 _LENGTH: Final = struct.Struct(">I")
@@ -34,13 +35,13 @@ _MODULUS: Final = 1 << (8 * DIGEST_BYTES)
 _BAD: Final = (int(Code.BAD_ARGUMENT), b"")
 
 Result = tuple[int, bytes]
-"""Code and answer of one operation."""
+"""The status code and the answer of one operation."""
 _Value = bytes | tuple[int, int, bytes] | None
-"""A row's value, packed or as it will be; None when the row is gone."""
+"""A row's value: packed bytes, a cached reply that is not packed yet, or None for a deleted row."""
 
 
 class _Object:
-    """One object's rows; None in the place of one that is gone."""
+    """The in-memory rows of one object.  A deleted row has the value None."""
 
     __slots__ = ("keys", "prefix", "rows")
 
@@ -55,20 +56,20 @@ class _Object:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class ServiceState:
-    """What a replica executes on.  Raises StorageError when rows or log cannot be used."""
+    """The state that a PBFT replica executes batches on.  Raises StorageError if the store or log is unusable."""
 
     def __init__(self, registry: Registry, rows: Rows) -> None:
         self._registry = registry
         self._rows = rows
         self.executed = 0
-        """The sequence number of the newest batch."""
+        """Sequence number of the last executed batch."""
         self._objects: dict[int, _Object] = {}
         self._replies: dict[int, OrderedDict[bytes, tuple[int, int, bytes]]] = {}
-        """By client and session: sequence, code and answer of the newest operation."""
+        """The reply cache: (sequence number, code, answer) of the latest operation, by client and session."""
         self._changed: dict[bytes, _Value] = {}
-        """Rows whose change is not in the digest."""
+        """Changed rows that are not yet included in the state digest."""
         self._unapplied: dict[bytes, bytes | None] = {}
-        """Rows whose change is, but not in the map."""
+        """Changed rows that are included in the state digest but not yet written to the store."""
         self._unlogged: list[tuple[int, bytes]] = []
         self._row_hashes: dict[bytes, int] = {}
         self._sum = 0
@@ -77,9 +78,9 @@ class ServiceState:
     # ---- executing
 
     def execute(self, sequence: int, batch: bytes, entries: Sequence[Entry]) -> list[tuple[int, list[Result]] | None]:
-        """Execute the next batch: for each bundle its number and results, None where there is nothing to reply.
+        """Execute the next batch, and return each bundle's number and results, or None for one that gets no reply.
 
-        ``entries`` are those of ``batch``, which has all bundles in their places.
+        ``batch`` is the encoded form of ``entries``, and must include every bundle in full.
         """
         assert sequence == self.executed + 1, "batches are executed in order"
         self._unlogged.append((sequence, batch))
@@ -90,7 +91,7 @@ class ServiceState:
         try:
             number, packed = parse_bundle_untrusted(bundle)
             operations = [parse_operation_untrusted(operation) for operation in packed]
-        except MalformedMessage:  # the client's own fault, and the same at every replica
+        except MalformedMessage:  # The client sent a bad bundle.  Every replica skips it, so their states stay equal.
             return None
         results: list[Result] = []
         for operation in operations:
@@ -101,7 +102,10 @@ class ServiceState:
         return number, results
 
     def _execute_once(self, sequence: int, client: int, operation: Operation) -> Result | None:
-        """The result, the one from before for a repeated operation, None for one that has been superseded."""
+        """Execute an operation at most once, and return its result.
+
+        For a duplicate, return the cached result.  Return None if the session has since executed a newer operation.
+        """
         replies = self._replies.get(client)
         if replies is None:
             replies = self._replies[client] = OrderedDict()
@@ -143,7 +147,7 @@ class ServiceState:
             changed[prefix + key] = value
 
     def repeat(self, client: int, bundle: bytes) -> tuple[int, list[Result]] | None:
-        """Number and results of a bundle whose operations are the newest of their sessions."""
+        """Return a bundle's number and cached results, or None unless each operation is the latest of its session."""
         number, packed = parse_bundle_untrusted(bundle)
         replies = self._replies.get(client) or OrderedDict()
         results: list[Result] = []
@@ -155,7 +159,7 @@ class ServiceState:
         return number, results
 
     def read(self, bundle: bytes) -> list[Result]:
-        """The results of queries in the present state.  Raises MalformedMessage."""
+        """Execute a bundle of queries on the current state, and return their results.  Raises MalformedMessage."""
         _, packed = parse_bundle_untrusted(bundle)
         results: list[Result] = []
         for operation in map(parse_operation_untrusted, packed):
@@ -177,12 +181,12 @@ class ServiceState:
     # ---- checkpoints
 
     def digest(self) -> bytes:
-        """The digest of the state: of a sum of the hashes of all rows, as in the papers (AdHash)."""
+        """Return the state's digest, computed from the sum of all row hashes as in the PBFT papers (AdHash)."""
         self._fold()
         return digest_of(self.executed.to_bytes(8, "big") + self._sum.to_bytes(DIGEST_BYTES, "big"))
 
     def _fold(self) -> None:
-        """Bring the sum up to date; it costs what has changed."""
+        """Update the sum of row hashes.  The cost is proportional to the number of changed rows."""
         hashes, total = self._row_hashes, self._sum
         for key, held in self._changed.items():
             value = pack(held) if type(held) is tuple else held
@@ -195,7 +199,7 @@ class ServiceState:
         self._changed.clear()
         self._sum = total % _MODULUS
 
-    # ---- what is durable
+    # ---- persistence
 
     def commit(self) -> None:
         """Make everything executed so far durable.  Raises StorageError."""
@@ -206,14 +210,14 @@ class ServiceState:
                 self.apply()
 
     def apply(self) -> None:
-        """The same, in the rows; the log may begin anew."""
+        """Write all changed rows to the store, which makes them durable and lets the log start over."""
         self._fold()
         self._rows.apply(sorted([*self._unapplied.items(), (_EXECUTED, pack(self.executed))]))
         self._unapplied.clear()
         self._unlogged = []
 
     def _load(self) -> None:
-        """What an earlier process left: rows, and the batches behind them."""
+        """Load the stored rows, and then replay the batches in the write-ahead log."""
         for key, value in self._rows.scan(b""):
             self._load_row(key, value)
         try:

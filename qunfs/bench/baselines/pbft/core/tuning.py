@@ -1,48 +1,54 @@
-"""Every number of the baseline in one place, each with its reason."""
+"""The tunable parameters of the PBFT baseline."""
 
 from dataclasses import dataclass
 from typing import Final
 
 PRIMARY: Final = 0
-"""Of view 0, which never ends."""
+"""Index of the primary replica.  There is no view change, so it is always the primary of view 0."""
 VIEW: Final = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Tuning:
-    """What all replicas and clients of a run share; the defaults are the fastest that were found."""
+    """PBFT parameters that all replicas and clients of a run share.  The defaults are the fastest settings found."""
 
     window: int = 2
-    """Batches that the primary has ordered and not executed."""
+    """Maximum number of batches that the primary has ordered but not yet executed."""
 
     batch_entries_max: int = 64
-    """Bundles in a batch."""
+    """Maximum number of request bundles in a batch."""
 
     batch_bytes_max: int = 256 * 1024
-    """A batch holds at least one bundle, and no further one beyond this."""
+    """Maximum total size of a batch's bundles.  A single larger bundle still gets a batch of its own."""
 
     checkpoint_every: int = 128
-    """Batches from one checkpoint to the next, as in the papers."""
+    """Number of batches between checkpoints, as in the PBFT papers."""
 
     log_batches_max: int = 256
-    """How far the water marks are apart, as in the papers: twice the distance of checkpoints."""
+    """Distance between the low and high water marks.  It is twice the checkpoint interval, as in the PBFT papers."""
 
     bundle_operations_max: int = 1024
-    """Operations of one client process under one authenticator; 1 sends each on its own, as in the papers."""
+    """Maximum number of a client's operations per authenticator.  With 1, each is sent alone, as in the PBFT papers."""
 
     inline_bytes_max: int = 4096
-    """Longer bundles are sent to all replicas by the client and ordered by digest (the papers: requests above 255)."""
+    """Maximum size of a bundle that is sent inside the PRE-PREPARE.  The PBFT papers use 255 bytes per request.
+
+    The client sends larger bundles to all replicas, and the primary orders only their digests.
+    """
 
     whole_result_bytes_max: int = 32
-    """Longer results, on average of a bundle, come whole from one replica only; as in the papers."""
+    """Maximum average result size in a bundle for which every replica replies in full, as in the PBFT papers.
+
+    For larger results, only one replica does, and the others send a digest.
+    """
 
     commit_delay_s: float = 0.02
-    """How long a COMMIT waits for a message that it can travel with; 0 sends it at once, as in the first paper."""
+    """Maximum time that a COMMIT waits to be piggybacked on another message.  0 sends it at once, as in OSDI 1999."""
 
     authenticators: bool = True
-    """Whether replicas authenticate what they say to each other, beyond what TLS does for a connection.
+    """Whether replicas add MACs to their messages to each other, on top of TLS.
 
-    Requests, which the primary passes on, are authenticated in any case.
+    Client requests, which the primary relays, are always authenticated.
     """
 
 
@@ -50,5 +56,5 @@ DEFAULT_TUNING: Final = Tuning()
 
 
 def replicas_for(faults: int) -> int:
-    """How many replicas tolerate so many Byzantine ones."""
+    """Return the number of replicas that PBFT needs to tolerate ``faults`` Byzantine ones."""
     return 3 * faults + 1
