@@ -34,16 +34,16 @@ class LateSocket(socket.socket):
 
     def __init__(self, connected: socket.socket, delay_s: float) -> None:
         """Wrap the socket ``connected``, which the caller must not use afterwards."""
-        line = connected.dup()
+        sock = connected.dup()
         super().__init__(fileno=connected.detach())
         self.setblocking(False)
         self._delay_s = delay_s
-        self._under_way: SimpleQueue[tuple[float, bytes] | None] = SimpleQueue()
-        threading.Thread(target=_deliver, args=(self._under_way, line), daemon=True).start()
+        self._pending: SimpleQueue[tuple[float, bytes] | None] = SimpleQueue()
+        threading.Thread(target=_deliver, args=(self._pending, sock), daemon=True).start()
 
     def send(self, data: Any, _flags: int = 0, /) -> int:
         """Queue all of ``data`` for delayed delivery, and return its length."""
-        self._under_way.put((time.monotonic() + self._delay_s, bytes(data)))
+        self._pending.put((time.monotonic() + self._delay_s, bytes(data)))
         return len(data)
 
     def sendmsg(self, buffers: Iterable[Any], *_: Any) -> int:
@@ -52,26 +52,26 @@ class LateSocket(socket.socket):
 
     def close(self) -> None:
         """Close the socket.  The peer sees the close only after all queued data."""
-        self._under_way.put(None)
+        self._pending.put(None)
         super().close()
 
 
-def _deliver(under_way: "SimpleQueue[tuple[float, bytes] | None]", line: socket.socket) -> None:
+def _deliver(pending: "SimpleQueue[tuple[float, bytes] | None]", sock: socket.socket) -> None:
     """Send each queued chunk when it is due, and close the socket when None is dequeued."""
     with contextlib.suppress(OSError):
         # Leave the batch scheduling class, in which this thread would wait for other threads to pause.
         os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
     writable = select.poll()
-    writable.register(line, select.POLLOUT)
+    writable.register(sock, select.POLLOUT)
     # Ignore send errors, because the socket's reader notices that the peer is gone.
-    with line, contextlib.suppress(OSError):
-        for due, data in iter(under_way.get, None):
+    with sock, contextlib.suppress(OSError):
+        for due, data in iter(pending.get, None):
             if (wait_s := due - time.monotonic()) > 0:
                 time.sleep(wait_s)
             rest = memoryview(data)
             while rest:
                 try:
-                    rest = rest[line.send(rest) :]
+                    rest = rest[sock.send(rest) :]
                 except BlockingIOError:
                     writable.poll()
 

@@ -127,11 +127,11 @@ class System:
         return next((record.waiting for record in mounts.records(self.cluster)), None)
 
 
-def _nobody(step: str) -> None:
+def _ignore_step(step: str) -> None:
     """Discard a progress message."""
 
 
-def _as_it_is(made: Cluster) -> Cluster:
+def _unchanged(made: Cluster) -> Cluster:
     return made
 
 
@@ -140,7 +140,7 @@ def temporary_system(
     b: int,
     durability: str,
     where: Path | None = None,
-    on_step: Callable[[str], object] = _nobody,
+    on_step: Callable[[str], object] = _ignore_step,
     mount_options: str = "",
     contents: str = "local",
 ) -> Iterator[System]:
@@ -163,12 +163,12 @@ def temporary_replicas(
     b: int,
     durability: str,
     where: Path | None = None,
-    on_step: Callable[[str], object] = _nobody,
+    on_step: Callable[[str], object] = _ignore_step,
     *,
     clients: int = 4,
     module: str = processes.SERVE,
     arguments: Sequence[str] = (),
-    amend: Callable[[Cluster], Cluster] = _as_it_is,
+    amend: Callable[[Cluster], Cluster] = _unchanged,
     contents: str = "local",
     times: Times = DEFAULT_TIMES,
     t: int | None = None,
@@ -196,7 +196,7 @@ def temporary_replicas(
 
 
 @contextlib.contextmanager
-def temporary_directory(where: Path | None = None, on_step: Callable[[str], object] = _nobody) -> Iterator[Path]:
+def temporary_directory(where: Path | None = None, on_step: Callable[[str], object] = _ignore_step) -> Iterator[Path]:
     """Create a temporary directory.  On exit, stop all processes and mounts that use it, and remove it."""
     directory = Path(where or tempfile.gettempdir()).absolute() / f"qunfs-{os.getpid()}-{secrets.token_hex(4)}"
     try:
@@ -220,12 +220,12 @@ def scratch_name() -> str:
 
 def mount(system: System, options: str = "", client: str | None = None) -> None:
     """Mount a running cluster.  Raises LocalError with the reason if that fails."""
-    words = [*(["-o", options] if options else []), *(["--client", client] if client else [])]
+    arguments = [*(["-o", options] if options else []), *(["--client", client] if client else [])]
     # Use a separate contents folder, because the client's own may hold its files and unsent updates.
     if guest := system.guest:
         folder = system.directory / "contents"
-        words += ["-o", f"subdir={guest.subdir}", "--client", guest.client, "--contents", str(folder)]
-    run_command(system, "mount", str(system.mountpoint), *words)
+        arguments += ["-o", f"subdir={guest.subdir}", "--client", guest.client, "--contents", str(folder)]
+    run_command(system, "mount", str(system.mountpoint), *arguments)
 
 
 def command_line(system: System, *words: str) -> list[str]:
@@ -236,12 +236,12 @@ def command_line(system: System, *words: str) -> list[str]:
 def run_command(system: System, name: str, *words: str) -> None:
     """Run the qunfs subcommand ``name`` on the cluster.  Raises LocalError with its error message if it fails."""
     command = [*QUNFS, name, str(system.cluster.directory), *words]
-    done = subprocess.run(
+    process = subprocess.run(
         command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, start_new_session=True, cwd="/"
     )
-    if done.returncode != 0:
-        said = done.stderr.strip().splitlines() or [f"{name} ended with {done.returncode}"]
-        raise LocalError(said[-1].removeprefix("qunfs: ").removeprefix("Error: Invalid value: "))
+    if process.returncode != 0:
+        error_lines = process.stderr.strip().splitlines() or [f"{name} ended with {process.returncode}"]
+        raise LocalError(error_lines[-1].removeprefix("qunfs: ").removeprefix("Error: Invalid value: "))
 
 
 def unmount(system: System) -> None:
@@ -326,8 +326,8 @@ def processes_of(directory: Path, program: str = "") -> list[int]:
     found = []
     for name in os.listdir("/proc"):
         if name.isdigit() and int(name) != os.getpid():
-            words = processes.arguments_of(int(name))
-            ours = any(str(directory) in word for word in words)
-            if ours and (not program or any(Path(word).name == program for word in words)):
+            arguments = processes.arguments_of(int(name))
+            ours = any(str(directory) in argument for argument in arguments)
+            if ours and (not program or any(Path(argument).name == program for argument in arguments)):
                 found.append(int(name))
     return found

@@ -27,7 +27,7 @@ Progress = Callable[[int, float], object]
 """A progress callback.  It receives the number of completed operations and the seconds since the run began."""
 
 
-class _Member:
+class _ClientProcess:
     """A handle on one client process, with the latest state that the process has reported."""
 
     def __init__(self, module: str, task: Mapping[str, Any], log: Path, environment: Mapping[str, str]) -> None:
@@ -47,7 +47,7 @@ class _Member:
         self.is_ready = False
         self.report: Report | None = None
         self.result: Any = None
-        self.said = ""
+        self.last_step = ""
         self.tell(task)
 
     def tell(self, message: Mapping[str, Any]) -> None:
@@ -70,7 +70,7 @@ class _Member:
                 raise LocalError(f"a client process: {message['error']}")
             self.is_ready |= "ready" in message
             self.done = message.get("done", self.done)
-            self.said = message.get("step", self.said)
+            self.last_step = message.get("step", self.last_step)
             self.result = message.get("result", self.result)
             if "report" in message:
                 self.report = Report(**message["report"])
@@ -79,7 +79,7 @@ class _Member:
 class Clients:
     """A group of running client processes that are controlled together."""
 
-    def __init__(self, members: Sequence[_Member]) -> None:
+    def __init__(self, members: Sequence[_ClientProcess]) -> None:
         self._members = members
 
     @property
@@ -103,7 +103,7 @@ class Clients:
     def follow(self, until: float, began: float, on_progress: Progress | None = None) -> None:
         """Handle the processes' messages and report progress until the monotonic time ``until``."""
         while (left := until - time.monotonic()) > 0:
-            self._take_in(left)
+            self._poll(left)
             if on_progress is not None:
                 on_progress(sum(member.done for member in self._members), time.monotonic() - began)
 
@@ -130,22 +130,22 @@ class Clients:
         """Wait for the result of the group's only process, passing its progress messages to ``on_step``."""
         (member,) = self._members
         while member.result is None:
-            self._take_in(1.0)
-            on_step(member.said)
+            self._poll(1.0)
+            on_step(member.last_step)
         return member.result
 
     def wait_ready(self, seconds_max: float = READY_SECONDS_MAX) -> None:
         """Wait until all processes have reported that they are ready."""
         self._wait(lambda member: member.is_ready, seconds_max, "are not ready")
 
-    def _wait(self, holds: Callable[[_Member], bool], seconds_max: float, what: str) -> None:
+    def _wait(self, holds: Callable[[_ClientProcess], bool], seconds_max: float, what: str) -> None:
         end = time.monotonic() + seconds_max
         while not all(map(holds, self._members)):
             if time.monotonic() > end:
                 raise LocalError(f"client processes {what} after {seconds_max:.0f} s: {tail_of(self._members[0].log)}")
-            self._take_in(1.0)
+            self._poll(1.0)
 
-    def _take_in(self, seconds: float) -> None:
+    def _poll(self, seconds: float) -> None:
         """Wait briefly for output from any process, and handle it."""
         with selectors.DefaultSelector() as selector:
             for member in self._members:
@@ -169,16 +169,16 @@ def client_processes(
     The processes log to ``directory``.  It is also on their command lines, so that cleanup can find them after an
     interruption.  If ``wait`` is false, enter the block without waiting for them to be ready.
     """
-    members: list[_Member] = []
+    members: list[_ClientProcess] = []
     try:
         for number, task in enumerate(tasks):
-            members.append(_Member(module, task, directory / f"client-{number}.log", environment or {}))
+            members.append(_ClientProcess(module, task, directory / f"client-{number}.log", environment or {}))
         clients = Clients(members)
         if wait:
             clients.wait_ready()
         yield clients
     finally:
-        _end(members)
+        _stop(members)
 
 
 def single_run(
@@ -196,7 +196,7 @@ def single_run(
         return clients.result(on_step)
 
 
-def _end(members: Sequence[_Member]) -> None:
+def _stop(members: Sequence[_ClientProcess]) -> None:
     """Stop the client processes.  Those that have finished exit when stdin closes, and the others are killed."""
     for member in members:
         assert member.process.stdin is not None

@@ -181,12 +181,12 @@ async def serve(operations: Sequence[Operation], counters: Counters, waits_for: 
     ``waits_for`` supplies the error message if operations get stuck.
     """
 
-    def give_up() -> None:
+    def abort() -> None:
         raise LocalError(waits_for() or f"an operation has not ended {STUCK_S:.0f} s after its time")
 
     say({"ready": True})
     async for message in messages():
-        await run_schedule(message, operations, counters, on_stuck=give_up)
+        await run_schedule(message, operations, counters, on_stuck=abort)
 
 
 async def serve_through(driver: Driver, operations: Sequence[Operation]) -> None:

@@ -78,10 +78,10 @@ MEASURED: Final[Mapping[str, str]] = {
 }
 """Map from each field that is measured per run to its description.  A record holds the medians over its runs."""
 
-_LATER: Final = frozenset({"unix_connections"})
+_OPTIONAL: Final = frozenset({"unix_connections"})
 """Fields that were added to the format later, so older documents may lack them."""
-REQUIRED: Final = (*CONFIGURATION, *(name for name in MEASURED if name not in _LATER), "runs")
-_KINDS: Final[Mapping[str, type | UnionType]] = {
+REQUIRED: Final = (*CONFIGURATION, *(name for name in MEASURED if name not in _OPTIONAL), "runs")
+_FIELD_TYPES: Final[Mapping[str, type | UnionType]] = {
     **dict.fromkeys(("b", "t", "n"), int | None),
     "ops_per_s": int | float | None,
     "latency_us": Mapping | None,
@@ -174,28 +174,28 @@ def complaints(made: Any) -> list[str]:
     results = made.get("results")
     if not isinstance(results, list) or not results:
         return ["it has no results"]
-    wrong = []
-    for place, one in enumerate(results):
-        missing = [name for name in REQUIRED if not isinstance(one, Mapping) or name not in one]
+    problems = []
+    for index, result in enumerate(results):
+        missing = [name for name in REQUIRED if not isinstance(result, Mapping) or name not in result]
         if missing:
-            wrong.append(f"result {place} lacks {', '.join(missing)}")
-        elif odd := [name for name, kind in _KINDS.items() if not isinstance(one[name], kind)]:
-            wrong.append(f"result {place} has no valid {odd[0]}")
-    return wrong + [f"it lacks {name}" for name in ("workload", "command", "finished") if name not in made]
+            problems.append(f"result {index} lacks {', '.join(missing)}")
+        elif odd := [name for name, kind in _FIELD_TYPES.items() if not isinstance(result[name], kind)]:
+            problems.append(f"result {index} has no valid {odd[0]}")
+    return problems + [f"it lacks {name}" for name in ("workload", "command", "finished") if name not in made]
 
 
 def read(path: Path) -> Figures:
     """Read a result document from a file.  Raises LocalError if the file is unreadable or invalid."""
     try:
-        made = json.loads(path.read_text())
+        parsed = json.loads(path.read_text())
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}") from error
     except ValueError as error:
         raise LocalError(f"{path}: not JSON, perhaps cut off; measure again, or take the file away") from error
-    wrong = complaints(made)
-    if wrong:
-        raise LocalError(f"{path}: {wrong[0]}; measure again, or take the file away")
-    return dict(made)
+    problems = complaints(parsed)
+    if problems:
+        raise LocalError(f"{path}: {problems[0]}; measure again, or take the file away")
+    return dict(parsed)
 
 
 def read_all(
@@ -227,8 +227,8 @@ def read_all(
 def _is_foreign(path: Path) -> bool:
     """Return whether a file is valid JSON from another program.  Return False if it cannot be parsed."""
     with suppress(OSError, ValueError):
-        made = json.loads(path.read_text())
-        return not isinstance(made, Mapping) or (made.get("schema") != SCHEMA and "schema_version" not in made)
+        parsed = json.loads(path.read_text())
+        return not isinstance(parsed, Mapping) or (parsed.get("schema") != SCHEMA and "schema_version" not in parsed)
     return False
 
 

@@ -104,10 +104,10 @@ def panels_plot(panels: Mapping[str, Sequence[Line]], title: str, x_label: str) 
 
     rows = -(-len(panels) // 2)
     with matplotlib.rc_context(_RC):
-        made = Figure(figsize=(8.0, 1.0 + 2.3 * rows), layout="constrained")
-        made.suptitle(title, fontsize=11)
-        for place, (name, (first, *others)) in enumerate(panels.items(), 1):
-            axes = made.add_subplot(rows, 2, place)
+        figure = Figure(figsize=(8.0, 1.0 + 2.3 * rows), layout="constrained")
+        figure.suptitle(title, fontsize=11)
+        for index, (name, (first, *others)) in enumerate(panels.items(), 1):
+            axes = figure.add_subplot(rows, 2, index)
             axes.set_title(name, fontsize=9)
             axes.plot(first.x, first.y, label=first.label, color="black", marker="o", linewidth=2.5)
             for line, (marker, _), color in zip(others, cycle(_STYLES), cycle(_COLORS[:-1])):
@@ -115,8 +115,8 @@ def panels_plot(panels: Mapping[str, Sequence[Line]], title: str, x_label: str) 
             axes.set(xticks=first.x, xlabel=x_label)
             _from_zero(axes)
             axes.spines[["top", "right"]].set_visible(False)
-        made.legend(*made.axes[0].get_legend_handles_labels(), loc="outside lower center", ncols=4, frameon=False)
-    return made
+        figure.legend(*figure.axes[0].get_legend_handles_labels(), loc="outside lower center", ncols=4, frameon=False)
+    return figure
 
 
 def courses_plot(columns: Sequence[tuple[str, Mapping[str, Sequence[Line]]]], x_label: str) -> "Figure":
@@ -127,22 +127,22 @@ def courses_plot(columns: Sequence[tuple[str, Mapping[str, Sequence[Line]]]], x_
     labels = list(dict.fromkeys(line.label for _, panels in columns for lines in panels.values() for line in lines))
     rows, legend = len(columns[0][1]), {}
     with matplotlib.rc_context(_RC):
-        made = Figure(figsize=(1.5 + 4.5 * len(columns), 0.8 + 1.6 * rows), layout="constrained")
-        grid = made.subplots(rows, len(columns), sharex="col", squeeze=False)
+        figure = Figure(figsize=(1.5 + 4.5 * len(columns), 0.8 + 1.6 * rows), layout="constrained")
+        grid = figure.subplots(rows, len(columns), sharex="col", squeeze=False)
         for column, (title, panels) in zip(grid.T, columns, strict=True):
             column[0].set_title(title, fontsize=10)
             column[-1].set_xlabel(x_label)
             for axes, (name, lines) in zip(column, panels.items(), strict=True):
                 for line in lines:
-                    place = labels.index(line.label)
-                    color, dashes = _COLORS[place % len(_COLORS)], _STYLES[place % len(_STYLES)][1]
+                    index = labels.index(line.label)
+                    color, dashes = _COLORS[index % len(_COLORS)], _STYLES[index % len(_STYLES)][1]
                     (legend[line.label],) = axes.plot(line.x, line.y, color=color, linestyle=dashes, linewidth=1)
                 axes.set(ylabel=name, xlim=(0, None))
                 _from_zero(axes)
                 axes.spines[["top", "right"]].set_visible(False)
         legend.pop("", None)
-        made.legend(legend.values(), legend.keys(), loc="outside lower center", ncols=4, frameon=False)
-    return made
+        figure.legend(legend.values(), legend.keys(), loc="outside lower center", ncols=4, frameon=False)
+    return figure
 
 
 def lines_plot(
@@ -152,7 +152,7 @@ def lines_plot(
     shown = [line for line in lines if line.x]
     if not any(not line.from_paper for line in shown):
         return None
-    made, axes = _new(title, x_label, y_label)
+    figure, axes = _new(title, x_label, y_label)
     _draw(axes, shown)
     if log_x:
         axes.set_xscale("log")
@@ -163,10 +163,10 @@ def lines_plot(
     else:
         _from_zero(axes)
     if len(shown) > LEGEND_INSIDE_MAX:
-        _legend_below(made)
+        _legend_below(figure)
     else:
-        axes.legend(*_legend(made), frameon=False, fontsize=8)
-    return made
+        axes.legend(*_legend(figure), frameon=False, fontsize=8)
+    return figure
 
 
 class Panel(NamedTuple):
@@ -184,8 +184,8 @@ def shares_plot(panels: Sequence[Panel]) -> "Figure":
     from matplotlib.figure import Figure
 
     with matplotlib.rc_context(_RC):
-        made = Figure(figsize=(3.6, 0.7 + 2.2 * len(panels)), layout="constrained")
-        grid = made.subplots(len(panels), squeeze=False)
+        figure = Figure(figsize=(3.6, 0.7 + 2.2 * len(panels)), layout="constrained")
+        grid = figure.subplots(len(panels), squeeze=False)
         for axes, (title, lines, x_names, y_label) in zip(grid.flat, panels, strict=True):
             _draw(axes, lines)
             axes.set_title(title, fontsize=10)
@@ -193,8 +193,8 @@ def shares_plot(panels: Sequence[Panel]) -> "Figure":
             axes.set(ylabel=y_label, xlim=(-0.3, len(x_names) - 0.7))
             _from_zero(axes)
             axes.spines[["top", "right"]].set_visible(False)
-        _legend_below(made)
-    return made
+        _legend_below(figure)
+    return figure
 
 
 def _from_zero(axes: "Axes") -> None:
@@ -205,10 +205,10 @@ def _from_zero(axes: "Axes") -> None:
 
 
 def _draw(axes: "Axes", lines: Sequence[Line]) -> None:
-    for place, line in enumerate(line for line in lines if not line.from_paper):
+    for index, line in enumerate(line for line in lines if not line.from_paper):
         if not line.x:
             continue
-        color, marker = _COLORS[place % len(_COLORS)], _STYLES[place % (len(_STYLES) - 1)][0]
+        color, marker = _COLORS[index % len(_COLORS)], _STYLES[index % (len(_STYLES) - 1)][0]
         if line.projected:
             axes.plot(line.x, line.y, label=line.label, color=color, linestyle="--", linewidth=1.6, marker=".")
             axes.errorbar(line.x, line.y, yerr=(line.low, line.high), fmt="none", color=color, linewidth=1.6)
@@ -224,25 +224,25 @@ def _draw(axes: "Axes", lines: Sequence[Line]) -> None:
         axes.plot(line.x, line.y, marker=marker, label=line.label, **_PAPER_STYLE)
 
 
-def _legend(made: "Figure") -> tuple[list[Any], list[str]]:
+def _legend(figure: "Figure") -> tuple[list[Any], list[str]]:
     """Return the legend's handles and labels without duplicates, with measured lines first."""
     from matplotlib.container import ErrorbarContainer
 
-    found = {label: one for axes in made.axes for one, label in zip(*axes.get_legend_handles_labels(), strict=True)}
+    found = {label: one for axes in figure.axes for one, label in zip(*axes.get_legend_handles_labels(), strict=True)}
     labels = sorted(found, key=lambda label: (label == _DISTURBED, not isinstance(found[label], ErrorbarContainer)))
     return [found[label] for label in labels], labels
 
 
-def _legend_below(made: "Figure") -> None:
+def _legend_below(figure: "Figure") -> None:
     """Put the legend below the plot, in two columns if they fit, and enlarge the figure to hold it."""
     for columns in (2, 1):
-        legend = made.legend(
-            *_legend(made), loc="outside lower center", ncols=columns, frameon=False, fontsize=8, columnspacing=1
+        legend = figure.legend(
+            *_legend(figure), loc="outside lower center", ncols=columns, frameon=False, fontsize=8, columnspacing=1
         )
-        if columns == 1 or legend.get_window_extent().width < 0.98 * made.bbox.width:
+        if columns == 1 or legend.get_window_extent().width < 0.98 * figure.bbox.width:
             break
         legend.remove()
-    made.set_figheight(made.get_figheight() + legend.get_window_extent().height / made.dpi)
+    figure.set_figheight(figure.get_figheight() + legend.get_window_extent().height / figure.dpi)
 
 
 def bars_plot(
@@ -251,17 +251,17 @@ def bars_plot(
     """Return a grouped bar chart with one bar per group for each name, or None if there are no names."""
     if not names:
         return None
-    made, axes = _new(title, "", y_label)
+    figure, axes = _new(title, "", y_label)
     width = 0.8 / len(groups)
-    for place, (label, values) in enumerate(groups):
-        at = [i + (place - (len(groups) - 1) / 2) * width for i in range(len(names))]
+    for index, (label, values) in enumerate(groups):
+        at = [i + (index - (len(groups) - 1) / 2) * width for i in range(len(names))]
         heights = [value or 0.0 for value in values]
-        color = "0.75" if label.startswith("paper") else _COLORS[place % len(_COLORS)]
-        axes.bar(at, heights, width, label=label, color=color, edgecolor="white", hatch=_HATCHES[place % len(_HATCHES)])
+        color = "0.75" if label.startswith("paper") else _COLORS[index % len(_COLORS)]
+        axes.bar(at, heights, width, label=label, color=color, edgecolor="white", hatch=_HATCHES[index % len(_HATCHES)])
     axes.set_xticks(range(len(names)), names, rotation=45, ha="right")
     axes.grid(visible=False, axis="x")
-    _legend_below(made)
-    return made
+    _legend_below(figure)
+    return figure
 
 
 def _new(title: str, x_label: str, y_label: str) -> "tuple[Figure, Axes]":
@@ -269,14 +269,14 @@ def _new(title: str, x_label: str, y_label: str) -> "tuple[Figure, Axes]":
     from matplotlib.figure import Figure
 
     with matplotlib.rc_context(_RC):
-        made = Figure(figsize=_INCHES, layout="constrained")
-        axes = made.add_subplot()
+        figure = Figure(figsize=_INCHES, layout="constrained")
+        axes = figure.add_subplot()
         axes.set_title(title, fontsize=10)
         axes.set_xlabel(x_label)
         axes.set_ylabel(y_label)
         for side in ("top", "right"):
             axes.spines[side].set_visible(False)
-    return made, axes
+    return figure, axes
 
 
 def save(made: "Figure", stem: Path) -> list[Path]:

@@ -8,11 +8,10 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from qunfs import cluster
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.runs import Tell
 from qunfs.bench.system import Guest, System, scratch_name, stop_all, temporary_directory, uninterrupted
-from qunfs.cluster import Cluster
+from qunfs.cluster import Cluster, load
 from qunfs.daemons.mount_request import MountRequest
 from qunfs.health.asking import ask
 from qunfs.host import mounts
@@ -29,27 +28,29 @@ def existing_system(
     Local temporary files go below ``where``.  Raises LocalError if the client is in use or may not write, or if too few
     servers reply.  Use this inside :func:`qunfs.bench.system.interruptible`.
     """
-    loaded = cluster.load(directory.absolute())
-    name = free_client(loaded, client)
+    cluster = load(directory.absolute())
+    name = free_client(cluster, client)
     on_step("asking the servers")
-    durability = _durability(loaded, name)
-    with temporary_directory(where) as own:
-        system = System(own, loaded, own / "mnt", own / "scratch", durability, guest=Guest(name, scratch_name()))
+    durability = _durability(cluster, name)
+    with temporary_directory(where) as temporary:
+        system = System(
+            temporary, cluster, temporary / "mnt", temporary / "scratch", durability, guest=Guest(name, scratch_name())
+        )
         system.mountpoint.mkdir()
         system.scratch.mkdir()
         with _scratch_directory(system, on_step) if to_mount else contextlib.nullcontext():
             yield system
 
 
-def free_client(loaded: Cluster, wanted: str | None) -> str:
+def free_client(cluster: Cluster, wanted: str | None) -> str:
     """Return the name of a client that may write and is not in use on this machine.
 
     A client in use would have to share its time slices at the servers with the benchmark.  Raises LocalError if
     ``wanted`` is unsuitable, or if no client is suitable.
     """
-    here = [one for one in loaded.clients if loaded.client_directory(one.name).is_dir()]
-    candidates = here if wanted is None and here else [loaded.client(wanted)]
-    reasons = {one.client: f"is in use ({one.is_still})" for one in mounts.records(loaded)}
+    local_clients = [one for one in cluster.clients if cluster.client_directory(one.name).is_dir()]
+    candidates = local_clients if wanted is None and local_clients else [cluster.client(wanted)]
+    reasons = {one.client: f"is in use ({one.is_still})" for one in mounts.records(cluster)}
     reasons |= {one.name: "may not write" for one in candidates if one.rights != "rw"}
     for one in candidates:
         if one.name not in reasons:
@@ -58,15 +59,15 @@ def free_client(loaded: Cluster, wanted: str | None) -> str:
     raise LocalError(f"client {name} {reasons[name]}; name another with --client, or make one: qunfs client add")
 
 
-def _durability(loaded: Cluster, client: str) -> str:
+def _durability(cluster: Cluster, client: str) -> str:
     """Return the durability mode that most servers report.  Raises LocalError if fewer than a quorum reply."""
-    told = [one.get("durability") == "async" for one in ask(loaded, client) if one is not None]
-    if len(told) < loaded.quorums.q:
+    are_async = [status.get("durability") == "async" for status in ask(cluster, client) if status is not None]
+    if len(are_async) < cluster.quorums.q:
         raise LocalError(
-            f"{len(told)} of {loaded.n} servers answer, and {loaded.quorums.q} are needed; "
-            f"see: qunfs status {loaded.directory}"
+            f"{len(are_async)} of {cluster.n} servers answer, and {cluster.quorums.q} are needed; "
+            f"see: qunfs status {cluster.directory}"
         )
-    return "async" if Counter(told).most_common(1)[0][0] else "sync"
+    return "async" if Counter(are_async).most_common(1)[0][0] else "sync"
 
 
 @contextlib.contextmanager
@@ -75,12 +76,12 @@ def _scratch_directory(system: System, on_step: Tell) -> Iterator[None]:
     assert system.guest is not None
     require_fuse()
     client, name = system.guest.client, system.guest.subdir
-    whole, path = replace(system, guest=Guest(client, "/")), system.mountpoint / name
+    root_system, path = replace(system, guest=Guest(client, "/")), system.mountpoint / name
     log = MountRequest(system.cluster, system.mountpoint.resolve(), client, system.scratch, {}, 0).log
     may_exist = needs_log = False
     try:
         on_step(f"making the scratch directory /{name}")
-        with mounted_with(whole, "soft"):
+        with mounted_with(root_system, "soft"):
             try:
                 may_exist = True
                 path.mkdir(mode=0o700)
@@ -99,14 +100,14 @@ def _scratch_directory(system: System, on_step: Tell) -> Iterator[None]:
             stop_all(system.directory)
             if may_exist:
                 on_step(f"removing /{name}")
-                _remove(whole, path)
+                _remove(root_system, path)
             if not needs_log:
                 log.unlink(missing_ok=True)
 
 
-def _remove(whole: System, path: Path) -> None:
+def _remove(root_system: System, path: Path) -> None:
     try:
-        with mounted_with(whole, "soft"):
+        with mounted_with(root_system, "soft"):
             if path.name in os.listdir(path.parent):
                 shutil.rmtree(path)
     except (LocalError, OSError) as error:

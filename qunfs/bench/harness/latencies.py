@@ -22,9 +22,9 @@ def summary(latencies_ns: Iterable[int]) -> dict[str, float]:
     count = max(1, len(ordered))
     mean = sum(ordered) / count
     deviation = math.sqrt(sum((one - mean) ** 2 for one in ordered) / count)
-    told = {name: percentile(ordered, percent) for name, percent in PERCENTILES}
-    told |= {"mean": mean, "deviation": deviation, "max": float(ordered[-1] if ordered else 0)}
-    return {name: round(value / 1000, 1) for name, value in told.items()}
+    statistics = {name: percentile(ordered, percent) for name, percent in PERCENTILES}
+    statistics |= {"mean": mean, "deviation": deviation, "max": float(ordered[-1] if ordered else 0)}
+    return {name: round(value / 1000, 1) for name, value in statistics.items()}
 
 
 def packed(latencies_ns: "array[int]") -> str:

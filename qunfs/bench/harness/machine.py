@@ -67,11 +67,11 @@ def _commit() -> str:
     if not (native.ROOT / ".git").exists():
         return ""
     with suppress(OSError, subprocess.SubprocessError):
-        told = subprocess.run(
+        process = subprocess.run(
             ["git", "-C", str(native.ROOT), "describe", "--always", "--dirty=+", "--abbrev=12"],
             capture_output=True, text=True, check=False, timeout=10.0,
         )  # fmt: skip
-        return told.stdout.strip()
+        return process.stdout.strip()
     return ""
 
 

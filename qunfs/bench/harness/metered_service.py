@@ -10,14 +10,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs import cluster
 from qunfs.bench.harness import closed_loop
 from qunfs.bench.harness.closed_loop import Operation
 from qunfs.bench.harness.document import Figures
 from qunfs.bench.harness.processor import rss_bytes
 from qunfs.bench.harness.replicas import ask_all
 from qunfs.bench.harness.runs import Look, Window, combined, look
-from qunfs.cluster import Cluster
+from qunfs.cluster import Cluster, load
 from qunfs.driver.client import QuClient, open_client
 from qunfs.host.processes import replica_pid
 from qunfs.nfs.service import MetadataService
@@ -48,7 +47,7 @@ class Task:
 
 
 @dataclass(frozen=True, slots=True)
-class _Start:
+class _StartSample:
     """Resource usage and counters at the start of a measurement."""
 
     look: Look
@@ -75,13 +74,13 @@ class Bench:
             if made.obj % self.n == first_server:
                 return made.obj
 
-    async def begin(self) -> _Start:
+    async def begin(self) -> _StartSample:
         """Sample CPU time and counters at the start of a measurement."""
-        told = await ask_all(self.core, self.n)
-        now = look(self._pids, told, [os.getppid()])
-        return _Start(now, time.process_time(), self.core.statistics())
+        statuses = await ask_all(self.core, self.n)
+        now = look(self._pids, statuses, [os.getppid()])
+        return _StartSample(now, time.process_time(), self.core.statistics())
 
-    async def end(self, start: _Start, latencies_ns: Sequence[int]) -> Figures:
+    async def end(self, start: _StartSample, latencies_ns: Sequence[int]) -> Figures:
         """Return the results of the measurement since ``start``, excluding the status requests that sample replicas."""
         cpu_s = time.process_time() - start.cpu_s
         counters = self.core.statistics()
@@ -94,9 +93,9 @@ class Bench:
 @contextlib.asynccontextmanager
 async def open_bench(task: Task) -> AsyncIterator[Bench]:
     """Connect to the task's cluster, and yield a :class:`Bench` for it."""
-    loaded = cluster.load(Path(task.cluster))
-    async with open_client(loaded, task.client, REGISTRY) as core:
-        yield Bench(loaded, core, task)
+    cluster = load(Path(task.cluster))
+    async with open_client(cluster, task.client, REGISTRY) as core:
+        yield Bench(cluster, core, task)
 
 
 class Parts:

@@ -88,9 +88,9 @@ def passed_through(
     )
     assert child.stdout is not None
     try:
-        said = child.stdout.readline().strip()
-        if said != passthrough.READY:
-            rest = [said, *child.stdout.read().splitlines()]
+        first_line = child.stdout.readline().strip()
+        if first_line != passthrough.READY:
+            rest = [first_line, *child.stdout.read().splitlines()]
             raise LocalError(f"{mountpoint}: the passthrough cannot be mounted: {rest[-1] or 'no reason given'}")
         yield child.pid
     finally:

@@ -134,10 +134,10 @@ class Passthrough(pyfuse3.Operations):
         return self._attributes(_call(os.lstat, path))
 
     async def statfs(self, ctx: Any) -> pyfuse3.StatvfsData:
-        room = os.statvfs(self._path(pyfuse3.ROOT_INODE))
+        usage = os.statvfs(self._path(pyfuse3.ROOT_INODE))
         data = pyfuse3.StatvfsData()
         for name in ("f_bsize", "f_frsize", "f_blocks", "f_bfree", "f_bavail", "f_files", "f_ffree", "f_favail"):
-            setattr(data, name, getattr(room, name))
+            setattr(data, name, getattr(usage, name))
         return data
 
     # ---- contents
@@ -192,8 +192,8 @@ class Passthrough(pyfuse3.Operations):
         path = self._path(inode)
         if start_id == 0:  # List the directory only once, so that offsets stay valid while the reader deletes entries.
             names[:] = sorted(_call(os.listdir, path))
-        for place, name in enumerate(names[start_id:], start_id + 1):
-            if not pyfuse3.readdir_reply(token, os.fsencode(name), self._entry(f"{path}/{name}"), place):
+        for offset, name in enumerate(names[start_id:], start_id + 1):
+            if not pyfuse3.readdir_reply(token, os.fsencode(name), self._entry(f"{path}/{name}"), offset):
                 return
 
 

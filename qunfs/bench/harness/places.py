@@ -21,7 +21,7 @@ from qunfs.bench.harness.runs import Servers, Strike
 from qunfs.bench.system import System, scratch_name, uninterrupted
 from qunfs.protocol.model.errors import LocalError
 
-_ALONE: Final = {"clients": 1, "processes": 1}
+_SINGLE_CLIENT: Final = {"clients": 1, "processes": 1}
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,7 @@ def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> 
     """Return one benchmark target per set of mount options in ``variants``.  The cluster must not be mounted yet."""
     return [
         Place(
-            configuration(system, "", variant=variant, **_ALONE),
+            configuration(system, "", variant=variant, **_SINGLE_CLIENT),
             system.mountpoint,
             servers,
             partial(mounted_with, system, options),
@@ -62,8 +62,8 @@ def yardsticks(scratch: Path, timeout_s: float) -> list[Place]:
             yield [pid]
 
     return [
-        Place({"variant": "passthrough", **_ALONE, **WITHOUT_SERVERS}, top, NoServers(), passthrough),
-        _as_it_is("directory", below),
+        Place({"variant": "passthrough", **_SINGLE_CLIENT, **WITHOUT_SERVERS}, top, NoServers(), passthrough),
+        _plain_directory("directory", below),
     ]
 
 
@@ -79,7 +79,7 @@ def rival(name: str, directory: Path) -> Iterator[Place]:
             own.mkdir(mode=0o700)
         except OSError as error:
             raise LocalError(f"{directory}: {error.strerror}; name a directory that you can write to") from error
-        yield _as_it_is(name, own, rival=True)
+        yield _plain_directory(name, own, rival=True)
     finally:
         with uninterrupted():
             try:
@@ -89,9 +89,9 @@ def rival(name: str, directory: Path) -> Iterator[Place]:
                     raise LocalError(f"{own} is left: {error.strerror}; remove it yourself") from error
 
 
-def _as_it_is(name: str, directory: Path, **more: object) -> Place:
+def _plain_directory(name: str, directory: Path, **more: object) -> Place:
     """Return a benchmark target for a directory that needs no mounting."""
-    made = {"variant": name, **_ALONE, **WITHOUT_SERVERS, **more}
+    made = {"variant": name, **_SINGLE_CLIENT, **WITHOUT_SERVERS, **more}
     return Place(made, directory, NoServers(), lambda: contextlib.nullcontext(()))
 
 

@@ -87,13 +87,13 @@ def observed(system: System, opened: Opened | None = None) -> Iterator[Replicas]
     client cannot be started.
     """
     started = threading.Event()
-    made: list[Replicas] = []
+    monitors: list[Replicas] = []
     failed: list[BaseException] = []
     ended: list[trio.Event] = []
 
     async def observe() -> None:
         async with opened or open_client(system.cluster, system.clients[0], REGISTRY) as core:
-            made.append(Replicas(system, core, trio.lowlevel.current_trio_token()))
+            monitors.append(Replicas(system, core, trio.lowlevel.current_trio_token()))
             ended.append(trio.Event())
             started.set()
             await ended[0].wait()
@@ -109,13 +109,13 @@ def observed(system: System, opened: Opened | None = None) -> Iterator[Replicas]
     thread = threading.Thread(target=run, name="observer", daemon=True)
     thread.start()
     try:
-        if not started.wait(START_SECONDS_MAX) or not made:
+        if not started.wait(START_SECONDS_MAX) or not monitors:
             raise LocalError(f"the replicas cannot be asked how they are: {failed[0] if failed else 'no answer'}")
-        yield made[0]
+        yield monitors[0]
     finally:
-        if made:
+        if monitors:
             with contextlib.suppress(trio.RunFinishedError):
-                made[0]._token.run_sync_soon(ended[0].set)
+                monitors[0]._token.run_sync_soon(ended[0].set)
         thread.join(START_SECONDS_MAX)
 
 
@@ -141,6 +141,6 @@ def running(system: System) -> Sequence[int]:
     return running_pids(system.cluster)
 
 
-def running_pids(made: Cluster) -> list[int]:
+def running_pids(cluster: Cluster) -> list[int]:
     """Return the PIDs of the cluster's running replicas."""
-    return [pid for server in range(made.n) if (pid := processes.replica_pid(made, server)) is not None]
+    return [pid for server in range(cluster.n) if (pid := processes.replica_pid(cluster, server)) is not None]

@@ -104,10 +104,10 @@ def over_rounds(rounds: Sequence[Sequence[Figures]]) -> list[Figures]:
 
     Each round must have one single-run record per configuration, in the same order.
     """
-    return [_together(turns) for turns in zip(*rounds, strict=True)]
+    return [_merge(turns) for turns in zip(*rounds, strict=True)]
 
 
-def _together(turns: Sequence[Figures]) -> Figures:
+def _merge(turns: Sequence[Figures]) -> Figures:
     """Merge single-run records of the same configuration into one record."""
     first, runs = turns[0], [one["runs"][0] for one in turns]
     configuration = {name: value for name, value in first.items() if name not in (*runs[0], "repeat", "runs")}

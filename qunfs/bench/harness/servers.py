@@ -29,8 +29,10 @@ def look_at(pids: Sequence[int], counters: Sequence[Counters | None]) -> list[Se
     For a server on another machine, only its self-reported values are available.
     """
     return [
-        ServerMoment(sum(map(cpu_s, [pid, *children(pid)])) if pid else _figure(told, "cpu_s"), rss_bytes(pid), told)
-        for pid, told in zip(pids, (one or {} for one in counters), strict=True)
+        ServerMoment(
+            sum(map(cpu_s, [pid, *children(pid)])) if pid else _figure(status, "cpu_s"), rss_bytes(pid), status
+        )
+        for pid, status in zip(pids, (one or {} for one in counters), strict=True)
     ]
 
 
@@ -85,6 +87,6 @@ def grown(early: ServerMoment, late: ServerMoment, name: str) -> float:
     return max(0.0, _figure(late.counters, name) - _figure(early.counters, name)) if early.counters else 0.0
 
 
-def _figure(told: Counters, name: str) -> float:
-    value = told.get(name)
+def _figure(status: Counters, name: str) -> float:
+    value = status.get(name)
     return float(value) if isinstance(value, int | float) else 0.0

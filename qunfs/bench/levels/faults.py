@@ -33,7 +33,7 @@ most of them.
 """
 _SERVED: Final = ("method", "queries")
 """Names of the replica counters for client updates and client queries."""
-_LOOK_S: Final = 0.005
+_POLL_S: Final = 0.005
 _TRIES: Final = 3
 """Maximum attempts at a run with a fault.  On a busy machine, a short run may end before the fault is injected."""
 
@@ -47,7 +47,7 @@ class Faults:
 
     def __init__(self, system: System, servers: Replicas) -> None:
         self.system, self.servers = system, servers
-        self._cue = system.scratch / "lying"
+        self._trigger = system.scratch / "lying"
         """Trigger file.  Lying servers are honest until it exists, and block servers append a byte to it per lie."""
         self._liars: set[int] = set()
 
@@ -89,53 +89,53 @@ class Faults:
             self._prepare(fault)
             return measure(contextlib.nullcontext) | self.described(fault)
         for _ in range(_TRIES):
-            if (one := self._struck(fault, measure)) is not None:
-                return one | self.described(fault)
+            if (record := self._try_fault(fault, measure)) is not None:
+                return record | self.described(fault)
         raise Missed(f"the run is too short for a fault of the servers {self.victims(fault)} to show; make it longer")
 
-    def _struck(self, fault: str, measure: Callable[[Strike], Figures]) -> Figures | None:
+    def _try_fault(self, fault: str, measure: Callable[[Strike], Figures]) -> Figures | None:
         """Try one run with a fault.  Return None if the fault missed the run's first half, or no server got to lie."""
         self._prepare(fault)
-        told: Figures = {}
-        lies_before = sum(self._counted("lies"))
-        one = measure(partial(self._striking, fault, told))
-        (run,) = one["runs"]
-        if not told:
+        effects: Figures = {}
+        lies_before = sum(self._counts("lies"))
+        record = measure(partial(self._injecting, fault, effects))
+        (run,) = record["runs"]
+        if not effects:
             return None
         longest_us = run["latency_us"]["max"]
-        told["stall_ms"] = run.get("stall_ms") or (longest_us and significant(longest_us / 1000))
+        effects["stall_ms"] = run.get("stall_ms") or (longest_us and significant(longest_us / 1000))
         if fault == LYING:
-            told["lies"] = sum(self._counted("lies")) - lies_before
+            effects["lies"] = sum(self._counts("lies")) - lies_before
             if self.system.cluster.replicates_contents:
-                told["block_lies"] = self._cue.stat().st_size
-            self._cue.unlink()
-        if told["struck_after_s"] > run["seconds"] / 2 or told.get("lies") == 0:
+                effects["block_lies"] = self._trigger.stat().st_size
+            self._trigger.unlink()
+        if effects["struck_after_s"] > run["seconds"] / 2 or effects.get("lies") == 0:
             return None
-        return {**one, **told, "runs": [run | told]}
+        return {**record, **effects, "runs": [run | effects]}
 
     @contextlib.contextmanager
-    def _striking(self, fault: str, told: Figures) -> Iterator[None]:
+    def _injecting(self, fault: str, effects: Figures) -> Iterator[None]:
         """Inject the fault during the ``with`` block, as soon as every target server has handled a request.
 
-        Store the time of injection in ``told``.  If a run has several such blocks, inject the fault in the first one
+        Store the time of injection in ``effects``.  If a run has several such blocks, inject the fault in the first one
         possible, and leave it active.
         """
-        if told:
+        if effects:
             yield
             return
         victims, is_over, began = self.victims(fault), threading.Event(), time.monotonic()
-        before = self._counted(*_SERVED)
+        before = self._counts(*_SERVED)
 
         def strike() -> None:
-            while not is_over.wait(_LOOK_S):
-                served = self._counted(*_SERVED)
+            while not is_over.wait(_POLL_S):
+                served = self._counts(*_SERVED)
                 if all(served[server] > before[server] for server in victims) and not is_over.is_set():
                     if fault == LYING:
-                        self._cue.touch()
+                        self._trigger.touch()
                     else:
                         self.servers.dead.update(victims)
                         self._signal(victims, signal.SIGKILL)
-                    told["struck_after_s"] = significant(time.monotonic() - began)
+                    effects["struck_after_s"] = significant(time.monotonic() - began)
                     return
 
         with ThreadPoolExecutor(1, "fault") as thread:
@@ -158,7 +158,7 @@ class Faults:
             self._restart(changing)
 
     def _restart(self, servers: Sequence[int]) -> None:
-        made = self.system.cluster
+        cluster = self.system.cluster
         if processes.wait_gone(self._signal(servers, signal.SIGTERM), processes.STOP_SECONDS_MAX):
             raise LocalError(f"one of the servers {list(servers)} does not stop")
         for server in servers:
@@ -168,32 +168,32 @@ class Faults:
                 self.system.launch(server)
         self.servers.dead.clear()
         end = time.monotonic() + processes.START_SECONDS_MAX
-        while None in (told := self.servers.ask()):
-            server = told.index(None)
-            if processes.replica_pid(made, server) is None or time.monotonic() > end:
-                said = processes.tail_of(processes.server_log(made, server))
-                raise LocalError(f"server {server} has not started again: {said}")
-        if made.replicates_contents:
-            require_running(made, servers)
+        while None in (statuses := self.servers.ask()):
+            server = statuses.index(None)
+            if processes.replica_pid(cluster, server) is None or time.monotonic() > end:
+                log_tail = processes.tail_of(processes.server_log(cluster, server))
+                raise LocalError(f"server {server} has not started again: {log_tail}")
+        if cluster.replicates_contents:
+            require_running(cluster, servers)
 
     def _launch_liar(self, server: int) -> None:
-        made, cue = self.system.cluster, ("--while", str(self._cue))
-        self.system.launch(server, module="qunfs.adversary.malevolent", arguments=("--kind", LIAR, *cue))
-        if made.replicates_contents:
-            words = [str(made.directory), "--server", str(server), "--kind", BLOCK_LIAR, *cue]
+        cluster, trigger = self.system.cluster, ("--while", str(self._trigger))
+        self.system.launch(server, module="qunfs.adversary.malevolent", arguments=("--kind", LIAR, *trigger))
+        if cluster.replicates_contents:
+            arguments = [str(cluster.directory), "--server", str(server), "--kind", BLOCK_LIAR, *trigger]
             module = self.system.as_server("qunfs.adversary.lying_blocks").split()
-            with open_log(processes.server_log(made, server)) as log:
-                processes.detached([sys.executable, "-m", *module, *words], log)
+            with open_log(processes.server_log(cluster, server)) as log:
+                processes.detached([sys.executable, "-m", *module, *arguments], log)
 
     def _signal(self, servers: Sequence[int], number: signal.Signals) -> list[int]:
         """Signal the given replicas and their block servers, and return the PIDs of those that were running."""
-        made = self.system.cluster
-        finders = [processes.replica_pid, *([block_pid] if made.replicates_contents else [])]
-        pids = [pid for find in finders for server in servers if (pid := find(made, server)) is not None]
+        cluster = self.system.cluster
+        finders = [processes.replica_pid, *([block_pid] if cluster.replicates_contents else [])]
+        pids = [pid for find in finders for server in servers if (pid := find(cluster, server)) is not None]
         for pid in pids:
             processes.send_signal(pid, number)
         return pids
 
-    def _counted(self, *names: str) -> list[int]:
+    def _counts(self, *names: str) -> list[int]:
         """Return the sum of the named counters for each server."""
-        return [sum(int((told or {}).get(name, 0)) for name in names) for told in self.servers.ask()]
+        return [sum(int((status or {}).get(name, 0)) for name in names) for status in self.servers.ask()]

@@ -45,7 +45,7 @@ class Waits:
 
     def __init__(self, system: System, options: str) -> None:
         self._system, self._options = system, options
-        self._within: Counter[float] = Counter()
+        self._buckets: Counter[float] = Counter()
 
     @contextlib.contextmanager
     def mounted(self) -> Iterator[Sequence[int]]:
@@ -54,17 +54,17 @@ class Waits:
             host, port = free.getsockname()
         with mounted_with(self._system, f"{self._options},metrics={host}:{port}".strip(",")) as serving:
             yield serving
-            self._within += buckets_of(_metrics(host, port))
+            self._buckets += buckets_of(_metrics(host, port))
 
     def trial(self, inner: Callable[..., Figures], measure: Callable[[Strike], Figures]) -> Figures:
         """Measure one run through ``inner``, and take its p99 and maximum latency from its mounts' histograms."""
 
         def timed(strike: Strike) -> Figures:
-            self._within.clear()
-            one = measure(strike)
-            bounds = {"p99": bound_us(self._within, 0.99), "max": bound_us(self._within, 1.0)}
-            told = {"latency_us": one["latency_us"] | bounds, "latency_is_bound": True}
-            return {**one, **told, "runs": [one["runs"][0] | told]}
+            self._buckets.clear()
+            record = measure(strike)
+            bounds = {"p99": bound_us(self._buckets, 0.99), "max": bound_us(self._buckets, 1.0)}
+            latency = {"latency_us": record["latency_us"] | bounds, "latency_is_bound": True}
+            return {**record, **latency, "runs": [record["runs"][0] | latency]}
 
         return inner(timed)
 

@@ -86,13 +86,13 @@ def compare(levels: Sequence[Faults], loads: Sequence[int], files: int | None, s
 
 def _take_turns(measures: dict[str, list[_Series]], seconds: float, step: Tell) -> int:
     """Sample every series for ``seconds``, but for at least ``PARTS`` rounds, and return the number of rounds."""
-    chance = random.Random(0)  # noqa: S311 - only shuffles the measurement order
+    rng = random.Random(0)  # noqa: S311 - only shuffles the measurement order
     began, rounds = time.monotonic(), -_WARM_UP_ROUNDS
     step(f"the healthy levels take short turns for {seconds:.0f} s")
     while rounds < PARTS or time.monotonic() - began < seconds:
         for name, same in measures.items():
             # Servers do background cleanup after their time slice.  Shuffle, or the same level would always pay for it.
-            for series in (one for _ in range(_PASSES[name]) for one in chance.sample(same, len(same))):
+            for series in (one for _ in range(_PASSES[name]) for one in rng.sample(same, len(same))):
                 with blamed_on(f"short turns, {name}, b={series.level['b']}"):
                     value = series.take_turn()
                 if rounds >= 0:

@@ -78,7 +78,7 @@ def _tolerance(table: Table, measure: Measure, levels: list[Level]) -> str:
         return f"At {first.name}, with all servers healthy, {done} a second."
     ends = {one: table.ratio(measure, (one, HEALTHY), (first, HEALTHY)) for one in (others[0], others[-1])}
     speeds = [f"{_change(ratio)} at {one.name}" for one, ratio in ends.items() if ratio and ratio.is_conclusive]
-    told = []
+    phrases = []
     if speeds:
         text = f"With all servers healthy, {_subject(measure)} is {' and '.join(speeds)}, compared with {first.name}"
         latency = table.estimate(others[-1], HEALTHY, LATENCY)
@@ -86,15 +86,15 @@ def _tolerance(table: Table, measure: Measure, levels: list[Level]) -> str:
         if low and high and latency and latency.is_conclusive:
             text += f"; one update takes {milliseconds(low)} at {first.name}"
             text += f" and {milliseconds(high)} at {others[-1].name}"
-        told.append(f"{text}.")
+        phrases.append(f"{text}.")
     if doubts := {one.name: ratio for one, ratio in ends.items() if ratio and not ratio.is_conclusive}:
         question = f"the speed of {_subject(measure)} at {' and '.join(doubts)}"
         if any(ratio.rounds < ROUNDS_MIN for ratio in doubts.values()):
-            told.append(_too_few(question))
+            phrases.append(_too_few(question))
         else:
             spreads = " and ".join(percent_range(ratio.low, ratio.high) for ratio in doubts.values())
-            told.append(f"{_UNSTEADY} {question} ({spreads} of that at {first.name}).")
-    return " ".join(told)
+            phrases.append(f"{_UNSTEADY} {question} ({spreads} of that at {first.name}).")
+    return " ".join(phrases)
 
 
 def _step(table: Table, measure: Measure, levels: list[Level]) -> str:
@@ -135,20 +135,20 @@ def _faults(table: Table, measure: Measure, levels: list[Level]) -> str:
         else:
             most = max(most, *values)
             costs.append(f"{percent_range(min(values), max(values))} with {who}")
-    told = [*doubts, _too_few(f"what {' and '.join(scarce)} cost")] if scarce else doubts
-    if not costs and not told:
+    phrases = [*doubts, _too_few(f"what {' and '.join(scarce)} cost")] if scarce else doubts
+    if not costs and not phrases:
         return "No server died or lied in these runs: qunfs bench compare measures that on temporary clusters."
     if costs:
         chance = " (more than 100% may be chance)" * (round(most, 2) > 1)
         speeds = " and at ".join(costs)
-        told.insert(0, f"Against the same level when healthy, {_subject(measure)} runs at {speeds}{chance}.")
+        phrases.insert(0, f"Against the same level when healthy, {_subject(measure)} runs at {speeds}{chance}.")
     stalls = [ms for level in levels for fault in (DEAD, LYING) if (ms := table.stall_ms(level, fault))]
     if stalls:
-        told.append(f"The longest stall under a fault was {milliseconds(max(stalls))}.")
+        phrases.append(f"The longest stall under a fault was {milliseconds(max(stalls))}.")
     runs = {id(run): run for one in table.records.values() for run in one["runs"]}.values()
     if lies := sum(int(run.get("lies", 0) + run.get("block_lies", 0)) for run in runs):
-        told.append(f"All results were right despite {counted(lies, 'lie')}.")
-    return " ".join(told)
+        phrases.append(f"All results were right despite {counted(lies, 'lie')}.")
+    return " ".join(phrases)
 
 
 def _change(speed: Ratio) -> str:

@@ -73,7 +73,7 @@ def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[
         "<p class='small'>At level b, qunfs stays correct and available while b servers lie.</p>" * bool(tables),
         *(f"<p class='damaged'><b>Missing from this page:</b> {html.escape(why)}</p>" for why in missing),
         *(f"<p>{html.escape(line)}</p>" for line in answers.uncompiled(documents)),
-        *(_heading(table, len(tables)) + _answer(table) + _projection(table) for table in tables),
+        *(_heading(table, len(tables)) + _level_comparison(table) + _projection(table) for table in tables),
         *(f"<p class='small'>{html.escape(line)}</p>" for line in answers.for_want_of_time(documents)),
         _folded(_title_of_plots(documents), f"<div class='plots'>{''.join(drawn)}</div>", is_open=not tables)
         if drawn
@@ -120,17 +120,17 @@ def _projection(table: levels.Table) -> str:
     )
 
 
-def _answer(table: levels.Table) -> str:
+def _level_comparison(table: levels.Table) -> str:
     """Render the summary sentences, table and plots that compare the fault levels."""
-    said = "".join(f"<li>{html.escape(sentence)}</li>" for sentence in answers.sentences(table))
-    said += "".join(f"<li><b>{warning}</b></li>" for warning in answers.warnings(table))
+    items = "".join(f"<li>{html.escape(sentence)}</li>" for sentence in answers.sentences(table))
+    items += "".join(f"<li><b>{warning}</b></li>" for warning in answers.warnings(table))
     about = "".join(f"<th class='text about'>{name}</th>" for name in ("level", "servers", "survives"))
     figures = "".join(f"<th>{name}</th>" for name in levels.HEAD)
     head = f"<thead><tr>{about}<th class='text'>state</th>{figures}</tr></thead>"
     body = "".join(_level(table, level) for level in table.levels)
     drawn = _panels(level_plot.measured(table))
     return (
-        f"<ul class='answers'>{said}</ul><div class='wide'><table class='levels'>{head}{body}</table></div>"
+        f"<ul class='answers'>{items}</ul><div class='wide'><table class='levels'>{head}{body}</table></div>"
         f"<p class='small'>{'<br>'.join(map(html.escape, table.legend()))}</p><div class='plots shares'>{drawn}</div>"
     ) + "<p class='small'>Error bars show how far the parts of the run differ. A single run has none.</p>" * bool(drawn)
 
@@ -146,13 +146,13 @@ def _level(table: levels.Table, level: levels.Level) -> str:
         f"<th class='about' rowspan='{len(faults)}'>{text}</th>" for text in (name, level.n, level.survives)
     )
     lines = [f"<tr class='band'>{band}</tr>"]
-    for place, fault in enumerate(faults):
+    for index, fault in enumerate(faults):
         cells = [
             f"<b>{share}</b> <small>{figure}</small>" if share else figure
             for share, figure in table.cells(level, fault)
         ]
         state = f"<td class='text {fault}'><i>{_MARKERS[fault]}</i>{level.state(fault)}</td>"
-        lines.append(f"<tr>{'' if place else about}{state}{''.join(f'<td>{cell}</td>' for cell in cells)}</tr>")
+        lines.append(f"<tr>{'' if index else about}{state}{''.join(f'<td>{cell}</td>' for cell in cells)}</tr>")
     return f"<tbody>{''.join(lines)}</tbody>"
 
 
@@ -201,8 +201,8 @@ def _table(rows: Sequence[Figures], columns: Sequence[tuple[str, Cell]]) -> str:
     in_all = html.escape(", ".join(f"{name} {text}" for name, text in alike if text))
     head = "".join(f"<th>{html.escape(name)}</th>" for name, _ in shown)
     lines = []
-    for place in range(len(rows)):
-        lines.append("".join(_cell(cells[place]) for _, cells in shown))
+    for index in range(len(rows)):
+        lines.append("".join(_cell(cells[index]) for _, cells in shown))
     table = f"<div class='wide'><table><tr>{head}</tr>{''.join(f'<tr>{line}</tr>' for line in lines)}</table></div>"
     return f"<p class='small'>In all rows: {in_all}.</p>{table}" if in_all else table
 

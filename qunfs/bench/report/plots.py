@@ -218,13 +218,13 @@ def postmark(records: Sequence[Figures]) -> "Figure | None":
 
     Exclude the variant that calls the metadata service directly, because it does not run the PostMark program.
     """
-    series = _series([one for one in _of(records, "postmark") if one["variant"] != "direct"], _way)
+    series = _series([one for one in _of(records, "postmark") if one["variant"] != "direct"], _access_path)
     lines = [by_faults(label, same, ops_per_s) for label, same in series.items()]
     lines.append(paper_line("paper (a machine per server)", paper.POSTMARK_PER_S))
     return lines_plot(lines, "PostMark", FAULTS, "transactions/s")
 
 
-def _way(one: Figures) -> str:
+def _access_path(one: Figures) -> str:
     """Return a label for how a record's workload accessed qunfs: through FUSE or by direct calls."""
     if one["variant"] == "direct":
         return "straight at MetadataService"
@@ -233,7 +233,7 @@ def _way(one: Figures) -> str:
 
 def direct_calls(records: Sequence[Figures]) -> "Figure | None":
     """Plot the rate of file transactions that call the metadata service directly, without a mount, against b."""
-    series = _series([one for one in _of(records, "postmark") if one["variant"] == "direct"], _way)
+    series = _series([one for one in _of(records, "postmark") if one["variant"] == "direct"], _access_path)
     lines = [by_faults(label, same, ops_per_s) for label, same in series.items()]
     return lines_plot(lines, "Direct calls that create, change and remove files", FAULTS, "transactions/s")
 
@@ -247,7 +247,7 @@ def real_work(records: Sequence[Figures]) -> "Figure | None":
     cold = {part["operation"]: part["cold"] for one in ours for part in one["parts"]}
     names = [*(name for name in cold if not cold[name]), mean, *(name for name in cold if cold[name])]
     groups = []
-    for label, same in _series(ours, lambda one: f"b={one['b']}, {_way(one)}").items():
+    for label, same in _series(ours, lambda one: f"b={one['b']}, {_access_path(one)}").items():
         fullest = max(same, key=lambda one: len(one["parts"]))
         shares = {part["operation"]: part["share_of_passthrough"] for part in fullest["parts"]}
         # Omit the mean if steps are missing, because it would not be comparable.
@@ -260,7 +260,7 @@ def real_work(records: Sequence[Figures]) -> "Figure | None":
 def creates(records: Sequence[Figures]) -> "Figure | None":
     """Plot the rate of file creation in one directory against the number of clients."""
     lines = []
-    for label, same in _series(_of(records, "creates"), lambda one: f"b={one['b']}, {_way(one)}").items():
+    for label, same in _series(_of(records, "creates"), lambda one: f"b={one['b']}, {_access_path(one)}").items():
         lines.append(Line(label))
         for one in sorted(same, key=lambda one: one["clients"]):
             lines[-1].add(one["clients"], one["ops_per_s"], [run["ops_per_s"] for run in one["runs"]])

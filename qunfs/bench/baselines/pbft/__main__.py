@@ -56,10 +56,10 @@ def _level(faults: int, options: argparse.Namespace) -> list[Figures]:
     loads = [Load(c, options.processes, options.operation, variant=options.variant) for c in options.clients]
     names = 1 + max(load.process_count for load in loads)
     tuning = tuning_of(options)
-    with temporary_group(faults, options.durability, options.place, _tell, tuning, clients=names) as group:
+    with temporary_group(faults, options.durability, options.place, _report, tuning, clients=names) as group:
         for load in loads:
             records.append(measure(group, load, timing, _progress))
-            _tell(tell_of(records[-1]))
+            _report(tell_of(records[-1]))
     return records
 
 
@@ -96,7 +96,7 @@ def _numbers(text: str) -> list[int]:
     return found
 
 
-def _tell(text: str) -> None:
+def _report(text: str) -> None:
     print(text, file=sys.stderr)
 
 

@@ -24,16 +24,16 @@ def create(directory: Path, faults: int, clients: int) -> Cluster:
     """Create a PBFT cluster, including its clients' MAC keys, in a new directory.  Raises LocalError."""
     from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-    made = clusters.create(directory, b=0, t=faults, clients=clients)
+    cluster = clusters.create(directory, b=0, t=faults, clients=clients)
     lines: list[str] = []
-    for client in made.clients:
+    for client in cluster.clients:
         key = X25519PrivateKey.generate()
-        path = _private_path(made, client.name)
+        path = _private_path(cluster, client.name)
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="ascii") as file:
             file.write(key.private_bytes_raw().hex())
         lines.append(f"{client.index} {key.public_key().public_bytes_raw().hex()}\n")
-    (made.directory / PUBLIC).write_text("".join(lines), "ascii")
-    return made
+    (cluster.directory / PUBLIC).write_text("".join(lines), "ascii")
+    return cluster
 
 
 def faults_of(cluster: Cluster) -> int:

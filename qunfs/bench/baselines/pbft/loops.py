@@ -10,11 +10,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from qunfs import cluster
 from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from qunfs.bench.baselines.pbft.driver import open_client
 from qunfs.bench.harness import closed_loop
 from qunfs.bench.workloads.counters.counter_client import loop_of
+from qunfs.cluster import load
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,8 +32,8 @@ class Task:
 async def run(fields: dict[str, Any]) -> None:
     """Connect to the cluster, and run the counter loops for each schedule that the parent process sends."""
     task = Task(**fields)
-    loaded = cluster.load(Path(task.cluster))
-    async with open_client(loaded, task.client, Tuning(**task.tuning)) as core:
+    cluster = load(Path(task.cluster))
+    async with open_client(cluster, task.client, Tuning(**task.tuning)) as core:
         loops = [loop_of(core, counter, task.operation) for counter in task.counters]
         for loop in loops:
             await loop()  # Run each operation once, so that errors surface before the measurement starts.

@@ -25,12 +25,12 @@ def tuning_of(options: argparse.Namespace) -> Tuning:
 
 def arguments_of(tuning: Tuning) -> list[str]:
     """Return the command-line arguments that reproduce ``tuning``."""
-    words: list[str] = []
+    arguments: list[str] = []
     for field in dataclasses.fields(Tuning):
         value = getattr(tuning, field.name)
         name = field.name.replace("_", "-")
         if isinstance(value, bool):
-            words.append(f"--{name}" if value else f"--no-{name}")
+            arguments.append(f"--{name}" if value else f"--no-{name}")
         else:
-            words += [f"--{name}", str(value)]
-    return words
+            arguments += [f"--{name}", str(value)]
+    return arguments

@@ -71,12 +71,12 @@ def temporary_group(
         mountpoint, scratch = directory / "mnt", directory / "scratch"
         scratch.mkdir()
         tell("making keys and certificates")
-        made = keys.create(directory / "cluster", faults, clients)
-        tell(f"starting the replicas, {made.n} of them")
-        system = System(directory, made, mountpoint, scratch, durability)
+        cluster = keys.create(directory / "cluster", faults, clients)
+        tell(f"starting the replicas, {cluster.n} of them")
+        system = System(directory, cluster, mountpoint, scratch, durability)
         arguments = [*system.arguments, *arguments_of(tuning)]
-        processes.start_and_wait(made, range(made.n), arguments, module=SERVE)
-        with observed(system, driver.open_client(made, None, tuning)) as replicas:
+        processes.start_and_wait(cluster, range(cluster.n), arguments, module=SERVE)
+        with observed(system, driver.open_client(cluster, None, tuning)) as replicas:
             _wait_connected(replicas)
             yield Group(system, tuning, replicas)
 
@@ -84,8 +84,8 @@ def temporary_group(
 def _wait_connected(replicas: Replicas) -> None:
     end = time.monotonic() + MEET_SECONDS_MAX
     while True:
-        told = replicas.ask()
-        if all(one is not None and one["replicas_connected"] == replicas.n - 1 for one in told):
+        statuses = replicas.ask()
+        if all(one is not None and one["replicas_connected"] == replicas.n - 1 for one in statuses):
             return
         if time.monotonic() > end:
             raise LocalError(f"the replicas have not reached each other after {MEET_SECONDS_MAX:.0f} s")
@@ -114,28 +114,28 @@ def _counters(load: Load) -> list[int]:
 
 def _tasks(group: Group, load: Load) -> list[Task]:
     counters = _counters(load)
-    made, count = group.system.cluster, load.process_count
-    if count >= len(made.clients):  # The first client name is reserved for the client that monitors the replicas.
-        raise LocalError(f"{count} client processes need {count + 1} names, and there are {len(made.clients)}")
+    cluster, count = group.system.cluster, load.process_count
+    if count >= len(cluster.clients):  # The first client name is reserved for the client that monitors the replicas.
+        raise LocalError(f"{count} client processes need {count + 1} names, and there are {len(cluster.clients)}")
     shares = [tuple(counters[first::count]) for first in range(count)]
     # Give each process its own client name, because replicas reply on a client's newest connection.
-    names = [client.name for client in reversed(made.clients)]
+    names = [client.name for client in reversed(cluster.clients)]
     return [
-        Task(str(made.directory), names[i], share, load.operation, asdict(group.tuning))
+        Task(str(cluster.directory), names[i], share, load.operation, asdict(group.tuning))
         for i, share in enumerate(shares)
     ]
 
 
 def _configuration(group: Group, load: Load) -> Figures:
-    made = group.system.cluster
+    cluster = group.system.cluster
     return {
         "workload": "pbft",
         "operation": load.operation,
         "variant": load.variant,
-        "b": made.t,
-        "t": made.t,
-        "n": made.n,
-        "q": made.quorums.q,
+        "b": cluster.t,
+        "t": cluster.t,
+        "n": cluster.n,
+        "q": cluster.quorums.q,
         "clients": load.clients,
         "processes": load.process_count,
         "durability": group.system.durability,

@@ -22,10 +22,10 @@ def main() -> int:
     options = parser.parse_args()
     logging.basicConfig(level=logging.INFO, format="%(message)s")
     try:
-        loaded = load(options.directory)
-        loaded.data_directory(options.server)  # This raises an error if the cluster has no such server.
-        with processes.registered(loaded, options.server):
-            return service.run(loaded.directory, options.server, options.durability, tuning_of(options))
+        cluster = load(options.directory)
+        cluster.data_directory(options.server)  # This raises an error if the cluster has no such server.
+        with processes.registered(cluster, options.server):
+            return service.run(cluster.directory, options.server, options.durability, tuning_of(options))
     except QunfsError as error:
         print(f"qunfs: {error}", file=sys.stderr)
         return 1

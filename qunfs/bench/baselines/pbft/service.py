@@ -51,7 +51,7 @@ class Service:
         self._stopping = Stopping()
         self._batches = 0
         self._frames = 0
-        self._questions = 0
+        self._status_requests = 0
         self._bytes_closed = 0
         self._warned = False
 
@@ -176,7 +176,7 @@ class Service:
 
         Here, "frames" counts client operations and status requests rather than network messages.
         """
-        self._questions += 1
+        self._status_requests += 1
         return {
             "server": self._server,
             "pid": os.getpid(),
@@ -187,7 +187,7 @@ class Service:
             "local_connections": sum(c.local for c in self._origins),
             "replicas_connected": len(self._peers),
             "batches": self._batches,
-            "frames": self._questions + self._replica.counters["requests"] + self._replica.counters["reads"],
+            "frames": self._status_requests + self._replica.counters["requests"] + self._replica.counters["reads"],
             "messages": self._frames,
             "fsyncs": self._rows.fsyncs,
             "wire_bytes": self._bytes_closed + sum(c.bytes_in + c.bytes_out for c in self._origins),

@@ -358,7 +358,7 @@ class Agreement:
         if reached == self._reached:
             self.counters["statuses"] += 1
             status = Status(self.log.low, self.executed, self.committed)
-            self._say_again(status, self.peers)
+            self._retransmit(status, self.peers)
             self.outgoing += [(peer, pack_status(status)) for peer in self.peers]
         self._reached = reached
 
@@ -368,9 +368,9 @@ class Agreement:
 
     def on_status(self, sender: int, status: Status) -> None:
         """Handle a stalled replica's STATUS by retransmitting the messages that it may have missed."""
-        self._say_again(status, (sender,))
+        self._retransmit(status, (sender,))
 
-    def _say_again(self, status: Status, peers: Sequence[int]) -> None:
+    def _retransmit(self, status: Status, peers: Sequence[int]) -> None:
         """Retransmit this replica's checkpoints, PRE-PREPAREs and votes that are newer than ``status``."""
         if self._stable is not None and status.stable < self._stable.sequence:
             self._send_checkpoint(self._stable, peers)

@@ -44,7 +44,7 @@ class PrimaryFailed(QunfsError):
     """Raised when the primary is unreachable or has stopped ordering requests."""
 
 
-class _Work:
+class _Submission:
     """One caller's pending submission: a single update or a list of queries."""
 
     __slots__ = ("began", "home", "operations", "ticket")
@@ -61,10 +61,10 @@ class _Bundle:
     """Operations that were sent in one request, and the replies received for them so far."""
 
     __slots__ = (
+        "committed_votes",
         "data",
         "due",
         "is_read",
-        "lasting",
         "number",
         "patience",
         "sent_at",
@@ -78,7 +78,7 @@ class _Bundle:
     def __init__(
         self,
         number: int,
-        works: list[_Work],
+        works: list[_Submission],
         data: bytes,
         vector: bytes,
         is_read: bool,
@@ -97,7 +97,7 @@ class _Bundle:
         self.due = now + PATIENCE_S
         self.votes: dict[bytes, int] = {}
         """Map from each reply body, or the digest of a long one, to a bitmap of the replicas that sent it."""
-        self.lasting: dict[bytes, int] = {}
+        self.committed_votes: dict[bytes, int] = {}
         """The same map as ``votes``, but counting only replies that are not tentative."""
         self.whole: dict[bytes, bytes] = {}
         """Long reply bodies that were received in full, by digest."""
@@ -136,16 +136,16 @@ class PbftClient:
         self._ticket = 0
         self._number = first_number
         self._sequence = 0
-        self._works: dict[int, _Work] = {}
-        self._homes: dict[int, deque[_Work]] = {}
+        self._works: dict[int, _Submission] = {}
+        self._session_queues: dict[int, deque[_Submission]] = {}
         """Queues of updates by session object.  A session allows only the first to be in flight (section 4.1)."""
-        self._updates: list[_Work] = []
+        self._updates: list[_Submission] = []
         """Updates that are waiting to be sent in the next bundle."""
-        self._queries: list[_Work] = []
+        self._queries: list[_Submission] = []
         self._bundles: dict[int, _Bundle] = {}
-        self._questions: dict[int, int] = {}
+        self._status_requests: dict[int, int] = {}
         self._connected: set[int] = set()
-        self._lost = ""
+        self._failure = ""
         """The reason why the primary is considered permanently failed, or "" if it is not."""
         self._due: float | None = None
 
@@ -157,11 +157,11 @@ class PbftClient:
         session = self._name + call.home.to_bytes(SESSION_BYTES - NAME_BYTES, "big")
         operation = self._operation(call, self.wall_ns, call.home, session, self._sequence)
         work = self._begin([operation], call.home, now)
-        queue = self._homes.get(call.home)
+        queue = self._session_queues.get(call.home)
         if queue is not None:
             queue.append(work)
         else:
-            self._homes[call.home] = deque((work,))
+            self._session_queues[call.home] = deque((work,))
             self._send_soon(self._updates, work, now)
         return work.ticket
 
@@ -174,7 +174,7 @@ class PbftClient:
     def submit_question(self, server: int, question: object, now: float) -> int:  # noqa: ARG002 - driver interface
         """Request one replica's status, and return a ticket.  The ticket's completion will carry a StatusReply."""
         self._ticket += 1
-        self._questions[self._ticket] = server
+        self._status_requests[self._ticket] = server
         self.outgoing.append((server, pack_describe(self._ticket)))
         return self._ticket
 
@@ -186,7 +186,7 @@ class PbftClient:
 
     def cancel(self, ticket: int, now: float) -> None:  # noqa: ARG002 - driver interface
         """Stop waiting for an operation; an update may still take effect."""
-        self._questions.pop(ticket, None)
+        self._status_requests.pop(ticket, None)
         work = self._works.pop(ticket, None)
         if work is None:
             return
@@ -195,8 +195,8 @@ class PbftClient:
             self._leave(work)
         elif work in self._queries:
             self._queries.remove(work)
-        elif work.home and self._homes[work.home][0] is not work:
-            self._homes[work.home].remove(work)
+        elif work.home and self._session_queues[work.home][0] is not work:
+            self._session_queues[work.home].remove(work)
 
     def connected(self, server: int, now: float) -> None:  # noqa: ARG002 - driver interface
         """Record that a replica is connected."""
@@ -245,8 +245,8 @@ class PbftClient:
         """Handle a message from a replica.  Raises MalformedMessage, on which the driver closes the connection."""
         if payload[:1] == _DESCRIPTION:
             ticket, values = parse_description_untrusted(payload)
-            if self._questions.get(ticket) == server:
-                del self._questions[ticket]
+            if self._status_requests.get(ticket) == server:
+                del self._status_requests[ticket]
                 self.completions.append(Completion(ticket, StatusReply(values), None))
             return
         reply = parse_reply_untrusted(payload)
@@ -263,17 +263,17 @@ class PbftClient:
             ids, types, call.method, call.version, call.argument, call.credentials, client_time, home, session, sequence
         )
 
-    def _begin(self, operations: list[Operation], home: int, now: float) -> _Work:
+    def _begin(self, operations: list[Operation], home: int, now: float) -> _Submission:
         self._ticket += 1
-        work = self._works[self._ticket] = _Work(self._ticket, operations, home, now)
+        work = self._works[self._ticket] = _Submission(self._ticket, operations, home, now)
         self.counters["operations"] += 1
         return work
 
-    def _send_soon(self, waiting: list[_Work], work: _Work, now: float) -> None:
+    def _send_soon(self, waiting: list[_Submission], work: _Submission, now: float) -> None:
         """Send an operation at once if no other is pending, or else at the next tick, bundled with any others."""
         waiting.append(work)
-        if self._lost:
-            self._fail(self._lost)
+        if self._failure:
+            self._fail(self._failure)
         elif len(self._works) == 1:
             self._send_bundles(now)
         else:
@@ -288,7 +288,7 @@ class PbftClient:
             reads, self._queries = self._queries[:most], self._queries[most:]
             self._send_read(reads, now)
 
-    def _send_request(self, works: list[_Work], operations: list[bytes], now: float) -> None:
+    def _send_request(self, works: list[_Submission], operations: list[bytes], now: float) -> None:
         """Send a bundle to the primary for ordering, or to all replicas if it is long (TOCS 2002, section 5.1)."""
         self._number += 1
         data = pack_bundle(self._number, operations)
@@ -304,7 +304,7 @@ class PbftClient:
         self.counters["bundles"] += 1
         self.counters["round_trips"] += len(operations)
 
-    def _send_read(self, works: list[_Work], now: float) -> None:
+    def _send_read(self, works: list[_Submission], now: float) -> None:
         self._number += 1
         operations = [operation.wire for work in works for operation in work.operations]
         data = pack_bundle(self._number, operations)
@@ -315,7 +315,9 @@ class PbftClient:
         self.counters["requests"] += len(self._all)
         self.counters["round_trips"] += len(works)
 
-    def _await(self, works: list[_Work], data: bytes, vector: bytes, is_read: bool, count: int, now: float) -> None:
+    def _await(
+        self, works: list[_Submission], data: bytes, vector: bytes, is_read: bool, count: int, now: float
+    ) -> None:
         """Register a bundle as awaiting replies, and start its retransmission timer."""
         short_bytes_max = short_body_bytes(self._tuning, count)
         bundle = _Bundle(self._number, works, data, vector, is_read, short_bytes_max, now)
@@ -365,8 +367,8 @@ class PbftClient:
         votes = bundle.votes[key] = bundle.votes.get(key, 0) | bit
         enough = votes.bit_count() >= self._quorum
         if not enough and not flags & TENTATIVE and not bundle.is_read:
-            lasting = bundle.lasting[key] = bundle.lasting.get(key, 0) | bit
-            enough = lasting.bit_count() > self._faults
+            committed_votes = bundle.committed_votes[key] = bundle.committed_votes.get(key, 0) | bit
+            enough = committed_votes.bit_count() > self._faults
         if enough:
             whole = bundle.whole.get(key) if key.endswith(_OF_LONG) else body
             if whole is not None:
@@ -388,21 +390,21 @@ class PbftClient:
             at += len(mine)
             self._finish(work, mine, now)
 
-    def _finish(self, work: _Work, results: list[tuple[int, bytes]], now: float) -> None:
+    def _finish(self, work: _Submission, results: list[tuple[int, bytes]], now: float) -> None:
         if self._works.pop(work.ticket, None) is not None:
             error = next((_refusal(code) for code, _ in results if code not in _ANSWERS), None)
             answer: Any = results[0][1] if work.home else [Answer(answer) for _, answer in results]
             self.completions.append(Completion(work.ticket, answer, error))
         self._leave(work, now)
 
-    def _leave(self, work: _Work, now: float | None = None) -> None:
+    def _leave(self, work: _Submission, now: float | None = None) -> None:
         """Remove a finished or cancelled update from its session's queue, and release the next update in that queue."""
-        queue = self._homes.get(work.home)
+        queue = self._session_queues.get(work.home)
         if queue is None or queue[0] is not work:
             return
         queue.popleft()
         if not queue:
-            del self._homes[work.home]
+            del self._session_queues[work.home]
         elif now is None:
             self._updates.append(queue[0])
             self._due = 0.0
@@ -411,12 +413,12 @@ class PbftClient:
 
     def _fail(self, why: str) -> None:
         """Fail all pending operations with PrimaryFailed.  Without view changes, no replica can replace the primary."""
-        self._lost = why
+        self._failure = why
         for ticket in self._works:
             text = f"the primary, server {PRIMARY}, has failed ({why}): this baseline has no view change; start again"
             self.completions.append(Completion(ticket, None, PrimaryFailed(text)))
         self._works.clear()
-        self._homes.clear()
+        self._session_queues.clear()
         self._bundles.clear()
         self._updates, self._queries = [], []
         self._due = None
