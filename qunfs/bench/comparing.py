@@ -103,7 +103,7 @@ class Comparison:
                     self._through_fuse(system, servers, on_step)
             else:
                 self.left_out.append(b)
-                on_step("short of time: queries, NFS procedures and direct calls are left out")
+                on_step("out of time: skipping queries, NFS procedures and direct calls")
         self._baseline(b)
 
     def _counter(self, system: System, servers: Servers, operation: str, clients: Sequence[int]) -> None:

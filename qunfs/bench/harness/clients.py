@@ -62,7 +62,7 @@ class _ClientProcess:
         assert self.process.stdout is not None
         data = os.read(self.process.stdout.fileno(), 1 << 20)
         if not data:
-            raise LocalError(f"a client process broke off: {tail_of(self.log)}")
+            raise LocalError(f"a client process exited unexpectedly: {tail_of(self.log)}")
         *lines, self._unread = (self._unread + data).split(b"\n")
         for line in lines:
             message = json.loads(line)
@@ -120,7 +120,7 @@ class Clients:
     def ask(self, message: Mapping[str, Any], seconds_max: float = READY_SECONDS_MAX) -> list[Any]:
         """Send a request to all processes, wait for their results, and return them."""
         self.tell(message)
-        self._wait(lambda member: member.result is not None, seconds_max, "have not answered")
+        self._wait(lambda member: member.result is not None, seconds_max, "have not replied")
         results = [member.result for member in self._members]
         for member in self._members:
             member.result = member.report = None

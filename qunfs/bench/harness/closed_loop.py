@@ -182,7 +182,7 @@ async def serve(operations: Sequence[Operation], counters: Counters, waits_for: 
     """
 
     def abort() -> None:
-        raise LocalError(waits_for() or f"an operation has not ended {STUCK_S:.0f} s after its time")
+        raise LocalError(waits_for() or f"an operation is still running {STUCK_S:.0f} s after the end of the run")
 
     say({"ready": True})
     async for message in messages():

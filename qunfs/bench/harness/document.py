@@ -191,10 +191,10 @@ def read(path: Path) -> Figures:
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}") from error
     except ValueError as error:
-        raise LocalError(f"{path}: not JSON, perhaps cut off; measure again, or take the file away") from error
+        raise LocalError(f"{path}: not JSON, perhaps truncated; measure again, or remove the file") from error
     problems = complaints(parsed)
     if problems:
-        raise LocalError(f"{path}: {problems[0]}; measure again, or take the file away")
+        raise LocalError(f"{path}: {problems[0]}; measure again, or remove the file")
     return dict(parsed)
 
 

@@ -111,4 +111,4 @@ def _remove(root_system: System, path: Path) -> None:
             if path.name in os.listdir(path.parent):
                 shutil.rmtree(path)
     except (LocalError, OSError) as error:
-        raise LocalError(f"/{path.name} is left at the top of the tree; remove it yourself: {error}") from error
+        raise LocalError(f"/{path.name} could not be removed from the cluster; remove it yourself: {error}") from error

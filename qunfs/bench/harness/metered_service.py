@@ -137,4 +137,4 @@ def step(text: str) -> None:
 def sound(status: nfsstat3, what: str) -> None:
     """Raise LocalError unless the NFS procedure ``what`` returned NFS3_OK."""
     if status is not nfsstat3.NFS3_OK:
-        raise LocalError(f"{what} was answered with {status.name}")
+        raise LocalError(f"{what} failed with {status.name}")

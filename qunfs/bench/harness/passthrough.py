@@ -209,13 +209,17 @@ def main(arguments: Sequence[str] | None = None, kind: type[Passthrough] = Passt
     """Mount the directory, serve requests until it is unmounted, and return the exit code."""
     parser = argparse.ArgumentParser(
         prog="python -m qunfs.bench.harness.passthrough",
-        description="Mount a directory through pyfuse3, as it is.",
+        description="Mount a directory through a pyfuse3 passthrough.",
         epilog="Example: python -m qunfs.bench.harness.passthrough /tmp/source /tmp/mountpoint",
     )
-    parser.add_argument("source", type=Path, metavar="DIR", help="what to show")
-    parser.add_argument("mountpoint", type=Path, metavar="MOUNTPOINT", help="where to show it")
+    parser.add_argument("source", type=Path, metavar="DIR", help="directory to forward requests to")
+    parser.add_argument("mountpoint", type=Path, metavar="MOUNTPOINT", help="where to mount it")
     parser.add_argument(
-        "--timeout", type=float, default=1.0, metavar="S", help="how long the kernel may believe things"
+        "--timeout",
+        type=float,
+        default=1.0,
+        metavar="S",
+        help="seconds for which the kernel caches names and attributes",
     )
     given = parser.parse_args(arguments)
     pyfuse3.init(kind(str(given.source), given.timeout), str(given.mountpoint), {"fsname=passthrough"})

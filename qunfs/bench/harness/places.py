@@ -86,7 +86,7 @@ def rival(name: str, directory: Path) -> Iterator[Place]:
                 shutil.rmtree(own)
             except OSError as error:
                 if own.exists():
-                    raise LocalError(f"{own} is left: {error.strerror}; remove it yourself") from error
+                    raise LocalError(f"cannot remove {own}: {error.strerror}; remove it yourself") from error
 
 
 def _plain_directory(name: str, directory: Path, **more: object) -> Place:

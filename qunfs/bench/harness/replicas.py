@@ -110,7 +110,7 @@ def observed(system: System, opened: Opened | None = None) -> Iterator[Replicas]
     thread.start()
     try:
         if not started.wait(START_SECONDS_MAX) or not monitors:
-            raise LocalError(f"the replicas cannot be asked how they are: {failed[0] if failed else 'no answer'}")
+            raise LocalError(f"cannot query the replicas' status: {failed[0] if failed else 'no answer'}")
         yield monitors[0]
     finally:
         if monitors:

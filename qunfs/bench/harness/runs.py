@@ -188,7 +188,7 @@ def undisturbed(once: Callable[[], Figures], attempts: int, tell: Tell) -> Figur
         if not run["disturbed"]:
             break
         if attempt + 1 < attempts:
-            tell(f"others used {run['foreign_cpu']:.0%} of the processors; once more")
+            tell(f"other programs used {run['foreign_cpu']:.0%} of the CPU time; repeating the run")
     assert best is not None
     return best
 

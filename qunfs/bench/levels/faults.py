@@ -172,7 +172,7 @@ class Faults:
             server = statuses.index(None)
             if processes.replica_pid(cluster, server) is None or time.monotonic() > end:
                 log_tail = processes.tail_of(processes.server_log(cluster, server))
-                raise LocalError(f"server {server} has not started again: {log_tail}")
+                raise LocalError(f"server {server} failed to restart: {log_tail}")
         if cluster.replicates_contents:
             require_running(cluster, servers)
 

@@ -88,7 +88,7 @@ def _take_turns(measures: dict[str, list[_Series]], seconds: float, step: Tell) 
     """Sample every series for ``seconds``, but for at least ``PARTS`` rounds, and return the number of rounds."""
     rng = random.Random(0)  # noqa: S311 - only shuffles the measurement order
     began, rounds = time.monotonic(), -_WARM_UP_ROUNDS
-    step(f"the healthy levels take short turns for {seconds:.0f} s")
+    step(f"measuring the healthy levels alternately for {seconds:.0f} s")
     while rounds < PARTS or time.monotonic() - began < seconds:
         for name, same in measures.items():
             # Servers do background cleanup after their time slice.  Shuffle, or the same level would always pay for it.

@@ -50,7 +50,7 @@ def uncompiled(documents: Sequence[Figures]) -> list[str]:
 def for_want_of_time(documents: Sequence[Figures]) -> list[str]:
     """Return a note naming the fault levels at which ``compare`` ran out of time and skipped benchmarks, if any."""
     names = ", ".join(dict.fromkeys(f"b={b}" for one in documents for b in one.get("left_out") or ()))
-    return [f"For want of time only counters were measured at {names}, of the paper's benchmarks."] if names else []
+    return [f"Time ran out, so the paper's benchmarks measured only counters at {names}."] if names else []
 
 
 def _subject(measure: Measure) -> str:

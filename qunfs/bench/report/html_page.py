@@ -190,7 +190,7 @@ def _section(document: Figures) -> str:
         if rows in one
     ]
     if any(one.get("disturbed") for one in results):
-        blocks.append("<p class='small'>* others used more than 5 % of the processors at each attempt.</p>")
+        blocks.append("<p class='small'>* Other programs used more than 5 % of the CPU time in every attempt.</p>")
     return "".join(blocks)
 
 

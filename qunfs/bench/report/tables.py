@@ -199,7 +199,7 @@ def _table(head: Row, rows: Sequence[Row]) -> str:
 def main(argv: Sequence[str]) -> int:
     """Print the tables for the directory named in ``argv``, and return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m qunfs.bench.report.tables", description=__doc__)
-    parser.add_argument("directory", type=Path, metavar="DIR", help="where `qunfs bench compare --out DIR` wrote")
+    parser.add_argument("directory", type=Path, metavar="DIR", help="output directory of `qunfs bench compare`")
     directory = parser.parse_args(argv).directory
     files = [directory / f"{name}.json" for name in _WORKLOADS]
     documents = [read(file) for file in files if file.exists()]

@@ -31,7 +31,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = _parser()
     options = parser.parse_args(arguments)
     if min(options.repeat, options.attempts, *options.clients) < 1:
-        parser.error("--clients, --repeat and --attempts take numbers from 1 on")
+        parser.error("--clients, --repeat and --attempts must be at least 1")
     try:
         with interruptible():
             records: list[Figures] = []
@@ -69,18 +69,34 @@ def _parser() -> argparse.ArgumentParser:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--faults", type=_numbers, default=[1], metavar="F", help="such as 1, 0-5 or 1,5 (default 1)")
-    parser.add_argument("--clients", type=_numbers, default=[1, 16], metavar="C", help="closed loops (default 1,16)")
-    parser.add_argument("--processes", type=int, default=0, metavar="P", help="client processes; 0: one per 32 loops")
+    parser.add_argument(
+        "--faults",
+        type=_numbers,
+        default=[1],
+        metavar="F",
+        help="faults to tolerate, such as 1, 0-5 or 1,5 (default 1)",
+    )
+    parser.add_argument(
+        "--clients", type=_numbers, default=[1, 16], metavar="C", help="concurrent clients (default 1,16)"
+    )
+    parser.add_argument("--processes", type=int, default=0, metavar="P", help="client processes; 0: one per 32 clients")
     parser.add_argument("--operation", choices=("increment", "fetch"), default="increment")
-    parser.add_argument("--seconds", type=float, default=5.0, metavar="S", help="of a run, warm-up excluded")
+    parser.add_argument(
+        "--seconds", type=float, default=5.0, metavar="S", help="length of a run, excluding the warm-up"
+    )
     parser.add_argument("--warm-up", type=float, default=1.0, metavar="S")
-    parser.add_argument("--repeat", type=int, default=1, metavar="N", help="runs; records are their medians")
-    parser.add_argument("--attempts", type=int, default=ATTEMPTS, metavar="N", help="of each, while others disturb it")
+    parser.add_argument("--repeat", type=int, default=1, metavar="N", help="number of runs; results are their medians")
+    parser.add_argument(
+        "--attempts",
+        type=int,
+        default=ATTEMPTS,
+        metavar="N",
+        help="maximum attempts at a run that other programs disturb",
+    )
     parser.add_argument("--durability", choices=("sync", "async"), default="async")
-    parser.add_argument("--place", type=Path, metavar="DIR", help="where replicas keep their data meanwhile")
-    parser.add_argument("--variant", default="normal", metavar="NAME", help="what to call the tuning in the records")
-    parser.add_argument("--json", metavar="FILE", help="write the results there; - for standard output")
+    parser.add_argument("--place", type=Path, metavar="DIR", help="directory for the replicas' temporary data")
+    parser.add_argument("--variant", default="normal", metavar="NAME", help="label for this tuning in the results")
+    parser.add_argument("--json", metavar="FILE", help="write the results to FILE; - for standard output")
     add_tuning(parser)
     return parser
 
@@ -92,7 +108,7 @@ def _numbers(text: str) -> list[int]:
         low, dash, high = part.partition("-")
         found += range(int(low), int(high if dash else low) + 1)
     if not found or min(found) < 0:
-        raise argparse.ArgumentTypeError("numbers from 0 on, such as 1,4 or 0-5")
+        raise argparse.ArgumentTypeError("expected non-negative numbers, such as 1,4 or 0-5")
     return found
 
 

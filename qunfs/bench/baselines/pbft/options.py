@@ -8,7 +8,7 @@ from qunfs.bench.baselines.pbft.core.tuning import DEFAULT_TUNING, Tuning
 
 def add_tuning(parser: argparse.ArgumentParser) -> None:
     """Add an option for each :class:`Tuning` field to the parser, such as --commit-delay-s."""
-    group = parser.add_argument_group("tuning", "of the protocol; the defaults are the fastest that were found")
+    group = parser.add_argument_group("tuning", "PBFT parameters; the defaults are the fastest settings found")
     for field in dataclasses.fields(Tuning):
         default = getattr(DEFAULT_TUNING, field.name)
         name = "--" + field.name.replace("_", "-")

@@ -88,7 +88,7 @@ def _wait_connected(replicas: Replicas) -> None:
         if all(one is not None and one["replicas_connected"] == replicas.n - 1 for one in statuses):
             return
         if time.monotonic() > end:
-            raise LocalError(f"the replicas have not reached each other after {MEET_SECONDS_MAX:.0f} s")
+            raise LocalError(f"the replicas have not connected to each other after {MEET_SECONDS_MAX:.0f} s")
         time.sleep(0.1)
 
 
@@ -116,7 +116,9 @@ def _tasks(group: Group, load: Load) -> list[Task]:
     counters = _counters(load)
     cluster, count = group.system.cluster, load.process_count
     if count >= len(cluster.clients):  # The first client name is reserved for the client that monitors the replicas.
-        raise LocalError(f"{count} client processes need {count + 1} names, and there are {len(cluster.clients)}")
+        raise LocalError(
+            f"{count} client processes need {count + 1} client names, but there are {len(cluster.clients)}"
+        )
     shares = [tuple(counters[first::count]) for first in range(count)]
     # Give each process its own client name, because replicas reply on a client's newest connection.
     names = [client.name for client in reversed(cluster.clients)]

@@ -127,7 +127,7 @@ class Agreement:
         Raises MalformedMessage if it is not from the primary, or if the primary's or a client's MAC is invalid.
         """
         if sender != PRIMARY or self._me == PRIMARY or message.view != VIEW:
-            raise MalformedMessage("a batch from another than the primary")
+            raise MalformedMessage("a batch that is not from the primary")
         slot = self.log.slot(message.sequence)
         if slot is None:
             return
@@ -155,7 +155,7 @@ class Agreement:
         Raises MalformedMessage.
         """
         if len(entries) != len(macs):
-            raise MalformedMessage("another number of MACs than of requests")
+            raise MalformedMessage("the numbers of MACs and requests differ")
         for entry, mac in zip(entries, macs, strict=True):
             if entry.bundle and entry.digest not in self._bundles:
                 self._macs.check_request_untrusted(entry.client, entry.digest, mac)
@@ -193,7 +193,7 @@ class Agreement:
         """Handle a message with another replica's PREPARE and COMMIT votes."""
         view, prepares, commits = parse_votes_untrusted(payload)
         if view != VIEW:
-            raise MalformedMessage("votes of another view")
+            raise MalformedMessage("votes for a different view")
         for sequence, tag in prepares:
             slot = self.log.slot(sequence)
             if slot is None or slot.prepared:
@@ -287,7 +287,7 @@ class Agreement:
         if not compare_digest(self._macs.checkpoint(sender, sequence, digest, issued=False), mac):
             raise MalformedMessage("a checkpoint with a forged MAC")
         if sequence % self._tuning.checkpoint_every:
-            raise MalformedMessage("a checkpoint where there is none")
+            raise MalformedMessage("a checkpoint at an invalid sequence number")
         if sequence > self.log.high:
             self._claimed[sender] = sequence
         elif sequence > self.log.low:
@@ -303,7 +303,7 @@ class Agreement:
         alike = Counter(digests.values())
         if alike[mine] < self._quorum:
             if any(count >= self._quorum for count in alike.values()):
-                raise StateDiffers(f"the state after batch {sequence} is not that of the other replicas")
+                raise StateDiffers(f"the state after batch {sequence} differs from that of the other replicas")
             return
         self._stable = Checkpoint(sequence, mine, b"")
         self._checkpoints = {at: digests for at, digests in self._checkpoints.items() if at > sequence}

@@ -131,7 +131,7 @@ def parse_bundle_untrusted(bundle: bytes) -> tuple[int, tuple[bytes, ...]]:
             and set(map(type, operations)) == {bytes}
         ):
             return number, operations
-    raise MalformedMessage("no bundle of operations")
+    raise MalformedMessage("invalid bundle of operations")
 
 
 def pack_request(replier: int, vector: bytes, bundle: bytes) -> bytes:
@@ -173,7 +173,7 @@ def pack_reply(flags: int, number: int, body: bytes) -> bytes:
 def parse_reply_untrusted(payload: bytes) -> Reply:
     """Parse a REPLY message's header.  The body is parsed only after enough replicas have sent a matching one."""
     if len(payload) <= _REPLY.size or payload[0] != TYPE_REPLY:
-        raise MalformedMessage("no reply")
+        raise MalformedMessage("invalid reply message")
     _, flags, number = _REPLY.unpack_from(payload)
     return Reply(flags, number, payload[_REPLY.size :])
 
@@ -182,7 +182,7 @@ def parse_results_untrusted(body: bytes, count: int) -> list[tuple[int, bytes]]:
     """Parse a reply body into a (code, answer) pair for each of the bundle's ``count`` operations."""
     results = _fields_untrusted(body)
     if type(results) is not tuple or len(results) != count:
-        raise MalformedMessage("results of another bundle")
+        raise MalformedMessage("the number of results does not match the bundle")
     for result in results:
         if type(result) is not tuple or tuple(map(type, result)) != (int, bytes):
             raise MalformedMessage("results of a wrong shape")
@@ -202,10 +202,10 @@ def pack_description(question: bytes, values: dict[str, Any]) -> bytes:
 def parse_description_untrusted(payload: bytes) -> tuple[int, dict[str, Any]]:
     """Parse a status reply into the request's number and the replica's counters."""
     if len(payload) <= 1 + _NUMBER.size:
-        raise MalformedMessage("no description")
+        raise MalformedMessage("invalid status reply")
     values = _fields_untrusted(payload[1 + _NUMBER.size :])
     if type(values) is not dict:
-        raise MalformedMessage("no description")
+        raise MalformedMessage("invalid status reply")
     return _NUMBER.unpack_from(payload, 1)[0], values
 
 
@@ -235,7 +235,7 @@ def parse_batch_untrusted(batch: bytes) -> list[Entry]:
     """Parse a batch into entries, computing the digests of inline bundles.  Raises MalformedMessage."""
     fields = _fields_untrusted(batch)
     if type(fields) is not tuple or not 0 < len(fields) <= ENTRIES_MAX:
-        raise MalformedMessage("no batch")
+        raise MalformedMessage("invalid batch")
     entries: list[Entry] = []
     for field in fields:
         if type(field) is not tuple or tuple(map(type, field)) != _ENTRY_SHAPE:
@@ -260,7 +260,7 @@ def pack_pre_prepare(view: int, sequence: int, tag: bytes, macs: Sequence[bytes]
 def parse_pre_prepare_untrusted(payload: bytes) -> PrePrepare:
     """Parse a PRE-PREPARE message, leaving its batch encoded."""
     if len(payload) <= _PRE_PREPARE.size:
-        raise MalformedMessage("no batch")
+        raise MalformedMessage("invalid batch")
     _, view, sequence, count = _PRE_PREPARE.unpack_from(payload)
     first = _PRE_PREPARE.size + MAC_BYTES
     start = first + count * MAC_BYTES
@@ -300,7 +300,7 @@ def parse_votes_untrusted(payload: bytes) -> tuple[int, list[tuple[int, bytes]],
         raise MalformedMessage("votes of a wrong length")
     _, view, prepares, commits = _VOTES.unpack_from(payload)
     if (prepares + commits) * _VOTE.size != size:
-        raise MalformedMessage("another number of votes than announced")
+        raise MalformedMessage("the number of votes does not match the header")
     votes = list(_VOTE.iter_unpack(payload[_VOTES.size :]))
     return view, votes[:prepares], votes[prepares:]
 
@@ -313,7 +313,7 @@ def pack_checkpoint(checkpoint: Checkpoint) -> bytes:
 def parse_checkpoint_untrusted(payload: bytes) -> Checkpoint:
     """Parse a CHECKPOINT message."""
     if len(payload) != _CHECKPOINT.size:
-        raise MalformedMessage("no checkpoint")
+        raise MalformedMessage("invalid checkpoint message")
     return Checkpoint._make(_CHECKPOINT.unpack(payload)[1:])
 
 
@@ -325,7 +325,7 @@ def pack_status(status: Status) -> bytes:
 def parse_status_untrusted(payload: bytes) -> Status:
     """Parse a STATUS message."""
     if len(payload) != _STATUS.size:
-        raise MalformedMessage("no status")
+        raise MalformedMessage("invalid status message")
     return Status._make(_STATUS.unpack(payload)[1:])
 
 

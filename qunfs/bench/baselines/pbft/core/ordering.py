@@ -114,7 +114,7 @@ class Replica:
             elif kind == TYPE_READ:
                 self._on_read(origin.link, *parse_read_untrusted(payload))
             else:
-                raise MalformedMessage(f"a client's message of type {kind}")
+                raise MalformedMessage(f"unexpected client message of type {kind}")
         elif kind == TYPE_VOTES:
             agreement.on_votes(origin.principal, payload)
         elif kind == TYPE_PRE_PREPARE:
@@ -126,7 +126,7 @@ class Replica:
         elif kind == TYPE_STATUS:
             agreement.on_status(origin.principal, parse_status_untrusted(payload))
         else:
-            raise MalformedMessage(f"a replica's message of type {kind}")
+            raise MalformedMessage(f"unexpected replica message of type {kind}")
 
     def finish(self, now: float) -> Outgoing:
         """End an event-loop iteration, and return the messages to send once the state is durable."""

@@ -225,7 +225,7 @@ class ServiceState:
                 for sequence, batch in msgpack.unpackb(record, use_list=False):
                     self.execute(sequence, batch, parse_batch_untrusted(batch))
         except (MalformedMessage, ValueError, TypeError, AssertionError) as error:
-            raise StorageError(f"the log does not fit the stored data ({error}): begin with an empty one") from error
+            raise StorageError(f"the log does not match the stored data ({error}): make a new cluster") from error
         self._unlogged = []
 
     def _load_row(self, key: bytes, value: bytes) -> None:
