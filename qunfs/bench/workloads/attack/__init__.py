@@ -1,1 +1,6 @@
-"""Correct clients beside those of ``qunfs.adversary``: ``qunfs bench attack``; and beside a flood."""
+"""Benchmarks of correct clients while the cluster is under attack.
+
+:mod:`attacking` implements ``qunfs bench attack`` with the Byzantine clients and servers of ``qunfs.adversary``.  Read
+it first: ``Attack`` names an attack, and ``Battles`` measures it.  :mod:`attacked_client` is the correct client's
+process.  :mod:`flood` is a separate program that measures a flood of valid requests.
+"""

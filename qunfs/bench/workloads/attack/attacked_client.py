@@ -1,7 +1,7 @@
-"""A correct client beside attackers.
+"""The process of a correct client in the attack benchmark.
 
-It has three kinds of work and is told before each run which of them to do.  What is not done at the end of a run is
-given up, with the time that it has waited: under attack that may be everything.
+Before each run, the parent selects one of three workloads.  Operations that are still pending at the end of a run are
+cancelled and reported with their waiting time so far.  Under attack, no operation may complete at all.
 """
 
 import sys
@@ -20,23 +20,23 @@ from qunfs.bench.workloads.metadata.direct_postmark import Mailbox
 from qunfs.bench.workloads.postmark import postmark_trace
 
 FILES: Final = 50
-"""PostMark's files before its transactions."""
+"""Initial number of files in the PostMark workload."""
 
 
 class Work(StrEnum):
-    """What correct clients do."""
+    """The workloads that correct clients can run."""
 
     CONTESTED = "contested"
-    """Increment the counter that is attacked, all of them."""
+    """All correct clients increment the counter that is under attack."""
     OWN = "own"
-    """Increment counters of their own."""
+    """Each correct client increments a private counter."""
     FILES = "files"
-    """PostMark's transactions at MetadataService: one client only."""
+    """One client runs PostMark's transactions directly against MetadataService."""
 
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """What one client process is given."""
+    """The parameters of one correct client process."""
 
     cluster: str
     client: str
@@ -46,27 +46,27 @@ class Task:
 
 
 class PatientRecorder(Recorder):
-    """Counts from the first operation on: there may be no other."""
+    """A recorder that includes the first operation of a run, which under attack may be the only one."""
 
     def note(self, began_ns: int, ended_ns: int) -> None:
-        """An operation has ended."""
+        """Record an operation, and start measuring if it ended after the warm-up."""
         if ended_ns >= self._from_ns:
             self.start()
         super().note(began_ns, ended_ns)
 
     def start(self) -> None:
-        """The measured part has begun."""
+        """Save the starting values of the statistics, unless they are already saved."""
         if self._before is None:
             self._before = self._now()
 
     def report(self) -> Report:
-        """All of it."""
+        """Return the run's report, even if no operation has completed."""
         self.start()
         return super().report()
 
 
 async def run(fields: dict[str, Any]) -> None:
-    """Use everything once, be ready, and do what comes."""
+    """Warm up each workload, report readiness, and then run the schedules that the parent sends."""
     task = Task(**fields)
     async with open_bench(ServiceTask(task.cluster, task.client, "postmark")) as bench:
         works = {
@@ -88,15 +88,16 @@ async def run(fields: dict[str, Any]) -> None:
 
 
 async def _transactions(bench: Bench) -> Operation:
-    """PostMark's next transaction, over and over; its files are there already."""
-    box = Mailbox(bench, await bench.new_directory("mail", first_server=0))  # the first servers are those that lie
+    """Create PostMark's initial files, and return a function that runs the next transaction."""
+    # Prefer the lowest-numbered servers, because those are the ones that turn Byzantine.
+    box = Mailbox(bench, await bench.new_directory("mail", first_server=0))
     left = postmark_trace.endless(FILES)
 
     async def transaction() -> None:
         for action in next(left):
             await box.do(action)
 
-    await transaction()  # all files are made in the first one
+    await transaction()  # The first batch of actions creates all initial files.
     return transaction
 
 

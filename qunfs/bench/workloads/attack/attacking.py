@@ -1,7 +1,7 @@
-"""What correct clients get done beside malevolent clients and servers, as a share of what they do without them.
+"""Measure correct clients under attack by Byzantine clients or servers, relative to runs without attackers.
 
-Every run has a fresh counter to fight for and fresh correct clients: an attack may leave the one frozen for good, and
-the others warned.  These have used everything once before the attack begins.
+Every run uses a new target counter and new correct clients, because an attack may freeze the counter permanently and
+the old clients may remember it.  The correct clients warm up before the attack begins.
 """
 
 import contextlib
@@ -31,24 +31,24 @@ from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "qunfs.bench.workloads.attack.attacked_client"
 NONE: Final = "none"
-"""What the runs are called that the others are compared with."""
+"""Variant name of the baseline runs, which have no attackers."""
 OF_READERS: Final = "reader-"
-"""How the attacks of clients begin that may change nothing and whose root is squashed."""
+"""Name prefix of the attacks that are made by read-only, root-squashed clients."""
 READERS_ROUNDS_PER_S: Final = 45.0
-"""As many repairs of one object as replicas allow such a client, and a few less."""
+"""Attack rate of a read-only client: just below the replicas' limit on its repairs of one object per second."""
 READY_S: Final = 20.0
 END_S: Final = 5.0
 ANSWER_S: Final = 2.0
-"""How long replicas may take to say how they are: some liars never do, and who is flooded is late."""
+"""Timeout for status requests to replicas.  Some Byzantine replicas never reply, and flooded ones reply late."""
 RUNS_WITHOUT: Final = 3
-"""Runs without attackers at least: all others are compared with their median."""
+"""Minimum number of baseline runs without attackers.  All attacks are compared with their median."""
 SLACK_S: Final = 60.0
-"""What starting and looking at the servers may take in a run."""
+"""Time allowed in each run for starting processes and polling the servers."""
 
 
 @dataclass(frozen=True, slots=True)
 class Attack:
-    """A way to attack, by the name that users give it."""
+    """An attack that can be selected by ``name`` on the command line."""
 
     name: str
     kind: str
@@ -57,7 +57,7 @@ class Attack:
 
     @property
     def description(self) -> str:
-        """A line."""
+        """A one-line description of the attack, for ``--list``."""
         if self.by_readers:
             return f"The same as {self.kind}, by clients that may change nothing."
         kinds: Mapping[str, object] = {**malevolent.KINDS, **relentless.KINDS} if self.by_servers else attacks.KINDS
@@ -74,11 +74,14 @@ ATTACKS: Final[Mapping[str, Attack]] = {
     )
 }
 USUAL: Final = tuple(name for name in ATTACKS if name not in malevolent.KINDS)
-"""Those that never relent."""
+"""Names of the default attacks: those that misbehave continuously."""
 
 
 def plan(b: int, chosen: Sequence[Attack], attackers: Sequence[int]) -> list[tuple[Attack | None, int]]:
-    """What to measure at a level of faults, in this order: nobody attacks, clients do, as many servers lie as may."""
+    """Return the (attack, number of attackers) pairs to measure at fault level ``b``.
+
+    The baseline without attackers comes first, then the attacks by clients, then the attacks by ``b`` servers.
+    """
     by_clients = [(attack, count) for attack in chosen if not attack.by_servers for count in attackers]
     return [(None, 0), *by_clients, *((attack, b) for attack in chosen if attack.by_servers)]
 
@@ -87,7 +90,10 @@ def plan(b: int, chosen: Sequence[Attack], attackers: Sequence[int]) -> list[tup
 def battlefield(
     b: int, correct: int, attackers: int, durability: str, place: Path | None, on_step: Tell
 ) -> Iterator["tuple[System, Servers]"]:
-    """A system that may be attacked: so many correct clients, malevolent ones, and as many of these that only read."""
+    """Start a temporary cluster that permits attacks, and yield it with its servers.
+
+    It has keys for ``correct`` correct clients, ``attackers`` read-write attackers and ``attackers`` read-only ones.
+    """
 
     def amend(made: Cluster) -> Cluster:
         first_reader = correct + attackers
@@ -110,20 +116,21 @@ def battlefield(
 
 
 class Battles:
-    """The correct clients of a system are measured beside one attack after the other."""
+    """A benchmark that measures the correct clients of one cluster under one attack after another."""
 
     def __init__(self, system: System, servers: Servers, correct: int, timing: Timing, tell: Tell) -> None:
         self._system, self._servers, self._timing, self._tell = system, servers, timing, tell
         self._correct = correct
         self._runs = 0
         self._lying = False
-        """Whether some replicas lie, or may."""
+        """True while the first replicas run Byzantine code instead of the normal server."""
         self._without: dict[Work, Figures] = {}
 
     def measure(self, attack: Attack | None, attackers: int) -> list[Figures]:
-        """The records of each kind of work beside so many attackers; to begin with, those without any (None, 0).
+        """Measure each workload under an attack, and return one record per workload.
 
-        Of these there are more runs, and the first does not count: fresh replicas are slower.
+        Call this first with ``(None, 0)`` to measure the baseline.  The baseline gets more runs, and its first run is
+        discarded, because newly started replicas are slower.
         """
         repeat = self._timing.repeat if attack is not None else max(RUNS_WITHOUT, self._timing.repeat)
         runs: dict[Work, list[Figures]] = {work: [] for work in Work}
@@ -150,11 +157,11 @@ class Battles:
         one = record(made, runs, work=str(work), attackers=attackers)
         return {**one, **shares(one, self._without.setdefault(work, one))}
 
-    # ---- both sides
+    # ---- Starting the correct clients and the attackers
 
     @contextlib.contextmanager
     def _battle(self, attack: Attack | None, attackers: int) -> Iterator[tuple[Clients, Sequence[int]]]:
-        """Correct clients that have used everything once, and an attack that has begun since; processes of that."""
+        """Warm up new correct clients, then start the attack.  Yield the clients and the attacker processes' pids."""
         self._runs += 1
         if attack is not None and attack.by_servers:
             begun = self._system.scratch / f"begun-{self._runs}"
@@ -175,22 +182,23 @@ class Battles:
                 yield clients, pids
 
     def _keys_of(self, attack: Attack, attackers: int) -> list[str]:
-        """The clients that attack."""
+        """Return the names of the clients whose keys the attackers use."""
         names = [client.name for client in self._system.cluster.clients[self._correct :]]
         return names[len(names) // 2 * attack.by_readers :][:attackers]
 
     @property
     def _contested(self) -> int:
-        """The counter of this run that is fought for.
+        """The id of the counter that is attacked in the current run.
 
-        Like all that the correct clients use it prefers the first servers, which are those that lie.
+        Like every object that the correct clients use, its preferred quorum begins with the lowest-numbered servers,
+        which are the ones that turn Byzantine.
         """
         n = self._system.cluster.n
         return (FIRST_COUNTER // n + 1 + self._runs * (1 + self._correct)) * n
 
     @property
     def _seconds_max(self) -> float:
-        """When attackers end by themselves, should nobody stop them."""
+        """Time after which attackers exit on their own, in case the benchmark fails to stop them."""
         return len(Work) * (self._timing.warm_up_s + self._timing.seconds) + SLACK_S
 
     def _correct_clients(self) -> contextlib.AbstractContextManager[Clients]:
@@ -202,7 +210,10 @@ class Battles:
         return client_processes(MODULE, [asdict(task) for task in tasks], self._system.scratch)
 
     def _let_lie(self, attack: Attack, begun: Path, count: int) -> None:
-        """Have the first servers lie, where they can from when ``begun`` exists."""
+        """Restart the first ``count`` servers as Byzantine replicas.
+
+        The kinds that support a delayed start behave correctly until the file ``begun`` exists.
+        """
         arguments = ["--kind", attack.kind]
         if attack.kind in relentless.KINDS:
             arguments += ["--once", str(begun)]
@@ -213,11 +224,11 @@ class Battles:
         made = self._system.cluster
         processes.stop(made, servers)
         processes.start_and_wait(made, servers, [*arguments, *self._system.arguments], module=module)
-        self._servers.ask()  # which waits for them
+        self._servers.ask()  # The status request waits until the restarted servers are reachable.
 
 
 def shares(one: Figures, without: Figures) -> Figures:
-    """Goodput and waits against those without attackers; None where there is nothing to compare with."""
+    """Return a record's goodput and latencies divided by the baseline's, or None where the baseline is 0."""
 
     def share(value: float, of: float) -> float | None:
         return significant(value / of) if of else None
@@ -231,7 +242,7 @@ def shares(one: Figures, without: Figures) -> Figures:
 
 
 def joined(rounds: Sequence[Sequence[Figures]]) -> list[Figures]:
-    """Join rounds that have the same records in the same order.  Each share is the median of the rounds' shares."""
+    """Merge rounds whose records are in the same order.  Each ratio becomes the median of the rounds' ratios."""
     found = []
     for same in zip(*rounds, strict=True):
         of_rounds = [{name: one[name] for name in shares(one, one)} for one in same]
@@ -240,16 +251,16 @@ def joined(rounds: Sequence[Sequence[Figures]]) -> list[Figures]:
     return found
 
 
-# ---- processes of malevolent clients
+# ---- Byzantine client processes
 
 
 @contextlib.contextmanager
 def malevolent_clients(
     system: System, attack: Attack, names: Sequence[str], target: int, seconds_max: float
 ) -> Iterator[list[int]]:
-    """All of these attack a counter during the block; their process numbers.
+    """Run one attacker process per name against the counter ``target`` during the block, and yield their pids.
 
-    Raises LocalError when one does not begin, or has ended before its time.
+    Raises LocalError if an attacker fails to start or exits early.
     """
     started: list[subprocess.Popen[bytes]] = []
     log = system.scratch / "attackers.log"
@@ -284,7 +295,7 @@ def malevolent_clients(
 
 
 def _line(one: "subprocess.Popen[bytes]", seconds_max: float) -> bytes | None:
-    """The first line that a process says; None when it says none in time."""
+    """Return a process's first line of output, or None if it prints nothing within the timeout."""
     assert one.stdout is not None
     ready, _, _ = select.select([one.stdout], [], [], seconds_max)
     return (one.stdout.readline() or None) if ready else None

@@ -1,8 +1,8 @@
-"""What an honest client gets done while another one floods the replicas.
+"""Measure a correct client's throughput and latency while another client floods the replicas.
 
 ``python -m qunfs.bench.workloads.attack.flood --kind tiny``
 
-It floods replicas of its own, in a temporary directory, and can be pointed at no others.
+The program starts its own replicas in a temporary directory, and cannot be aimed at any others.
 """
 
 import argparse
@@ -28,13 +28,13 @@ from qunfs.objects import REGISTRY
 from qunfs.protocol.model.messages import QueryItem, pack_query
 
 UNDER_WAY: Final = {"tiny": 500, "long": 20}
-"""Questions of a connection that are not answered yet."""
+"""Number of queries kept in flight on each connection, by kind of flood."""
 UPDATES: Final = 200
 START_S: Final = 2.0
 
 
 class Flooder:
-    """Asks all replicas on many connections, and anew for each answer."""
+    """A client that floods all replicas over many connections, sending a new query for each reply."""
 
     def __init__(self, made: Cluster, name: str, kind: str, connections: int) -> None:
         self._kind, self._next = kind, 1 << 40
@@ -44,29 +44,29 @@ class Flooder:
             self._reactor.dial(Peer("server", server), at.host, at.port, made.local_directory(server))
 
     def run(self) -> None:
-        """Until it is ended."""
+        """Keep flooding until the process is terminated."""
         while True:
             self._reactor.poll(1.0)
 
     def on_connected(self, connection: Connection) -> None:
-        """Begin."""
+        """Send the initial burst of queries on a new connection."""
         self._ask(connection, UNDER_WAY[self._kind])
 
     def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
-        """Go on."""
+        """Send one new query for each reply."""
         for connection, _ in batch:
             self._ask(connection, 1)
 
     def on_closed(self, connection: Connection, reason: str) -> None:
-        """Say so: it is not supposed to happen."""
+        """Print a warning, because replicas are not expected to close the connection."""
         print(f"flood: {connection.peer} hung up: {reason}", file=sys.stderr)
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
-        """Say so."""
+        """Print a warning about the failed connection attempt."""
         print(f"flood: {peer}: {reason}", file=sys.stderr)
 
     def _ask(self, connection: Connection, times: int) -> None:
-        """For objects that nobody has made: one, or as many as a message may name."""
+        """Send ``times`` queries for nonexistent objects: one object each if "tiny", else the most that are allowed."""
         items, objects = (1, 1) if self._kind == "tiny" else (256, 8)
         for _ in range(times):
             first, self._next = self._next, self._next + items * objects
@@ -75,7 +75,7 @@ class Flooder:
 
 
 def flood(directory: str, name: str, kind: str, connections: int) -> None:
-    """Be the other client."""
+    """Run the flooding client.  This is the entry point of the child process."""
     made = cluster.load(Path(directory))
     if kind == "updates":
         trio.run(update, made, name)
@@ -84,14 +84,14 @@ def flood(directory: str, name: str, kind: str, connections: int) -> None:
 
 
 async def update(made: Cluster, name: str) -> None:
-    """Change counters without end."""
+    """Flood the replicas with concurrent counter increments until cancelled."""
     async with open_client(made, name, REGISTRY) as core, trio.open_nursery() as nursery:
         for number in range(UPDATES):
             nursery.start_soon(increment, core, FIRST_COUNTER + 1000 + number, [])
 
 
 async def increment(core: QuClient, counter: int, latencies: list[float]) -> None:
-    """One closed loop."""
+    """Increment a counter in a closed loop until cancelled, appending each latency to ``latencies``."""
     call = increment_of(counter)
     while True:
         began = time.monotonic()
@@ -100,7 +100,7 @@ async def increment(core: QuClient, counter: int, latencies: list[float]) -> Non
 
 
 async def measure(made: Cluster, loops: int, seconds: float) -> list[float]:
-    """The latencies of an honest client."""
+    """Run the correct client for ``seconds``, and return its sorted latencies."""
     latencies: list[float] = []
     async with open_client(made, made.clients[0].name, REGISTRY) as core:
         with trio.move_on_after(seconds):
@@ -111,7 +111,7 @@ async def measure(made: Cluster, loops: int, seconds: float) -> list[float]:
 
 
 def main() -> None:
-    """Measure alone, then beside the flood."""
+    """Measure the correct client first alone and then during the flood, and print both results."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--kind", choices=["tiny", "long", "updates"], default="tiny")
     parser.add_argument("--faults", type=int, default=1)

@@ -1,4 +1,4 @@
-"""Large files: what goes into them, and how they are written and read."""
+"""Helpers that generate, write, read and verify large files."""
 
 import os
 from collections.abc import Iterable, Iterator, Sequence
@@ -13,13 +13,16 @@ MIB: Final = 1 << 20
 
 
 def noise(mib: int) -> Iterator[bytes]:
-    """Pieces of 1 MiB that cannot be compressed and never repeat: equal blocks would be stored only once."""
+    """Return an iterator over ``mib`` random chunks of 1 MiB.
+
+    The chunks are incompressible and never repeat, because identical blocks would be stored only once.
+    """
     stream, zeros = Cipher(algorithms.AES(os.urandom(16)), modes.CTR(bytes(16))).encryptor(), bytes(MIB)
     return (stream.update(zeros) for _ in range(mib))
 
 
 def write(path: Path, pieces: Iterable[bytes]) -> None:
-    """Make a file and sync it."""
+    """Write the chunks to a file, and fsync it."""
     with path.open("wb") as file:
         file.writelines(pieces)
         file.flush()
@@ -27,7 +30,7 @@ def write(path: Path, pieces: Iterable[bytes]) -> None:
 
 
 def read(path: Path) -> None:
-    """Read a file and do nothing with it."""
+    """Read a whole file, and discard the data."""
     buffer = bytearray(MIB)
     with path.open("rb", buffering=0) as file:
         while file.readinto(buffer):
@@ -35,14 +38,14 @@ def read(path: Path) -> None:
 
 
 def check(path: Path, pieces: Sequence[bytes]) -> None:
-    """Raises LocalError unless a file consists of the pieces."""
+    """Raise LocalError unless the file consists of exactly these chunks."""
     with path.open("rb") as file:
         if any(file.read(MIB) != piece for piece in [*pieces, b""]):
             raise LocalError(f"{path} does not hold what was written: please report this")
 
 
 def drop_pages(paths: Iterable[Path]) -> None:
-    """Take files out of the kernel's cache."""
+    """Evict files from the kernel's page cache."""
     for path in paths:
         with path.open("rb") as file:
             os.fsync(file)

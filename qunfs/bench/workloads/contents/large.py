@@ -1,4 +1,4 @@
-"""The parts that time one large file."""
+"""Benchmarks that write, read and re-read one large file."""
 
 import socket
 from collections.abc import Callable
@@ -12,11 +12,11 @@ from qunfs.bench.workloads.contents.stage import Stage
 from qunfs.protocol.model.errors import LocalError
 
 _PASSES: Final = 8
-"""Over a file in the kernel's cache: one is too short to be timed."""
+"""Number of times a file in the page cache is read per run.  A single read is too short to time."""
 
 
 def write(stage: Stage) -> list[Figures]:
-    """Written and synced, against t+b+1 plain copies."""
+    """Time writing and syncing a large file, compared with sending t+b+1 plain copies to other processes."""
     path, pieces = stage.replicated.mountpoint / "large", stage.pieces
     copiers = [_copier(stage, stage.directory / f"copy-{number}") for number in range(stage.plan.copies)]
     sides = {
@@ -27,7 +27,10 @@ def write(stage: Stage) -> list[Figures]:
 
 
 def read(stage: Stage) -> list[Figures]:
-    """Read by a new mount of another client, against one plain copy: from the servers' disks, then their memory."""
+    """Time reading a large file through a second client's new mount, compared with fetching one plain copy.
+
+    The file is read first from the servers' disks, and then from their caches.
+    """
     name, cluster, pieces = stage.large_file(stage.replicated).name, stage.replicated.cluster, stage.pieces
     source = stage.directory / "source"
     copier = _copier(stage, source)
@@ -45,14 +48,15 @@ def read(stage: Stage) -> list[Figures]:
     }
     files.drop_pages([source, *(log for s in range(cluster.n) for log in cluster.blocks_directory(s).glob("*.log"))])
     cold = stage.race("cold read", "MiB/s", sides)
-    by_mount()  # servers cache what they are asked for twice
+    by_mount()  # Block servers cache a block only after its second request.
     return cold + stage.race("cold read, warm servers", "MiB/s", sides)
 
 
 def cached(stage: Stage) -> list[Figures]:
-    """Opened and read again, against local contents: with the kernel's pages, then without."""
+    """Time re-reading a large file, compared with local contents: with a warm page cache, then with a cold one."""
     paths = {"replicated": stage.large_file(stage.replicated), "local": stage.large_file(stage.local)}
-    for path in [*paths.values()] * 2:  # a stream enters the block cache the second time
+    # Read twice, because a sequential read fills the mount's block cache only on the second pass.
+    for path in [*paths.values()] * 2:
         files.drop_pages([path])
         files.check(path, stage.pieces)
 

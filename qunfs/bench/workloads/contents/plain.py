@@ -1,4 +1,4 @@
-"""The baseline for large files: processes that copy between a Unix socket and a file, and do nothing else."""
+"""The baseline for large files: processes that only copy bytes between a Unix socket and a file."""
 
 import contextlib
 import os
@@ -17,7 +17,7 @@ _SIGN: Final = b"."
 
 @contextlib.contextmanager
 def copier(path: Path, size: int, durability: str) -> Iterator[socket.socket]:
-    """The socket of a process that stores one file, and then sends it whenever it is asked."""
+    """Start a copier process, and yield its socket.  The process stores one file, then sends it back on request."""
     ours, theirs = socket.socketpair()
     with ours, theirs:
         for end in (ours, theirs):
@@ -33,7 +33,7 @@ def copier(path: Path, size: int, durability: str) -> Iterator[socket.socket]:
 
 
 def store(copiers: Sequence[socket.socket], pieces: Sequence[bytes]) -> None:
-    """Return when each has the file."""
+    """Send the file to every copier, and wait until all have stored it."""
     for piece in pieces:
         for one in copiers:
             one.sendall(piece)
@@ -42,7 +42,7 @@ def store(copiers: Sequence[socket.socket], pieces: Sequence[bytes]) -> None:
 
 
 def fetch(one: socket.socket, size: int) -> None:
-    """Get the file and do nothing with it."""
+    """Fetch the file from a copier, and discard the data."""
     one.sendall(_SIGN)
     _receive(one, size)
 

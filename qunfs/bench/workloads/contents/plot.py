@@ -1,4 +1,4 @@
-"""The plot of the ratios."""
+"""The bar chart of ``qunfs bench contents``."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 def contents(records: Sequence[Figures]) -> "Figure | None":
-    """None if there are no records of it."""
+    """Plot each result's ratio to its baseline.  Return None if there are no records of this benchmark."""
     groups: dict[str, dict[str, float]] = {}
     for one in records:
         if one["workload"] == "contents" and "ratio" in one:

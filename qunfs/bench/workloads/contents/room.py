@@ -1,4 +1,4 @@
-"""What small writes take on the block servers, merges included, before any garbage is collected."""
+"""Measure the space that small writes use on the block servers, including merges, before garbage collection."""
 
 import os
 import random
@@ -18,12 +18,15 @@ from qunfs.cluster import Cluster
 _LINE_BYTES: Final = 100
 _PAGE_BYTES: Final = 4096
 _PAGES_PER_BLOCK: Final = 64
-"""Written into each on average, so that its stack is merged several times."""
+"""Average number of page writes per block, chosen so that each block's stacked changes are merged several times."""
 _ANSWER_S_MAX: Final = 60.0
 
 
 def room(stage: Stage) -> list[Figures]:
-    """Against the written bytes, once for each copy.  Both kinds of write go to one large file."""
+    """Measure the bytes stored per small append and per page overwrite in one large file.
+
+    The baseline is the size of the write multiplied by the number of copies.
+    """
     path, count = stage.replicated.mountpoint / "changed", stage.plan.transactions
     files.write(path, files.noise(stage.plan.file_mib))
     size = path.stat().st_size
@@ -52,6 +55,7 @@ def _measure(stage: Stage, operation: str, path: Path, offsets: Sequence[int], l
 
 
 async def _stored(cluster: Cluster) -> int:
+    """Return the total number of bytes stored on all block servers."""
     blocks = BlockClient(cluster, cluster.clients[0].name)
     async with blocks.running():
         with trio.move_on_after(_ANSWER_S_MAX):

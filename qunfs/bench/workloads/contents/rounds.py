@@ -1,4 +1,4 @@
-"""The parts in their order, round after round."""
+"""Run the selected parts of the contents benchmark in order, for several rounds."""
 
 import contextlib
 import shutil
@@ -28,20 +28,23 @@ PARTS: Final = {
     "memory": writing.memory,
 }
 _SPARE_MIB: Final = 512
-"""For replicas, and for what block servers leave free."""
+"""Extra disk space to allow for the replicas' data and for the block servers' free-space reserve."""
 _SMALL_FILES_PER_MIB: Final = 100
 _SMALL_WRITES_PER_MIB: Final = 20
 
 
 def require_room(plan: Plan, parts: Collection[str], place: Path | None) -> str:
-    """A sentence on how much of the disk is going to be used.  Raises LocalError if that is not free."""
+    """Check that the selected parts fit on the disk, and return a message with the space needed and available.
+
+    Raises LocalError if there is not enough free space.
+    """
     copies = {"write": 2 * plan.copies, "read": plan.copies + 2, "cached": plan.copies + 2, "latency": plan.copies}
     in_round = plan.file_mib * sum(copies.get(part, 0) for part in parts)
     in_round += plan.copies * (plan.files + plan.transactions) // _SMALL_FILES_PER_MIB
     if "room" in parts:
         in_round += plan.copies * (plan.file_mib + plan.transactions // _SMALL_WRITES_PER_MIB)
     stream = plan.copies * plan.stream_mib if "memory" in parts else 0
-    needed = (1.02 * max(in_round, stream) + _SPARE_MIB) * MIB  # blocks have headers
+    needed = (1.02 * max(in_round, stream) + _SPARE_MIB) * MIB  # The 2 % are for block headers.
     place = place or Path(tempfile.gettempdir())
     try:
         free = shutil.disk_usage(place).free
@@ -56,7 +59,10 @@ def require_room(plan: Plan, parts: Collection[str], place: Path | None) -> str:
 def measure(
     plan: Plan, parts: Collection[str], repeat: int, place: Path | None, step: Tell, progress: Tell
 ) -> list[Figures]:
-    """Records in pairs, each baseline second.  Memory is measured once, on a mount that has done nothing else."""
+    """Run the parts, and return their records in pairs: each measurement followed by its baseline.
+
+    The "memory" part runs only once, on a mount that has done no other work.
+    """
 
     def turn(names: list[str], number: int) -> list[Figures]:
         with temporary_directory(place) as directory, contextlib.ExitStack() as stack:

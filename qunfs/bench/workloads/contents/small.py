@@ -1,4 +1,4 @@
-"""The parts with small files: PostMark."""
+"""The small-file parts of the contents benchmark, which run PostMark."""
 
 import subprocess
 from functools import partial
@@ -12,7 +12,7 @@ from qunfs.protocol.model.errors import LocalError
 
 
 class _Servers(mounting.NoServers):
-    """Replicas and block servers, of which only the processor time is read."""
+    """Replicas and block servers that are measured only by CPU time, without requesting their statistics."""
 
     def __init__(self, pids: list[int]) -> None:
         self._pids = pids
@@ -25,7 +25,7 @@ class _Servers(mounting.NoServers):
 
 
 def postmark(stage: Stage) -> list[Figures]:
-    """With replicated contents against local ones."""
+    """Compare PostMark on replicated contents with PostMark on local contents."""
     systems = {"replicated": stage.replicated, "local": stage.local}
     return stage.race("PostMark", "transactions/s", {name: partial(_on, stage, one) for name, one in systems.items()})
 
@@ -45,7 +45,7 @@ def _on(stage: Stage, system: System) -> Figures:
 
 
 def against(stage: Stage) -> list[Figures]:
-    """With local contents against another program.  Each runs its own ``bench postmark``."""
+    """Compare this qunfs with another qunfs executable.  Each runs its own ``bench postmark`` on local contents."""
     programs = {"this program": [*QUNFS], "other program": [str(stage.plan.against)]}
     sides = {name: partial(_by, stage, program) for name, program in programs.items()}
     return stage.race("PostMark, local contents", "transactions/s", sides)
@@ -68,6 +68,6 @@ def _by(stage: Stage, program: list[str]) -> Figures:
 
 
 def _known(one: Figures) -> Figures:
-    """The figures of a record that need no counters of servers."""
+    """Return the fields of a record that do not depend on the servers' statistics."""
     names = ("seconds", "operations", "ops_per_s", "client_cpu_us_per_op", "server_cpu_us_per_op")
     return {name: one[name] for name in (*names, "foreign_cpu", "stolen_cpu", "disturbed")}

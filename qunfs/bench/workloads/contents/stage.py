@@ -1,4 +1,7 @@
-"""What one round runs on, and how it measures.  Each has new clusters, so that none inherits garbage."""
+"""The clusters and timing helpers for one round of the contents benchmark.
+
+Each round starts new clusters, so that it inherits no garbage blocks from earlier rounds.
+"""
 
 import contextlib
 import os
@@ -17,7 +20,7 @@ from qunfs.bench.workloads.contents import files
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What is the same in all rounds."""
+    """The benchmark's parameters, which are the same in every round."""
 
     b: int
     durability: str
@@ -29,13 +32,13 @@ class Plan:
 
     @property
     def copies(self) -> int:
-        """t+b+1, where t is b."""
+        """Number of copies of each block: t+b+1, with t equal to b."""
         return 2 * self.b + 1
 
 
 @dataclass
 class Stage:
-    """Things are set up when they are first used, and end with ``stack``."""
+    """The resources of one round.  Clusters start on first use, and stop when ``stack`` is closed."""
 
     plan: Plan
     number: int
@@ -51,12 +54,12 @@ class Stage:
 
     @cached_property
     def local(self) -> System:
-        """One with local contents."""
+        """A mounted cluster with local contents."""
         return self._system("local")
 
     @cached_property
     def pieces(self) -> list[bytes]:
-        """Of the large file."""
+        """The data of the large file, in chunks of 1 MiB."""
         return list(files.noise(self.plan.file_mib))
 
     def _system(self, contents: str) -> System:
@@ -65,7 +68,7 @@ class Stage:
         return self.stack.enter_context(made)
 
     def large_file(self, system: System) -> Path:
-        """It is written unless an earlier part has done so."""
+        """Return the path of the large file on a system's mount, writing the file first if it does not exist."""
         path = system.mountpoint / "large"
         if not path.exists():
             files.write(path, self.pieces)
@@ -73,7 +76,7 @@ class Stage:
 
     @contextlib.contextmanager
     def other_mount(self, options: str = "") -> Iterator[Path]:
-        """A new mount of the replicated cluster by a second client."""
+        """Mount the cluster with replicated contents as a second client, and yield the mount point."""
         other = replace(self.replicated, mountpoint=self.replicated.directory / "other")
         other.mountpoint.mkdir(exist_ok=True)
         mount(other, options, other.cluster.clients[1].name)
@@ -81,7 +84,11 @@ class Stage:
         unmount(other)
 
     def timed(self, operations: int, work: Callable[[], object]) -> Figures:
-        """The figures of one run.  All that is neither a mount nor this process counts as a server."""
+        """Run ``work`` once, and return its speed and CPU costs.
+
+        CPU time of the mounts and of this process counts as client time.  The clusters' other processes count as
+        servers.
+        """
         os.sync()
         pids, mounted = processes_of(self.directory), processes_of(self.directory, "mount")
         used_s, before = {pid: cpu_s(pid) for pid in pids}, moment(pids)
@@ -103,7 +110,7 @@ class Stage:
         }
 
     def in_turns(self, operation: str, sides: Mapping[str, Callable[[], Figures]]) -> dict[str, Figures]:
-        """A run of each side.  Who goes first changes from round to round."""
+        """Run each variant once, and return the runs by variant.  The order is reversed in every other round."""
         runs = {}
         for variant in list(sides)[:: 1 if self.number % 2 else -1]:
             self.step(f"{operation}: {variant}")
@@ -111,13 +118,13 @@ class Stage:
         return {variant: runs[variant] for variant in sides}
 
     def race(self, operation: str, unit: str, sides: Mapping[str, Callable[[], Figures]]) -> list[Figures]:
-        """The records of two sides, of which the second is the baseline, compared by their speed."""
+        """Run two variants, and return their records with the speed of the first relative to the second."""
         runs = self.in_turns(operation, sides)
         set_ratio("ratio", *runs.values())
         return self.records(operation, unit, {name: {**run, "figure": run["ops_per_s"]} for name, run in runs.items()})
 
     def records(self, operation: str, unit: str, runs: Mapping[str, Figures]) -> list[Figures]:
-        """One for each variant's run."""
+        """Return one record for each variant's run."""
         b = self.plan.b
         made = {"workload": "contents", "operation": operation, "b": b, "t": b, "n": 5 * b + 1, "q": 4 * b + 1}
         made |= {"clients": 1, "processes": 1, "durability": self.plan.durability, "unit": unit}

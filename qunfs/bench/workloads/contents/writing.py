@@ -1,4 +1,4 @@
-"""The parts that watch something else while a mount writes at full speed."""
+"""Measure metadata latency and the mount's memory use while a mount writes at full speed."""
 
 import os
 import time
@@ -15,14 +15,14 @@ from qunfs.bench.workloads.contents.stage import Stage
 from qunfs.host import mounts
 
 _PAUSE_S: Final = 0.002
-"""Between getattrs.  Without it they would slow the writer, and most would fall into its quiet moments."""
+"""Pause between getattr calls.  Without it they would slow the writer, and most would hit its idle moments."""
 _IDLE_S_PER_MIB: Final = 0.002
-"""The idle cluster is watched for about as long as the file takes."""
+"""Idle measuring time per MiB of the file, so that the baseline lasts about as long as the write."""
 _WARM_UP: Final = 50
 
 
 def latency(stage: Stage) -> list[Figures]:
-    """Getattrs of another client, each of which goes to the replicas, against the same on an idle cluster."""
+    """Measure a second client's uncached getattr latency during a large write, compared with an idle cluster."""
     pieces = list(files.noise(stage.plan.file_mib))
     write = partial(files.write, stage.replicated.mountpoint / "load", pieces)
     rest = partial(time.sleep, len(pieces) * _IDLE_S_PER_MIB)
@@ -40,6 +40,7 @@ def latency(stage: Stage) -> list[Figures]:
 
 
 def _getattrs(stage: Stage, fd: int, mib: int, meanwhile: Callable[[], None]) -> Figures:
+    """Time fstat calls on ``fd`` for as long as ``meanwhile`` runs in another thread."""
     latencies_ns: list[int] = []
 
     def watch() -> None:
@@ -58,7 +59,7 @@ def _getattrs(stage: Stage, fd: int, mib: int, meanwhile: Callable[[], None]) ->
 
 
 def memory(stage: Stage) -> list[Figures]:
-    """The mount's peak over a very large file, against its peak over the first tenth."""
+    """Measure the mount's peak memory while writing a very large file, compared with its peak in the first tenth."""
     system, mib = stage.replicated, stage.plan.stream_mib
     (mount,) = mounts.records(system.cluster)
     peaks = [0.0] * 10

@@ -1,6 +1,6 @@
-"""What costs how much: the counter benchmark with one thing changed at a time (paper section 4.3, Figure 5).
+"""Ablation study: the counter benchmark with one protocol feature changed at a time (paper section 4.3, Figure 5).
 
-All of it runs as pure Python, the ordinary protocol too, so that the variants can be compared with each other.
+All variants, including the unmodified protocol, run as pure Python so that they are comparable.
 """
 
 import contextlib
@@ -26,7 +26,7 @@ ON_ORDINARY_REPLICAS: Final = {
     "uncached OHS": ("nothing", True),
     "random quorums": ("random-quorums", False),
 }
-"""What clients do differently: what is assumed, and whether they forget histories."""
+"""Variants that change only the client: map from name to (``--assume`` value, whether to discard cached histories)."""
 
 WITH_OTHER_REPLICAS: Final = {
     "0-compute authenticators": "zero-cost-authenticators",
@@ -45,7 +45,7 @@ def level(
     tell: Tell,
     on_record: Callable[[Figures], object],
 ) -> list[Figures]:
-    """The records of all variants at one level of faults."""
+    """Measure all variants at fault level ``b``, and return their records."""
     records: list[Figures] = []
     loads = [Load(count, processes, workload="details") for count in clients]
     with pure_python():
@@ -65,7 +65,10 @@ def level(
 
 
 def _spread(one: Figures) -> Figures:
-    """A record whose projection counts what servers do for each other too, evenly spread."""
+    """Return the record with its projected throughput recomputed from the total CPU time of all servers.
+
+    Unlike the usual projection, this includes the work that servers do for each other, spread evenly over them.
+    """
     runs = [_spread(run | {"n": one["n"], "runs": []}) for run in one["runs"]]
     cpu_us = one["server_cpu_us_per_op"]
     projected = significant(one["n"] * 1e6 / cpu_us) if cpu_us and one["projected_ops_per_s"] else None
@@ -73,7 +76,7 @@ def _spread(one: Figures) -> Figures:
 
 
 def _variants(assumption: str, load: Load) -> Iterator[Load]:
-    """What to measure on replicas under an assumption."""
+    """Yield the variants of ``load`` to run against replicas that were started with ``--assume assumption``."""
     if assumption == "nothing":
         for name, (kind, uncached) in ON_ORDINARY_REPLICAS.items():
             yield replace(load, variant=name, uncached=uncached, module=f"{CLIENT} {kind}")
@@ -85,7 +88,7 @@ def _variants(assumption: str, load: Load) -> Iterator[Load]:
 
 @contextlib.contextmanager
 def pure_python() -> Iterator[None]:
-    """Processes that are started in the block do not use compiled code."""
+    """Disable compiled code in the processes that are started within the block."""
     before = os.environ.get(PURE)
     os.environ[PURE] = "1"
     try:

@@ -1,10 +1,11 @@
-"""Clients that contend for one counter (paper section 4.3, Table 2).
+"""Measure clients that contend for one counter (paper section 4.3, Table 2).
 
-Five clients run.  One increments a shared counter; of the other four, none to all use the shared one too, the rest
-counters of their own.  Whoever increments reads the histories first, as clients would that had never been there.
+Five clients run.  One increments a shared counter.  Between zero and four of the others use the shared counter too, and
+the rest use private counters.  Before each increment, a client discards its cached histories, like a client that has
+never accessed the counter.
 
-Response times are of all operations that began in time, whenever they ended: one that others keep from getting on for
-the rest of the window would not count otherwise.
+Response times include every operation that started within the measured window, even if it ended later.  Otherwise an
+operation that is starved until the end of the window would not be counted.
 """
 
 from collections.abc import Sequence
@@ -26,7 +27,7 @@ GROUPS: Final = ("shared", "contending", "isolated")
 
 
 def tasks_of(system: System, operation: str, contending: int) -> list[Task]:
-    """What each client does; the first increments the shared counter, the last ones stay apart."""
+    """Return the five clients' tasks.  The first client and the next ``contending`` ones use the shared counter."""
     names = [client.name for client in system.cluster.clients]
     tasks = [Task(str(system.cluster.directory), names[0], (FIRST_COUNTER,), "increment", uncached=True)]
     for i in range(CONTENDING_MAX):
@@ -46,7 +47,7 @@ def measure(
     tell: Tell,
     numbers: Sequence[int] = range(CONTENDING_MAX + 1),
 ) -> Figures:
-    """The record of one operation; each of its ``parts`` is one of the numbers of contending clients."""
+    """Measure one operation, and return a record whose ``parts`` hold one result per number of contending clients."""
     runs: list[Figures] = []
     cells: dict[int, list[Figures]] = {contending: [] for contending in numbers}
     for _ in range(timing.repeat):
@@ -65,6 +66,7 @@ def measure(
 def _cell(
     system: System, servers: Servers, operation: str, contending: int, timing: Timing, tell: Tell
 ) -> tuple[Figures, list[int]]:
+    """Run one cell of the table (one number of contending clients), and return its results and latencies."""
     latencies: list[int] = []
 
     def once() -> Figures:

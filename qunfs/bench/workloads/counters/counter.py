@@ -1,4 +1,4 @@
-"""The counter benchmark: closed loops on counters of their own or shared ones (paper section 4.2, Figure 4)."""
+"""The counter benchmark: closed-loop clients on private or shared counters (paper section 4.2, Figure 4)."""
 
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
@@ -19,16 +19,16 @@ from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "qunfs.bench.workloads.counters.counter_client"
 LOOPS_PER_PROCESS: Final = 32
-"""More loops than this go to further processes: one that is always busy measures itself."""
+"""Maximum number of closed loops per client process.  With more, the client's CPU would become the bottleneck."""
 
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """What clients do: so many closed loops, in so many processes."""
+    """A client workload: ``clients`` closed loops that run in ``processes`` processes."""
 
     clients: int
     processes: int = 0
-    """0: as few as :data:`LOOPS_PER_PROCESS` allows."""
+    """Number of client processes, or 0 for as few as :data:`LOOPS_PER_PROCESS` allows."""
     operation: str = "increment"
     uncached: bool = False
     spread: int = 1
@@ -36,29 +36,32 @@ class Load:
     variant: str = "normal"
     workload: str = "counter"
     module: str = MODULE
-    """What each client process runs."""
+    """The module that each client process runs."""
     shared: int = 0
-    """How many counters the loops share; 0: each has its own."""
+    """Number of counters that the loops share, or 0 to give each loop a private counter."""
     first: int = FIRST_COUNTER
-    """Its counters come after this one."""
+    """Lower bound for counter ids: the load uses only ids above this one."""
 
     def deal(self, counters: Sequence[int]) -> list[int]:
-        """The counter of each loop.  Neighbours share one, and they run in different processes if there are several."""
+        """Assign a counter to each loop, and return the counters in loop order.
+
+        Adjacent loops share a counter.  They run in different processes if there are several.
+        """
         return [counters[i * len(counters) // self.clients] for i in range(self.clients)]
 
     @property
     def counter_count(self) -> int:
-        """How many counters the loops start on."""
+        """Number of distinct counters that the loops start on."""
         return min(self.clients, self.shared or self.clients)
 
     @property
     def process_count(self) -> int:
-        """In how many processes the loops run."""
+        """Number of client processes that are actually started."""
         return min(self.clients, self.processes or -(-self.clients // LOOPS_PER_PROCESS))
 
 
 def counters_of(load: Load, n: int) -> list[int]:
-    """The first counter of each loop; their preferred quorums are spread over the servers as evenly as it goes."""
+    """Return each loop's first counter, with ids that spread the preferred quorums evenly over ``n`` servers."""
     first, apart = (load.first // n + 1) * n, (load.spread // n + 2) * n
     return load.deal([first + i * apart + i * n // load.counter_count % n for i in range(load.counter_count)])
 
@@ -66,7 +69,10 @@ def counters_of(load: Load, n: int) -> list[int]:
 def checked(
     servers: Servers, load: Load, counters: Sequence[int], run: Callable[[], tuple[Figures, Together]]
 ) -> Figures:
-    """The figures of a run.  Raises LocalError unless shared counters grew by the increments that were acknowledged."""
+    """Call ``run`` and return its results, verifying the counters if they are shared.
+
+    Raises LocalError unless the shared counters grew by exactly the number of acknowledged increments.
+    """
     return _verified(servers, load, counters, run) | {"counters": load.counter_count} if load.shared else run()[0]
 
 
@@ -86,7 +92,7 @@ def _verified(
 
 
 def tasks_of(system: System, load: Load) -> list[Task]:
-    """What each client process is told."""
+    """Divide the load's loops among the client processes, and return each process's task."""
     counters = counters_of(load, system.cluster.n)
     names = system.clients
     shares = [tuple(counters[first :: load.process_count]) for first in range(load.process_count)]
@@ -101,7 +107,7 @@ def tasks_of(system: System, load: Load) -> list[Task]:
 
 @contextlib.contextmanager
 def placed(system: System, servers: Servers, load: Load) -> Iterator[Load]:
-    """The load on counters that it may use.  Raises LocalError."""
+    """Yield the load, moved to unused counters if the cluster is not a temporary one.  Raises LocalError."""
     if system.is_temporary:
         yield load
         return
@@ -119,10 +125,10 @@ def measure(
     tasks: Sequence[Figures] = (),
     strike: Strike | None = None,
 ) -> Figures:
-    """The record of one load on a system that runs; ``tell`` is told how far it is.
+    """Run a load on a running cluster, and return its record.  Progress messages go to ``tell``.
 
-    ``tasks``: what the client processes are told, where the load's module is not the counters'.  With
-    ``strike`` the counters' values are always checked.
+    ``tasks`` overrides the client processes' parameters, for a load that runs another client module.  ``strike``
+    injects a fault during each run; the counters' values are then always verified.
     """
     what = f"b={system.cluster.b}, {load.clients} {'client' if load.clients == 1 else 'clients'}, {load.operation}"
     tell(f"{what}: starting")
@@ -149,18 +155,18 @@ def measure(
 
 
 def _stalled(figures: Figures, ended: Together) -> tuple[Figures, Together]:
-    """An operation that was still waiting at the end counts too."""
+    """Add ``stall_ms`` to the results: the longest latency, including operations still pending when the run ended."""
     longest_ns = max(chain(ended.latencies_ns, *ended.overdue_ns), default=0)
     return figures | {"stall_ms": significant(longest_ns / 1e6)}, ended
 
 
 def peak(records: Sequence[Figures]) -> Figures:
-    """The record of the number of clients that got most done."""
+    """Return the record with the highest throughput."""
     return max(records, key=lambda one: float(one["ops_per_s"]))
 
 
 def tell_of(one: Figures) -> str:
-    """A record in a line."""
+    """Format a record as a one-line summary."""
     plural = "es" if one["operation"] == "fetch" else "s"
     return (
         f"b={one['b']}, {one['clients']} clients: {one['ops_per_s']:,.0f} {one['operation']}{plural}/s, "

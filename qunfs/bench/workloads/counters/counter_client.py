@@ -1,6 +1,6 @@
-"""A client process of the counter benchmarks.
+"""The client process of the counter benchmarks.
 
-Each loop has a counter of its own, or shares it with others.
+It runs several closed loops, each on a private or a shared counter.
 """
 
 import os
@@ -23,38 +23,38 @@ from qunfs.protocol.model.operation import Call, Credentials
 from qunfs.protocol.model.packing import pack
 
 PREPARING: Final = 16
-"""Counters that are used for the first time at once."""
+"""Number of counters that are initialized concurrently before the measurement."""
 
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """What one client process does."""
+    """The parameters of one client process."""
 
     cluster: str
     client: str
     counters: tuple[int, ...]
-    """The counter of each loop."""
+    """The counter id for each closed loop."""
     operation: str = "increment"
     spread: int = 1
-    """How many counters each loop goes round, the first one's number and those after it."""
+    """Number of consecutive counter ids that each loop cycles through, starting with its own."""
     lead: int = 0
-    """How often each counter is incremented before anything is measured."""
+    """Number of extra increments of each counter before the measurement."""
     uncached: bool = False
-    """Whether the client forgets what it holds of a counter before each operation."""
+    """Whether the client discards its cached histories of a counter before each increment."""
 
 
 async def run(fields: dict[str, Any]) -> None:
-    """Be ready, and run what comes."""
+    """Initialize the counters, report readiness, and then run the schedules that the parent sends."""
     task = Task(**fields)
     loaded = cluster.load(Path(task.cluster))
     async with open_client(loaded, task.client, REGISTRY) as core:
         loops = [loop_of(core, counter, task.operation, task.spread, task.uncached) for counter in task.counters]
-        await _prepare(core, task)  # which says what is wrong before anything is measured
+        await _prepare(core, task)  # This also reveals setup errors before the measurement starts.
         await closed_loop.serve_through(core, loops)
 
 
 async def _prepare(core: QuClient, task: Task) -> None:
-    """Have every counter used, several at a time."""
+    """Increment every counter ``1 + task.lead`` times, working on several counters concurrently."""
     left = iter([counter + i for counter in task.counters for i in range(task.spread)])
 
     async def work() -> None:
@@ -68,12 +68,12 @@ async def _prepare(core: QuClient, task: Task) -> None:
 
 
 def increment_of(counter: int, step: int | None = None) -> Call:
-    """The call that increments a counter."""
+    """Return the call that increments a counter."""
     return _call("increment", counter, step)
 
 
 def fetch_of(counter: int) -> Call:
-    """The call that reads a counter."""
+    """Return the call that reads a counter."""
     return _call("fetch", counter)
 
 
@@ -85,7 +85,7 @@ def _call(operation: str, counter: int, argument: int | None = None) -> Call:
 def loop_of(
     core: QuClient, counter: int, operation: str, spread: int = 1, uncached: bool = False
 ) -> closed_loop.Operation:
-    """What a loop does each time; the arguments are those of :class:`Task`."""
+    """Return a function that performs one iteration of a closed loop.  See :class:`Task` for the arguments."""
     call = _call(operation, counter)
     if operation == "fetch":
         return lambda: core.query(call)
@@ -103,7 +103,7 @@ def loop_of(
 
 
 def forget(core: QuClient, obj: int) -> None:
-    """Make a client what it would be had it never met an object."""
+    """Remove an object from the client's history cache, as if the client had never accessed it."""
     core._client._context.cache._objects.pop(obj, None)
 
 

@@ -1,8 +1,8 @@
-"""Replicas and clients as they would be if something cost nothing, for the paper's Figure 5.
+"""Replicas and clients with a protocol feature patched out, to measure that feature's cost (paper, Figure 5).
 
-``python -m qunfs.bench.workloads.counters.hypothetical replica DIR --server I --assume KIND`` and
-``... client KIND DIR``.  They replace parts of the protocol, so both ends must run the pure Python code (QUNFS_PURE=1),
-and are of no use but to be measured.
+Run ``python -m qunfs.bench.workloads.counters.hypothetical replica DIR --server I --assume KIND`` and ``... client KIND
+DIR``.  They monkey-patch the protocol, so both sides must run as pure Python (QUNFS_PURE=1).  They are useful only for
+benchmarks.
 """
 
 import argparse
@@ -17,24 +17,27 @@ from qunfs.protocol.model.errors import LocalError, QunfsError
 
 
 def _free_authenticators(mac_bytes: int) -> None:
-    """MACs of so many bytes that nobody computes or checks; before any module that knows their size is imported."""
+    """Replace the authenticator with a stub whose MACs have ``mac_bytes`` bytes and are never computed or checked.
+
+    Call this before importing any module that depends on the MAC size.
+    """
     from qunfs.protocol.model import authenticator
 
     class Free:
-        """Everything is authentic."""
+        """An authenticator stub that accepts every history."""
 
         def __init__(self, _server: int, pair_keys: Mapping[int, bytes]) -> None:
             self._tags = authenticator.Tags(b"\1" * (mac_bytes * len(pair_keys)), b"")
 
         def begin_lives(self, _numbers: Sequence[int]) -> None:
-            """That changes nothing."""
+            """Ignore the servers' incarnation numbers."""
 
         def tags(self, _obj: int, _history: object) -> authenticator.Tags:
-            """The same for every history."""
+            """Return the same constant MACs for every history."""
             return self._tags
 
         def invalid(self, _obj: int, _history: object, _mask: int, _macs: bytes) -> list[int]:
-            """None."""
+            """Return an empty list: no MAC is ever invalid."""
             return []
 
     replaced: Any = authenticator
@@ -43,7 +46,7 @@ def _free_authenticators(mac_bytes: int) -> None:
 
 
 class _RandomOrder:
-    """A preference that asks another quorum each time, and shows the histories of the one that was asked last."""
+    """A server preference that picks a random quorum for each request, and presents the last quorum's histories."""
 
     def __init__(self, ordinary: Any, quorum: int) -> None:
         self._order, self._quorum = tuple(ordinary.to_ask), quorum
@@ -63,7 +66,7 @@ class _RandomOrder:
 
 
 def _random_quorums() -> None:
-    """A client without preferred quorums."""
+    """Patch the client to use a random quorum for each request instead of the object's preferred quorum."""
     from qunfs.protocol.client.server_choice import Trust
 
     ordinary = Trust.preference
@@ -85,11 +88,14 @@ ASSUMPTIONS: Final[Mapping[str, Callable[[], None]]] = {
     "no-authenticators": lambda: _free_authenticators(1),
     "random-quorums": _random_quorums,
 }
-"""What can be assumed; a vector of no bytes at all would count as one that is missing, hence one byte."""
+"""Map from ``--assume`` value to the function that patches the protocol.
+
+"no-authenticators" still uses one byte per MAC, because an empty vector would be treated as missing.
+"""
 
 
 def assume(kind: str) -> None:
-    """Make it so in this process.  Raises LocalError where compiled code could not be replaced."""
+    """Apply the patch ``kind`` to this process.  Raises LocalError if unpatchable compiled code is in use."""
     if native.active():
         raise LocalError("what-if code runs as pure Python only: set QUNFS_PURE=1")
     ASSUMPTIONS[kind]()
@@ -119,7 +125,7 @@ def _client(given: argparse.Namespace) -> int:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Be a replica until SIGTERM, or a client process; the exit code."""
+    """Run a replica until SIGTERM, or run a client process.  Return the exit code."""
     parser = argparse.ArgumentParser(
         prog="python -m qunfs.bench.workloads.counters.hypothetical",
         description="Run a replica or a client as if something cost nothing.",

@@ -1,4 +1,4 @@
-"""A client process of the register benchmark."""
+"""The client process of the register benchmark."""
 
 import sys
 from dataclasses import dataclass
@@ -12,31 +12,34 @@ from qunfs.driver.registers import Registers, open_registers
 from qunfs.registers.variants import Variant, all_variants
 
 BOUND_S: Final = 5.0
-"""Of the self-timed variants; no server is faulty here, so nobody waits for it."""
+"""Time bound for the self-timed register variants.  No server is faulty here, so it never expires."""
 VALUE_BYTES: Final = 8
-"""As many as a counter has."""
+"""Size of a register value, chosen to match the size of a counter."""
 
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """What one client process does."""
+    """The parameters of one client process."""
 
     cluster: str
     client: str
     registers: tuple[int, ...]
-    """The register of each loop."""
+    """The register number for each closed loop."""
     variant: str
     operation: str
-    """read, first read (of a value whose signature the client has not seen), or write."""
+    """"read", "write", or "first read" (a read whose signature check is not cached)."""
 
 
 def measured_variants(f: int) -> dict[str, Variant]:
-    """With θ halfway: at θ = f the self-timed variants are as large as the a- ones."""
+    """Return the register variants to measure for ``f`` faults, by name.
+
+    θ is set to f/2, because at θ = f the self-timed variants need as many servers as the asynchronous (a-) ones.
+    """
     return all_variants(f, f // 2, BOUND_S)
 
 
 async def run(fields: dict[str, Any]) -> None:
-    """Be ready, and run what comes."""
+    """Write each register once, report readiness, and then run the schedules that the parent sends."""
     task = Task(**fields)
     loaded = cluster.load(Path(task.cluster))
     async with open_registers(loaded, measured_variants(loaded.b)[task.variant], task.client) as registers:

@@ -1,4 +1,4 @@
-"""The register benchmark: each variant's read and write beside Q/U's fetch and increment, on the same processes."""
+"""Compare each register variant's read and write with Q/U's fetch and increment, on the same server processes."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
@@ -12,11 +12,11 @@ from qunfs.bench.workloads.counters.register_client import Task, measured_varian
 
 WORKLOAD: Final = "registers"
 OBJECTS: Final = "Q/U"
-"""In place of a variant's name."""
+"""Variant name of the runs that use Q/U counters instead of registers."""
 
 
 def loads(f: int, client_counts: Sequence[int]) -> Iterator[Load]:
-    """What is measured at one level of faults; what is compared comes close together."""
+    """Yield the loads for fault level ``f``, ordered so that loads which are compared run close together in time."""
     for clients in client_counts:
         for of_objects, of_registers in (("fetch", ("read", "first read")), ("increment", ("write",))):
             yield Load(clients, operation=of_objects, variant=OBJECTS, workload=WORKLOAD)
@@ -33,7 +33,7 @@ def loads(f: int, client_counts: Sequence[int]) -> Iterator[Load]:
 
 
 def measure_load(system: System, servers: Servers, load: Load, timing: Timing, tell: Tell) -> Figures:
-    """The record of one of these loads."""
+    """Run one of the loads from :func:`loads`, and return its record."""
     if load.variant == OBJECTS:
         return measure(system, servers, load, timing, tell)
     variant = measured_variants(system.cluster.b)[load.variant]
@@ -42,5 +42,5 @@ def measure_load(system: System, servers: Servers, load: Load, timing: Timing, t
     ]
     made = measure(system, servers, load, timing, tell, [asdict(task) for task in tasks])
     for figures in (made, *made["runs"]):
-        figures["projected_ops_per_s"] = None  # it assumes Q/U's quorums
+        figures["projected_ops_per_s"] = None  # The projection is valid only for Q/U's quorum sizes.
     return {**made, "n": variant.n, "q": variant.read_quorum(), "theta": variant.theta}

@@ -1,4 +1,7 @@
-"""Counters of a cluster that somebody uses.  None can be removed, so those are taken that are zero, and left so."""
+"""Borrow counters on a cluster that is in real use.
+
+Counters cannot be deleted, so a benchmark picks counters whose value is zero and resets them afterwards.
+"""
 
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
@@ -15,15 +18,16 @@ from qunfs.objects.ids import COUNTERS_MAX, FIRST_COUNTER
 from qunfs.protocol.model.errors import LocalError
 
 _TRIES: Final = 100
-"""A benchmark that is killed leaves its counters in use for ever."""
+"""Maximum number of id ranges to try.  A benchmark that is killed leaves its range nonzero for ever."""
 _PATIENCE_S: Final = 30.0
 
 
 @contextlib.contextmanager
 def scratch_counters(servers: Replicas, counters_from: Callable[[int], Sequence[int]]) -> Iterator[int]:
-    """A number from which on the counters are zero, now and after the block.  Raises LocalError.
+    """Yield a starting id for which all counters in ``counters_from(id)`` are zero, and reset them after the block.
 
-    They are the last that there are, and the same for each run, so that they take room only once.
+    The search starts at the highest counter ids, so repeated runs reuse the same counters and use storage only once.
+    Raises LocalError if no free range is found or the reset fails.
     """
     span = max(counters_from(0)) + servers.n
     firsts = (FIRST_COUNTER + COUNTERS_MAX - span * (1 + number) for number in range(min(_TRIES, COUNTERS_MAX // span)))
@@ -35,7 +39,8 @@ def scratch_counters(servers: Replicas, counters_from: Callable[[int], Sequence[
     finally:
         with uninterrupted():
             for counter in set(counters_from(first)):
-                while value := _value(servers, counter):  # again, for an increment that was cut short may yet count
+                # Check again after each reset, because an interrupted increment may still take effect.
+                while value := _value(servers, counter):
                     _add(servers, counter, -value)
 
 

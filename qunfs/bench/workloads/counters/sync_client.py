@@ -1,6 +1,6 @@
-"""A client process of the sync benchmark.
+"""The client process of the sync benchmark.
 
-Each counter is worked on once per part: what it costs the first time is what is measured.
+Each measured pass increments every counter only once, because the cost of the first access is what matters.
 """
 
 import sys
@@ -21,25 +21,29 @@ from qunfs.driver.client import QuClient
 from qunfs.protocol.model.errors import LocalError
 
 CUT_OFF: Final = "cut off"
-"""What the process says when it wants replicas killed; it goes on when it is told anything."""
+"""Message that asks the parent to stop replicas.  The client continues when the parent sends any line."""
 POLL_S: Final = 0.02
 PARTIAL_SECONDS_MAX: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """``work``: increment all counters, leave partial updates of them, or measure the first access to each."""
+    """The parameters of one client process.
+
+    ``work`` is "increment" (increment all counters), "partial" (leave an incomplete update on each) or "measure" (time
+    the next access to each).
+    """
 
     cluster: str
     client: str
     work: str
     counters: tuple[int, ...]
     running: tuple[int, ...] = ()
-    """The replicas that are to accept partial updates."""
+    """The replicas that keep running and must accept the partial updates."""
 
 
 async def run(fields: dict[str, Any]) -> None:
-    """Do the task."""
+    """Perform the task, and send the result to the parent."""
     task = Task(**fields)
     async with open_bench(ServiceTask(task.cluster, task.client, task.work)) as bench:
         result: Figures = {}
@@ -63,7 +67,7 @@ async def _increment_all(core: QuClient, task: Task) -> None:
 
 
 async def _leave_partial(core: QuClient, task: Task, n: int) -> None:
-    """Have updates accepted by the replicas that run, too few for a quorum, and give up."""
+    """Leave an incomplete update on each counter: wait until fewer than a quorum have accepted it, then cancel."""
     await _increment_all(core, task)
     before = await ask_all(core, n)
     closed_loop.say({"step": CUT_OFF})
@@ -72,7 +76,7 @@ async def _leave_partial(core: QuClient, task: Task, n: int) -> None:
         for counter in task.counters:
             nursery.start_soon(core.update, increment_of(counter))
         with trio.move_on_after(PARTIAL_SECONDS_MAX) as waiting:
-            while not _all_accepted(before, await ask_all(core, n), task):  # noqa: ASYNC110 - they are elsewhere
+            while not _all_accepted(before, await ask_all(core, n), task):  # noqa: ASYNC110 - polls other processes
                 await trio.sleep(POLL_S)
         if waiting.cancelled_caught:
             raise LocalError(f"the replicas have not accepted the updates after {PARTIAL_SECONDS_MAX:.0f} s")
@@ -88,7 +92,7 @@ def _all_accepted(before: Sequence[Any], now: Sequence[Any], task: Task) -> bool
 
 
 async def _measure(bench: Bench, task: Task) -> Figures:
-    """The first increment of each counter, and another one as it is when nothing is amiss."""
+    """Time the first increment of each counter, and then a second one as the baseline that needs no recovery."""
     parts = Parts(bench)
     for name in ("first", "again"):
         await parts.measure({"operation": name}, _increments(bench.core, task))

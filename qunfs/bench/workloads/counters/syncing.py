@@ -1,8 +1,12 @@
-"""What it costs a replica to catch up, and a client to complete what another one left (paper sections 3.5 and 4.3).
+"""Measure the cost of object sync and of inline repair (paper sections 3.5 and 4.3).
 
-Object sync: a replica of the preferred quorum was down while each counter was incremented; the next increment has it
-fetch the version.  Inline repair: a client has had increments accepted by too few replicas and is gone; the next
-increment completes each.  Both are compared with the increment after that, histories being read first each time.
+Object sync: a replica of the preferred quorum is down while each counter is incremented.  The next increment makes it
+fetch the missing version.
+
+Inline repair: a client exits after too few replicas have accepted its increments.  The next increment of each counter
+completes the partial update.
+
+Both are compared with one further increment.  The client reads the histories before every measured increment.
 """
 
 from collections.abc import Sequence
@@ -21,11 +25,14 @@ from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "qunfs.bench.workloads.counters.sync_client"
 LATE: Final = 1
-"""The replica that is down meanwhile; the counters' preferred quorum begins with replica 0."""
+"""The replica that misses the increments.  It is in the counters' preferred quorum, which begins at replica 0."""
 
 
 def measure(system: System, variant: str, count: int, timing: Timing, tell: Tell) -> Figures:
-    """The record of "object sync" or "inline repair"; its ``parts`` are the first increments and those after them."""
+    """Measure the variant "object sync" or "inline repair", and return its record.
+
+    The record's ``parts`` are the first increments, which trigger recovery, and the second increments, which do not.
+    """
     if system.cluster.b == 0:
         raise LocalError("with b=0 no replica may be down: choose --faults 1 or more")
     spoil = {"object sync": _fall_behind, "inline repair": _leave_partial}[variant]
@@ -48,7 +55,7 @@ def _task(system: System, work: str, counters: tuple[int, ...], running: Sequenc
 
 
 def _fall_behind(system: System, counters: tuple[int, ...], tell: Tell) -> None:
-    """One replica misses an increment of each counter."""
+    """Make replica ``LATE`` miss one increment of each counter."""
     task = asdict(_task(system, "increment", counters))
     single_run(MODULE, task, system.scratch, tell)
     processes.stop(system.cluster, [LATE])
@@ -57,7 +64,7 @@ def _fall_behind(system: System, counters: tuple[int, ...], tell: Tell) -> None:
 
 
 def _leave_partial(system: System, counters: tuple[int, ...], tell: Tell) -> None:
-    """Each counter has an increment that too few replicas have accepted."""
+    """Leave on each counter an increment that one replica fewer than a quorum has accepted."""
     n, q = system.cluster.n, system.cluster.quorums.q
     running = range(q - 1)
     stopped = range(q - 1, n)

@@ -1,4 +1,4 @@
-"""Creates in one directory by few and by many: processes through a mount, and loops straight at MetadataService."""
+"""Measure concurrent file creation in one directory, both through a mount and directly against MetadataService."""
 
 import os
 import secrets
@@ -24,15 +24,18 @@ DIRECT: Final = "direct"
 
 
 class Creates:
-    """The benchmark on a system that is not mounted.  Every run has a new directory."""
+    """The file creation benchmark.  The system must be unmounted, and every run uses a new directory."""
 
     def __init__(self, system: System, servers: Servers, timing: Timing, step: Tell, tell: Tell) -> None:
         self._system, self._servers, self._timing, self._step, self._tell = system, servers, timing, step, tell
         self._created: dict[str, int] = {}
-        """How many names each directory must have."""
+        """Map from directory name to the number of files that were created in it."""
 
     def in_turns(self, variants: Mapping[str, str], counts: Sequence[int]) -> list[Figures]:
-        """A record for each number of clients, with each variant's mount options and direct.  Raises LocalError."""
+        """Return a record for each number of clients on each mount variant, and without a mount ("direct").
+
+        ``variants`` maps names to mount options.  Raises LocalError.
+        """
         ways = {**variants, DIRECT: None}
         turns = [(variant, partial(self._turn, variant, options, counts)) for variant, options in ways.items()]
         records = in_rounds(self._timing.repeat, turns, self._step)
@@ -56,7 +59,11 @@ class Creates:
         return self._run(name, [Task(name, str(self._system.cluster.directory), count)])
 
     def _mounted(self, count: int, options: str) -> Figures:
-        """The processes know nothing of requests: those and the mount's time are taken with the warm-up."""
+        """Run ``count`` processes that create files through a mount.
+
+        The processes cannot see the mount's requests.  Traffic and the mount's CPU time are therefore measured here,
+        over the whole run including the warm-up.
+        """
         directory, servers = self._system.mountpoint / secrets.token_hex(8), self._servers
         with mounted_with(self._system, options) as serving:
             directory.mkdir()

@@ -1,6 +1,6 @@
 """A client process that creates empty files in one directory.
 
-``python -m qunfs.bench.workloads.metadata.creates_client DIR``, told its task.
+It is started as ``python -m qunfs.bench.workloads.metadata.creates_client DIR``, and gets its task from the parent.
 """
 
 import itertools
@@ -25,16 +25,16 @@ from qunfs.protocol.model.operation import Credentials
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """What one client process does."""
+    """The parameters of one client process."""
 
     directory: str
-    """A path on a mount; with ``cluster``, the name of a directory to make below the root."""
+    """Path of a directory on a mount.  If ``cluster`` is set, the name of a directory to create in the root instead."""
     cluster: str = ""
     loops: int = 1
 
 
 async def run(fields: dict[str, Any]) -> None:
-    """Be ready, and run what comes."""
+    """Report readiness, and then create files on the schedules that the parent sends."""
     task = Task(**fields)
     await (_at_the_service(task) if task.cluster else _through_a_mount(task))
 
@@ -42,7 +42,7 @@ async def run(fields: dict[str, Any]) -> None:
 async def _through_a_mount(task: Task) -> None:
     prefix, numbers = f"{task.directory}/{os.getpid()}-", itertools.count()
 
-    async def create() -> None:  # it blocks: this is the process's only loop
+    async def create() -> None:  # Blocking is harmless, because this process runs only one loop.
         try:
             os.close(os.open(f"{prefix}{next(numbers)}", os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o644))
         except OSError as error:

@@ -1,4 +1,4 @@
-"""PostMark's actions straight at MetadataService: what a mount makes of them, without kernel and contents."""
+"""Replay PostMark's actions as the MetadataService calls that a mount would make, without kernel or file data."""
 
 import secrets
 import time
@@ -18,11 +18,11 @@ from qunfs.objects.ids import ROOT
 
 STEP_EVERY: Final = 200
 _STORE: Final = bytes(range(16))
-"""The contents store that the sizes are reported for."""
+"""Dummy id of the contents store that file sizes are reported for."""
 
 
 class Mailbox:
-    """The directory and its files."""
+    """A directory in which PostMark's actions are replayed as MetadataService calls."""
 
     def __init__(self, bench: Bench, directory: nfs_fh3) -> None:
         self._service, self._who, self._directory = bench.service, bench.credentials, directory
@@ -30,11 +30,11 @@ class Mailbox:
         self.done = dict.fromkeys(Kind, 0)
 
     def counts(self) -> Counts:
-        """Return the actions so far, as PostMark reports them."""
+        """Return the number of actions of each kind so far, as in PostMark's report."""
         return Counts(*(self.done[kind] for kind in (Kind.CREATE, Kind.READ, Kind.APPEND, Kind.DELETE)))
 
     async def do(self, action: Action) -> int | None:
-        """Make the calls that a mount would make.  For a read or an append, return the size that the open found."""
+        """Make the calls that a mount would make for an action.  For a read or append, return the size seen at open."""
         self.done[action.kind] += 1
         name = action.name.encode()
         if action.kind is Kind.CREATE:
@@ -59,7 +59,7 @@ class Mailbox:
 
 
 async def run_postmark(bench: Bench) -> Figures:
-    """All phases; the figures of the transactions, how long each phase took, and PostMark's counts."""
+    """Replay all PostMark phases.  Return the transactions' results, the phase durations and the action counts."""
     task = bench.task
     name = f"mail-{secrets.token_hex(6)}".encode()
     made = await bench.service.mkdir(bench.credentials, ROOT, name, sattr3(mode=0o755))
@@ -82,7 +82,7 @@ async def run_postmark(bench: Bench) -> Figures:
 
 
 async def _transactions(bench: Bench, box: Mailbox, actions: Iterable[Action]) -> Figures:
-    """The transactions, each of which is one or two actions."""
+    """Run and time the transactions, each of which is one or two actions."""
     latencies: array[int] = array("Q")
     clock = time.monotonic_ns
     start = await bench.begin()

@@ -1,4 +1,4 @@
-"""Names in a directory that has many: what each costs, whatever is there already."""
+"""Measure the cost of directory operations in a directory that already has many entries."""
 
 from functools import partial
 from typing import Final
@@ -11,11 +11,11 @@ from qunfs.protocol.model.errors import LocalError
 
 PAGE_BYTES: Final = 4096
 OLD: Final = b"old-"
-"""What the names begin with that are there before."""
+"""Name prefix of the entries that the directory was pre-filled with."""
 
 
 async def run_creations(bench: Bench) -> Figures:
-    """CREATE, LOOKUP, one page of READDIR and REMOVE of fresh names in a directory; each of them is a part."""
+    """Time CREATE, LOOKUP and REMOVE of new names and one page of READDIR, and return a result for each procedure."""
     count, warm_up = bench.task.count, max(1, int(bench.task.count * WARM_UP))
     parts = Parts(bench)
     made: dict[int, nfs_fh3] = {}
@@ -47,5 +47,5 @@ async def run_creations(bench: Bench) -> Figures:
 
 
 async def make_directory(bench: Bench) -> Figures:
-    """An empty directory below the root, whose preferred quorum it has; its id."""
+    """Create an empty directory in the root, with the same preferred quorum as the root, and return its id."""
     return {"directory": await bench.new_directory("scale", ROOT % bench.n)}

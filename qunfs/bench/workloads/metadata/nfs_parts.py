@@ -1,4 +1,4 @@
-"""Each NFSv3 procedure, over and over (paper section 4.4, Table 3)."""
+"""Measure the latency of each NFSv3 procedure by calling it repeatedly (paper section 4.4, Table 3)."""
 
 import secrets
 from collections.abc import Awaitable, Callable, Iterator
@@ -22,33 +22,37 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
 
 LISTED: Final = 16
-"""Names in the directory that is listed."""
+"""Number of entries in the directory that READDIR and READDIRPLUS list."""
 PAGE_BYTES: Final = 8192
 
 
 class Result(Protocol):
-    """What every procedure returns."""
+    """The result of any NFS procedure."""
 
     @property
     def status(self) -> nfsstat3:
-        """How it went."""
+        """The NFS status code of the call."""
 
 
 class Caller(Protocol):
-    """Who calls the procedures."""
+    """A service and the credentials with which to call its procedures."""
 
     @property
     def service(self) -> MetadataService:
-        """Where they are."""
+        """The service that implements the NFS procedures."""
 
     @property
     def credentials(self) -> Credentials:
-        """Theirs."""
+        """The user and group ids to make the calls with."""
 
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A procedure: what it is called, of which type, which objects it touches, and how to call it for the i-th time."""
+    """One procedure to measure.
+
+    ``type`` is "query" or "update", ``objects`` describes the objects that it touches, and ``call(i)`` makes the i-th
+    call.
+    """
 
     name: str
     type: str
@@ -57,7 +61,7 @@ class Part:
 
 
 class Places:
-    """The directories and files that the procedures are called on; made as they go."""
+    """Handles of the directories and files that the procedures work on, added as they are created."""
 
     def __init__(self, work: nfs_fh3, other: nfs_fh3, listed: nfs_fh3) -> None:
         self.work, self.other, self.listed = work, other, listed
@@ -68,7 +72,10 @@ class Places:
 
 
 async def make_places(caller: Caller) -> Places:
-    """Fresh directories in one of their own, as those are that files are moved between; one has names in it."""
+    """Create the three working directories under a new common parent, and fill the one that is listed.
+
+    They are siblings, as is typical of directories between which files are moved.
+    """
     service, who = caller.service, caller.credentials
     result = await service.mkdir(who, ROOT, f"bench-{secrets.token_hex(6)}".encode(), sattr3(mode=0o755))
     sound(result.status, "MKDIR")
@@ -84,7 +91,7 @@ async def make_places(caller: Caller) -> Places:
 
 
 def parts(caller: Caller, places: Places) -> Iterator[Part]:
-    """The procedures in an order in which each finds what it needs."""
+    """Yield the procedures, ordered so that earlier ones create the files that later ones need."""
     yield from _making(caller, places)
     yield from _asking(caller, places)
     yield from _changing(caller, places)
@@ -148,7 +155,7 @@ def _changing(caller: Caller, places: Places) -> Iterator[Part]:
 
 
 async def run_parts(bench: Bench) -> Figures:
-    """All procedures once each ``count`` times; the figures of all together and of each."""
+    """Call each procedure ``bench.task.count`` times, and return the overall and per-procedure results."""
     places = await make_places(bench)
     warm_up = max(1, int(bench.task.count * WARM_UP))
     measured = Parts(bench)
@@ -166,7 +173,7 @@ async def run_parts(bench: Bench) -> Figures:
 
 
 async def make_target(caller: Caller, places: Places, i: int) -> None:
-    """A file in the way of the i-th renamed one, which is what makes that an update of four objects."""
+    """Create the file that the i-th RENAME overwrites, so that the RENAME updates four objects."""
     made = await caller.service.create(
         caller.credentials, places.other, b"t%d" % i, createmode3.GUARDED, sattr3(mode=0o644)
     )

@@ -1,4 +1,4 @@
-"""Benchmarks of MetadataService, seen from the side that starts them (paper section 4.4)."""
+"""The parent side of the MetadataService benchmarks: start client processes and build records (paper section 4.4)."""
 
 from dataclasses import asdict
 from typing import Final
@@ -16,7 +16,7 @@ MODULE: Final = "qunfs.bench.workloads.metadata.service_client"
 
 
 def nfs(system: System, count: int, repeat: int, attempts: int, tell: Tell) -> Figures:
-    """The record of all procedures, ``count`` times each; ``parts`` has each by itself."""
+    """Call every NFS procedure ``count`` times, and return a record with one entry in ``parts`` per procedure."""
     runs = runs_of(system, task_of(system, "nfs", count=count), repeat, attempts, tell)
     parts = medians_of_parts([run.pop("parts") for run in runs])
     made = configuration(system, "nfs", operation="all procedures", clients=1, processes=1)
@@ -24,7 +24,7 @@ def nfs(system: System, count: int, repeat: int, attempts: int, tell: Tell) -> F
 
 
 def direct_postmark(system: System, files: int, transactions: int, repeat: int, attempts: int, tell: Tell) -> Figures:
-    """The record of PostMark's transactions without PostMark.  Raises LocalError when the counts are wrong."""
+    """Replay PostMark against MetadataService, and return the record.  Raises LocalError if the counts are wrong."""
     task = task_of(system, "postmark", files=files, transactions=transactions)
     expected = asdict(postmark_trace.counts(files, transactions))
     runs = runs_of(system, task, repeat, attempts, tell)
@@ -39,12 +39,12 @@ def direct_postmark(system: System, files: int, transactions: int, repeat: int, 
 
 
 def task_of(system: System, work: str, **numbers: int) -> Task:
-    """What a client process at MetadataService is told."""
+    """Return the parameters for a client process that runs the workload named ``work``."""
     return Task(str(system.cluster.directory), system.cluster.clients[-1].name, work, **numbers)
 
 
 def runs_of(system: System, task: Task, repeat: int, attempts: int, tell: Tell) -> list[Figures]:
-    """So many runs, each by a client process of its own."""
+    """Run the task ``repeat`` times, each time in a new client process, and return the results."""
 
     def once(number: int) -> Figures:
         def on_step(text: str) -> None:

@@ -1,6 +1,6 @@
-"""A client process that works at MetadataService.
+"""The client process of the MetadataService benchmarks.
 
-It is alone, so it measures itself, the replicas and the machine before and after each part.
+As the only client, it samples its own, the replicas' and the machine's statistics before and after each measurement.
 """
 
 import sys
@@ -15,7 +15,7 @@ from qunfs.bench.harness.metered_service import Bench, Task, open_bench, sound
 
 
 async def run(fields: dict[str, Any]) -> None:
-    """Do the task and say what it cost."""
+    """Run the task's workload, and send the measurements to the parent."""
     async with open_bench(Task(**fields)) as bench:
         sound((await bench.service.getattr(bench.credentials, 1)).status, "GETATTR of the root")
         garbage_collection.collect_rarely()
@@ -23,7 +23,7 @@ async def run(fields: dict[str, Any]) -> None:
 
 
 def work_of(task: Task) -> Callable[[Bench], Awaitable[Figures]]:
-    """What is done for a task."""
+    """Return the function that implements the task's workload."""
     from qunfs.bench.workloads.metadata import direct_postmark, directory_growth, nfs_parts
 
     works: dict[str, Callable[[Bench], Awaitable[Figures]]] = {

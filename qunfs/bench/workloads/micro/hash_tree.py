@@ -1,16 +1,16 @@
-"""Would one MAC vector over a hash tree of k histories be cheaper than k vectors?
+"""Test whether one MAC vector over a hash tree of k histories would be cheaper than k separate vectors.
 
 ``python -m qunfs.bench.workloads.micro.hash_tree``
 
-Measured is one replica's work for a history: issuing it, and checking the q copies that the next request shows.
+This measures one replica's work per history: issuing its MACs, and verifying the q copies in the next request.
 
-* Today that takes n hashes.  They also give the others' MACs, so checking is one comparison.
-* A tree takes k-1 hashes and n for its root.  In the *same* case all replicas had the same histories in their batch, so
-  one path stands for all and checking is a comparison again.  Nothing in Q/U makes replicas agree on batches.
-* In the *different* case each replica has its own tree, and q-1 paths must be hashed.
+* The current scheme takes n hashes.  They also yield the other replicas' MACs, so verifying is one comparison.
+* A tree takes k-1 hashes, plus n for its root.  In the *same* case, all replicas batched the same histories, so one
+  path serves for all and verifying is again a comparison.  Nothing in Q/U makes replicas agree on batches.
+* In the *different* case, each replica has its own tree, and q-1 paths must be hashed.
 
-The tree gets every advantage: leaves are not hashed, no node or root is checked twice, all leaves of a tree come back,
-caches are unbounded, a batch goes to one client with one vector, and the client's work is free.
+The model favors the tree in every way: leaves are not hashed, no node or root is verified twice, every leaf is
+presented again, caches are unbounded, a batch goes to one client with one vector, and the client's work is free.
 """
 
 import argparse
@@ -31,18 +31,18 @@ from qunfs.protocol.model.history import DIGEST_BYTES, ZERO_HISTORY
 from qunfs.protocol.model.quorum import threshold
 
 BATCH_MAX: Final = 1024
-"""Today's authenticator remembers at least so many vectors."""
+"""Maximum batch size.  The real authenticator caches at least this many MAC vectors."""
 HISTORIES_MIN: Final = 256
-"""In one timed run."""
+"""Minimum number of histories in one timed run."""
 _NODE: Final = blake2b(digest_size=DIGEST_BYTES)
 
 Siblings = tuple[bytes, ...]
-"""A path, from the leaf upwards.  Children are hashed in sorted order, so it needs no directions."""
+"""A Merkle path: the sibling hashes from leaf to root.  Children are hashed in sorted order, so it needs no sides."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """For one history at one replica; the bytes are those of authentication in its reply and in the next request."""
+    """CPU time per history at one replica, and the authentication bytes in its reply and in the next request."""
 
     time_us: float
     wire_bytes: float
@@ -59,12 +59,15 @@ def _keys(server: int, n: int) -> dict[int, bytes]:
 
 
 def leaf_of(obj: int) -> bytes:
-    """What today's MACs are over.  Either way a history's digest is computed anyway, so one serves for all."""
+    """Return the bytes that the current scheme authenticates for an object.
+
+    Both schemes must compute the history's digest, so that cost is left out and all objects share one digest.
+    """
     return obj.to_bytes(8) + ZERO_HISTORY.digest
 
 
 class TreeAuthenticator:
-    """A model of the alternative.  As today, one hash gives the MACs of both directions of a pair."""
+    """A model of the hash tree scheme.  As in the real one, one hash yields both MACs of a pair of servers."""
 
     def __init__(self, server: int, n: int) -> None:
         self._server = server
@@ -73,11 +76,11 @@ class TreeAuthenticator:
         self._issued = struct.Struct(second * (server + 1) + first * (n - server - 1))
         self._awaited = struct.Struct(first * server + second * (n - server))
         self._own: dict[bytes, bytes] = {}
-        """For each leaf, the MACs of replicas with the same tree."""
+        """Map from leaf to the MACs expected from replicas that built the same tree."""
         self._proven: list[set[bytes]] = [set() for _ in range(n)]
 
     def issue(self, leaves: list[bytes]) -> tuple[bytes, list[Siblings]]:
-        """The vector and each leaf's path, for a number of leaves that is a power of two."""
+        """Build a tree over 2**i leaves, and return its root's MAC vector and each leaf's path."""
         level, levels = leaves, []
         while len(level) > 1:
             levels.append(level)
@@ -90,11 +93,11 @@ class TreeAuthenticator:
         return b"".join(self._issued.unpack(pairs)), paths
 
     def same(self, leaf: bytes, macs: bytes) -> bool:
-        """Whether the first servers, whose MACs these are, issued the tree in which this one has the leaf."""
+        """Return whether ``macs``, from servers 0, 1, ..., match the tree in which this server issued ``leaf``."""
         return compare_digest(self._own[leaf][: len(macs)], macs)
 
     def valid(self, issuer: int, leaf: bytes, path: Siblings, mac: bytes) -> bool:
-        """Whether a server issued the leaf in any tree; hashing stops at the first node that is proven."""
+        """Return whether ``issuer`` issued ``leaf`` in any tree.  Hashing stops at the first already verified node."""
         proven, node = self._proven[issuer], leaf
         met: list[bytes] = []
         for sibling in path:
@@ -114,7 +117,7 @@ def _batches(k: int) -> list[range]:
 
 
 def today(n: int, q: int, k: int) -> Cost:
-    """The real authenticator."""
+    """Measure the cost of the real authenticator, with batches of ``k`` histories."""
     ours, twin, mask = Authenticator(0, _keys(0, n)), Authenticator(0, _keys(0, n)), (1 << q) - 1
     batches = _batches(k)
     shown = [twin.tags(obj, ZERO_HISTORY).awaited[: q * MAC_BYTES] for batch in batches for obj in batch]
@@ -131,7 +134,7 @@ def today(n: int, q: int, k: int) -> Cost:
 
 
 def tree(n: int, q: int, k: int, *, same: bool) -> Cost:
-    """The alternative.  Batches of one are the same everywhere."""
+    """Measure the cost of the hash tree scheme.  With ``k == 1``, all replicas necessarily have the same trees."""
     ours, batches, same = TreeAuthenticator(0, n), _batches(k), same or k == 1
     shown = _shown(n, q, k, same)
     alike = q if same else 1
@@ -153,7 +156,7 @@ def tree(n: int, q: int, k: int, *, same: bool) -> Cost:
 
 
 def _shown(n: int, q: int, k: int, same: bool) -> list[list[tuple[int, Siblings, bytes]]]:
-    """What server 0 is shown for each object: issuer, path and MAC of each of a quorum."""
+    """Return, for each object, the (issuer, path, MAC) proofs of a quorum that a client would present to server 0."""
     objects = [obj for batch in _batches(k) for obj in batch]
     shown: list[list[tuple[int, Siblings, bytes]]] = [[] for _ in objects]
     for issuer in range(q):
@@ -168,7 +171,7 @@ def _shown(n: int, q: int, k: int, same: bool) -> list[list[tuple[int, Siblings,
 
 
 def cheaper_from(sizes: Sequence[int], cheaper: Sequence[bool]) -> str:
-    """The sizes at which something is cheaper, in words."""
+    """Describe the batch sizes for which ``cheaper`` is true, as in "from k=8" or "never"."""
     found = [k for k, wins in zip(sizes, cheaper, strict=True) if wins]
     if not found:
         return "never"
@@ -183,14 +186,15 @@ def _level(b: int, sizes: Sequence[int], repeat: int) -> None:
         runs = [(today(n, q, k), tree(n, q, k, same=True), tree(n, q, k, same=False)) for _ in range(repeat)]
         rows.append([min(costs, key=lambda cost: cost.time_us) for costs in zip(*runs, strict=True)])
         print(f"{k:5}" + "".join(f"{cost.time_us:9.1f} us{cost.wire_bytes:6.0f} B" for cost in rows[-1]), flush=True)
-    for place, name in enumerate(("same", "different"), 1):  # k=1 is today's scheme, and only checks the model
+    # Skip k=1, which equals the current scheme and only validates the model.
+    for place, name in enumerate(("same", "different"), 1):
         faster = cheaper_from(sizes[1:], [row[place].time_us < row[0].time_us for row in rows[1:]])
         smaller = cheaper_from(sizes[1:], [row[place].wire_bytes < row[0].wire_bytes for row in rows[1:]])
         print(f"{name} trees: less time {faster}, fewer bytes {smaller}")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Print a table for each level of faults; the exit code."""
+    """Print a cost table for each fault level, and return the exit code."""
     parser = argparse.ArgumentParser(
         prog="python -m qunfs.bench.workloads.micro.hash_tree",
         description="Compare a MAC vector for each history with one over a hash tree of k histories.",
@@ -214,6 +218,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    if native.active():  # the model is not compiled, so today's code must not be either
-        os.execve(sys.executable, sys.orig_argv, {**os.environ, native.PURE: "1"})  # noqa: S606 - this program again
+    # Restart as pure Python: the model is not compiled, so the real authenticator must not be either.
+    if native.active():
+        os.execve(sys.executable, sys.orig_argv, {**os.environ, native.PURE: "1"})  # noqa: S606 - restarts this program
     sys.exit(main())

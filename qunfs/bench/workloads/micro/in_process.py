@@ -1,9 +1,9 @@
-"""What requests take without network, waiting and other processes.
+"""Measure the processing time of requests without sockets, waiting or other processes.
 
 ``python -m qunfs.bench.workloads.micro.in_process``
 
-A client and all replicas, each with a store on the disk, take turns in one process.  What that leaves out is what
-sockets cost, and processors that have to be woken and find their caches full of others' data.
+One client and all replicas, each replica with an on-disk store, run in a single process.  This excludes the costs of
+sockets, of waking CPUs, and of CPU caches that other processes have overwritten.
 """
 
 import argparse
@@ -38,17 +38,20 @@ from qunfs.protocol.replica.state_machine import Origin, Replica
 from qunfs.server.store import open_store
 
 CLIENT: Final = 1
-CHANCE: Final = Random(2)  # noqa: S311 - ids of objects
+CHANCE: Final = Random(2)  # noqa: S311 - only generates object ids
 ROOT_USER: Final = Credentials(0, 0)
 COUNTER: Final = 1 << 32
 EVERYBODY: Final = Rights(True, Squash.NONE, (0, 2**32 - 2), (0, 2**32 - 2))
 
 
 class InProcess:
-    """QueryUpdate over replicas that are called; ``spent_ns`` is what each request took one of them."""
+    """A QueryUpdate implementation that delivers messages to in-process replicas by direct calls.
+
+    ``spent_ns`` collects the time that a replica took for each message.
+    """
 
     def __init__(self, directory: Path, b: int, stack: ExitStack, t: int | None = None) -> None:
-        quorums, chance = threshold(b, t), Random(1)  # noqa: S311 - nobody attacks this
+        quorums, chance = threshold(b, t), Random(1)  # noqa: S311 - benchmark keys need not be secret
         n = quorums.n
         keys = {(i, j): chance.randbytes(32) for i in range(n) for j in range(i, n)}
         genesis = genesis_rows(0, 0, 0o755, time.time_ns())
@@ -64,14 +67,14 @@ class InProcess:
         self.spent_ns: list[int] = []
 
     async def query(self, *calls: Call) -> list[Answer]:
-        """Answers in the order of the calls."""
+        """Run the queries, and return their answers in the order of the calls."""
         self._client.wall_ns = time.time_ns()
         self._client.submit_query(calls, time.monotonic())
         answers: list[Answer] = self._finish()
         return answers
 
     async def update(self, call: Call) -> bytes:
-        """The answer of an update."""
+        """Run an update, and return its answer."""
         self._client.wall_ns = time.time_ns()
         self._client.submit_update(call, time.monotonic())
         answer: bytes = self._finish()
@@ -105,7 +108,7 @@ class InProcess:
 
 
 class Root:
-    """Who calls the procedures."""
+    """A MetadataService together with the root user's credentials for calling it."""
 
     def __init__(self, core: InProcess, n: int) -> None:
         self.service, self.credentials = MetadataService(core, n, CHANCE.getrandbits), ROOT_USER
@@ -113,7 +116,7 @@ class Root:
 
 @contextmanager
 def in_process(b: int) -> Iterator[InProcess]:
-    """Replicas and a client of theirs, for as long as the block takes."""
+    """Yield a client with in-process replicas, whose stores are in a temporary directory."""
     with tempfile.TemporaryDirectory(prefix="qunfs-bench-") as directory, ExitStack() as stack:
         yield InProcess(Path(directory), b, stack)
 
@@ -121,7 +124,10 @@ def in_process(b: int) -> Iterator[InProcess]:
 async def measure(
     core: InProcess, call: Callable[[int], Awaitable[Any]], count: int, check: Callable[[Any], object]
 ) -> tuple[float, float]:
-    """Medians in microseconds: a request at a replica, and an operation at the client; ``check`` sees the results."""
+    """Return the median microseconds per request at a replica and per operation at the client.
+
+    ``call`` is made ``count`` times, and each result is passed to ``check``.
+    """
     client_ns: list[int] = []
     requests: list[int] = []
     for i in range(count):
@@ -140,7 +146,7 @@ def _counter(name: str) -> Call:
 
 
 async def run(core: InProcess, n: int, count: int, tell: Callable[[str], None]) -> None:
-    """Increments, fetches and procedures, a line of a table for each."""
+    """Measure increment, fetch and the NFS procedures, and pass a Markdown table row for each to ``tell``."""
 
     def is_sound(result: Result) -> None:
         sound(result.status, "a procedure")
@@ -159,12 +165,13 @@ async def run(core: InProcess, n: int, count: int, tell: Callable[[str], None]) 
         if part.name == "rename":
             for i in range(count):
                 await make_target(caller, places, i)
-        if part.name != "readdirplus":  # two questions, one of them about all names
+        # READDIRPLUS is skipped because it takes two queries, one of which covers all entries.
+        if part.name != "readdirplus":
             await tell_of(part.name.upper(), part.call)
 
 
 def main(argv: Sequence[str]) -> int:
-    """The exit code."""
+    """Print the table of timings, and return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m qunfs.bench.workloads.micro.in_process", description=__doc__)
     parser.add_argument("-b", type=int, default=1, metavar="N", help="malevolent replicas to tolerate (default 1)")
     parser.add_argument("--count", type=int, default=2000, metavar="N", help="operations of each kind (default 2000)")

@@ -1,5 +1,6 @@
-"""Our NFS server beside nfs-ganesha and beside our FUSE mount (docs/reference/benchmarks.md).
+"""``qunfs bench nfs-server``: compare the qunfs NFS server with nfs-ganesha and with a qunfs FUSE mount.
 
-:mod:`turns` starts each of the :mod:`contestants` and measures it.  A :mod:`client` process runs one of the
-:mod:`workloads`, either :mod:`over_nfs` or :mod:`over_fuse`.
+Read :mod:`turns` first.  It starts each of the three servers in :mod:`contestants` and measures it.  Each :mod:`client`
+process runs one of the :mod:`workloads`, through either :mod:`over_nfs` or :mod:`over_fuse`.  See
+docs/reference/benchmarks.md.
 """

@@ -1,7 +1,8 @@
-"""A client process: ``python -m qunfs.bench.workloads.nfs_server.client DIR``, told its number.
+"""The client process of the NFS server benchmark: ``python -m qunfs.bench.workloads.nfs_server.client DIR``.
 
-Starting many of them takes longer than a run, so each serves all runs.  A run is three messages: a :class:`Job`, a
-schedule, and the question what it has left in the directory.
+Starting many clients takes longer than a run, so each process is reused for all runs.  The parent first sends the
+client's number, and then three messages per run: a :class:`Job`, a schedule, and a request to report the files that the
+client left in the directory.
 """
 
 import contextlib
@@ -20,7 +21,7 @@ from qunfs.bench.workloads.nfs_server.workloads import Directory, Worker
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """An operation in a ``directory`` below ``top``, which is an export if there is an address, or else a mount."""
+    """An operation to repeat in ``directory``, under ``top``: an NFS export if ``address`` is set, else a mount."""
 
     address: Address | None
     top: str
@@ -30,12 +31,12 @@ class Job:
 
 
 def opened(address: Address | None, top: str) -> contextlib.closing[Directory]:
-    """The top of an export or a mount."""
+    """Open the root of an NFS export, or of a mount if ``address`` is None, as a context manager."""
     return contextlib.closing(OverNfs(Address(*address), top) if address else OverFuse(top))
 
 
 async def run(task: dict[str, Any]) -> None:
-    """Be ready, and run what comes."""
+    """Report readiness, and then run the jobs that the parent sends."""
     say({"ready": True})
     messages = closed_loop.messages()
     async for message in messages:
@@ -51,7 +52,7 @@ async def _work(job: Job, number: int, messages: AsyncIterator[dict[str, Any]]) 
         once = worker.prepare(job.operation)
         say({"result": "prepared"})
 
-        async def operation() -> None:  # it blocks: this is the process's only loop
+        async def operation() -> None:  # Blocking is harmless, because this process runs only one loop.
             once()
 
         await run_schedule(await anext(messages), [operation], recorder_of=partial(Recorder, counts_first=True))

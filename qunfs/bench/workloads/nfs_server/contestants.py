@@ -1,4 +1,7 @@
-"""The three that are compared.  Each runs for the length of a block, and raises LocalError if it cannot start."""
+"""Start the three servers under comparison: ``qunfs nfs``, a qunfs FUSE mount, and nfs-ganesha.
+
+Each has a context manager that runs it for the block, and raises LocalError if it cannot start.
+"""
 
 import contextlib
 import os
@@ -20,10 +23,10 @@ from qunfs.protocol.model.errors import LocalError
 
 START_SECONDS_MAX: Final = 120.0
 CACHED_S: Final = 60
-"""How long the kernel believes a FUSE file system; ganesha keeps attributes as long by default."""
+"""Kernel attribute and name cache timeout for FUSE mounts.  It matches ganesha's default attribute timeout."""
 
 _PORTS: Final = (2049, 20048)
-"""Of NFS and MOUNT, in ganesha's own network."""
+"""The NFS and MOUNT ports inside ganesha's network namespace."""
 _GANESHA_CONFIGURATION: Final = """
 NFS_CORE_PARAM {{
     Protocols = 3;
@@ -52,11 +55,14 @@ mount --bind /run/passwd /etc/passwd
 rpcbind
 exec "$@"
 """
-"""ganesha ends unless it can register.  An rpcbind that is only unpacked lacks its user, so the namespace gets one."""
+"""Shell script that starts rpcbind and then runs its arguments. ganesha exits if it cannot register with rpcbind.
+
+The script adds the _rpc user inside the namespace, because it is missing if rpcbind was unpacked but not installed.
+"""
 
 
 class Serving(NamedTuple):
-    """Where clients go, and the processes that answer them."""
+    """A running server: its NFS address (None for a mount), its export path or mount point, and its pids."""
 
     address: Address | None
     top: str
@@ -65,7 +71,7 @@ class Serving(NamedTuple):
 
 @contextlib.contextmanager
 def nfs(system: System) -> Iterator[Serving]:
-    """``qunfs nfs`` as it is by default."""
+    """Run ``qunfs nfs`` with its default settings during the block."""
     words = ["qunfs.cli.main", "nfs", str(system.cluster.directory), "--listen", "127.0.0.1:0"]
     log = system.scratch / "nfs.log"
     child = _start(words, log)
@@ -79,14 +85,14 @@ def nfs(system: System) -> Iterator[Serving]:
 
 @contextlib.contextmanager
 def fuse(system: System) -> Iterator[Serving]:
-    """``qunfs mount``.  The kernel keeps names, as the NFS client keeps handles."""
+    """Run ``qunfs mount`` during the block.  The kernel caches names, just as the NFS client caches handles."""
     with mounted_with(system, f"attr_timeout={CACHED_S},entry_timeout={CACHED_S}") as pids:
         yield Serving(None, str(system.mountpoint), pids)
 
 
 @contextlib.contextmanager
 def ganesha(system: System) -> Iterator[Serving]:
-    """nfs-ganesha over a passthrough, in :mod:`namespaces` of its own."""
+    """Run nfs-ganesha on a FUSE passthrough during the block, in its own :mod:`namespaces`."""
     below, top = passthrough_directories(system.scratch.resolve())
     configuration, log = system.scratch / "ganesha.conf", system.scratch / "ganesha.log"
     configuration.write_text(_GANESHA_CONFIGURATION.format(ports=_PORTS, path=top, plugins=_plugins()))
@@ -100,18 +106,18 @@ def ganesha(system: System) -> Iterator[Serving]:
             yield Serving(Address(*_PORTS, child.pid), str(top), [passthrough, *_children_of(child)])
         finally:
             if child.poll() is None:
-                for pid in _children_of(child) or [child.pid]:  # an orderly end takes seconds
+                for pid in _children_of(child) or [child.pid]:  # Use SIGKILL, because a clean shutdown takes seconds.
                     send_signal(pid, signal.SIGKILL)
             _reap(child)
 
 
 def beneath_ganesha(system: System) -> Path:
-    """The directory in which its files end up."""
+    """Return the backing directory that holds the files written through ganesha."""
     return passthrough_directories(system.scratch)[0]
 
 
 def why_not_ganesha() -> str | None:
-    """What it takes to run ganesha here; None if nothing is missing."""
+    """Return advice on what is missing to run ganesha on this machine, or None if it can run."""
     if os.geteuid() or not _plugins() or not all(map(shutil.which, ("rpcbind", "ip", "unshare"))):
         return "install the packages nfs-ganesha nfs-ganesha-vfs rpcbind iproute2, and run this as root"
     if subprocess.run(["unshare", "--net", "--pid", "--fork", "true"], capture_output=True, check=False).returncode:
@@ -120,7 +126,7 @@ def why_not_ganesha() -> str | None:
 
 
 def _plugins() -> Path | None:
-    """The directory of ganesha's VFS module, wherever ganesha is installed."""
+    """Return the directory of ganesha's VFS plugin, or None if it is not installed."""
     if program := shutil.which("ganesha.nfsd"):
         for place in ("lib*", "lib/*"):
             for module in Path(program).resolve().parent.parent.glob(f"{place}/ganesha/libfsalvfs.so"):

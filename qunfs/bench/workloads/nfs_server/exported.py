@@ -1,8 +1,8 @@
-"""The passthrough, with what an NFS server above it needs.
+"""A FUSE passthrough file system that an NFS server can export.
 
 ``python -m qunfs.bench.workloads.nfs_server.exported DIR MOUNTPOINT``.
 """
-# ruff: noqa: ARG002 - pyfuse3 says what the parameters are
+# ruff: noqa: ARG002 - pyfuse3 defines the method signatures
 
 import itertools
 import os
@@ -17,7 +17,7 @@ from qunfs.bench.harness.passthrough import Passthrough, _call, main
 
 
 class Exported(Passthrough):
-    """A handle is made of an inode number, so none is used twice.  Files must have only one name."""
+    """A passthrough that never reuses inode numbers, because NFS handles contain them.  Hard links are unsupported."""
 
     def __init__(self, source: str, timeout_s: float) -> None:
         super().__init__(source, timeout_s)
@@ -30,8 +30,8 @@ class Exported(Passthrough):
         return entry
 
     async def lookup(self, parent_inode: int, name: bytes, ctx: Any = None) -> pyfuse3.EntryAttributes:
-        """The kernel finds a handle's inode by the name ".", even a file's."""
-        return self._entry(os.path.normpath(self._path(parent_inode, name)))  # noqa: ASYNC240 - only text
+        """Look up a name, normalizing the path: the kernel resolves an NFS handle by looking up ".", even in a file."""
+        return self._entry(os.path.normpath(self._path(parent_inode, name)))  # noqa: ASYNC240 - normpath does no I/O
 
     async def unlink(self, parent_inode: int, name: bytes, ctx: Any) -> None:
         beneath = _call(os.lstat, self._path(parent_inode, name)).st_ino
@@ -39,7 +39,7 @@ class Exported(Passthrough):
         del self._paths[self._numbers.pop(beneath)]
 
     async def fsync(self, fh: int, datasync: bool) -> None:
-        """In a thread, as in qunfs: otherwise one client's stable write would hold up all the others."""
+        """Run fsync in a thread, as qunfs does, so that one client's stable write does not block the others."""
         await trio.to_thread.run_sync(_call, os.fsync, fh)
 
 

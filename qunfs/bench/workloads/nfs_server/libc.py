@@ -1,4 +1,4 @@
-"""System calls that Python 3.11 lacks."""
+"""Access through ctypes to system calls that Python 3.11 does not wrap."""
 
 import ctypes
 import os

@@ -1,9 +1,9 @@
-"""Run a program apart from the machine's services.
+"""Run a command in new Linux namespaces, isolated from the machine's services.
 
 ``python -m qunfs.bench.workloads.nfs_server.namespaces DIR COMMAND...``
 
-It gets a network with nothing but loopback, an empty /run, and no FUSE mount but that of DIR.  Whatever it starts ends
-with it.  This needs root.
+The command gets a loopback-only network, an empty /run, and no FUSE mounts except the one at DIR.  All its child
+processes end with it.  This needs root.
 """
 
 import contextlib
@@ -27,7 +27,7 @@ _MNT_DETACH: Final = 2
 
 
 def socket_beside(pid: int) -> socket.socket:
-    """A TCP socket in the network of another process."""
+    """Return a TCP socket created in the network namespace of process ``pid``."""
     with open("/proc/thread-self/ns/net", "rb") as ours, open(f"/proc/{pid}/ns/net", "rb") as theirs:
         libc.call("setns", theirs.fileno(), _CLONE_NEWNET)
         try:
@@ -40,13 +40,13 @@ def _run_apart(kept: Path, command: Sequence[str]) -> NoReturn:
     libc.call("unshare", _CLONE_NEWNS | _CLONE_NEWNET)
     libc.call("mount", None, b"/", None, ctypes.c_ulong(_MS_REC | _MS_PRIVATE), None)
     for point in mounts.mounted_below(Path("/")):
-        # Our copy of somebody's FUSE mount would keep its process alive after they have unmounted it.
+        # Detach unrelated FUSE mounts.  This namespace's copy would keep their daemons alive after an unmount.
         with contextlib.suppress(OSError):
             if (mounts.filesystem_at(point) or "").startswith("fuse") and not kept.is_relative_to(point):
                 libc.call("umount2", bytes(point), _MNT_DETACH)
     libc.call("mount", b"none", b"/run", b"tmpfs", ctypes.c_ulong(0), None)
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    # With no address but 127.0.0.1, getaddrinfo(3) believes that there is no IPv4.
+    # Add a second address, because getaddrinfo(3) assumes that IPv4 is unavailable if only 127.0.0.1 exists.
     subprocess.run(["ip", "address", "add", "127.0.0.2/8", "dev", "lo"], check=True)
     os.execvp("unshare", ["unshare", "--pid", "--kill-child", "--mount-proc", *command])  # noqa: S606
 

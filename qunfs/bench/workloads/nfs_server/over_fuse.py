@@ -1,4 +1,4 @@
-"""The system calls that ask of a mount what :mod:`over_nfs` asks of a server: nothing from a cache, writes stable."""
+"""File operations on a mount that match those of :mod:`over_nfs`: uncached reads and attributes, synced writes."""
 
 import ctypes
 import os
@@ -10,13 +10,13 @@ from qunfs.bench.workloads.nfs_server import libc
 _AT_STATX_FORCE_SYNC: Final = 0x2000
 _STATX_BASIC_STATS: Final = 0x7FF
 _STATX: Final = struct.Struct("=40xQ208x")
-"""Only the size."""
+"""Layout of ``struct statx`` that extracts only the file size."""
 _READ_BYTES: Final = 16 * 1024
-"""More than any of PostMark's files has."""
+"""Read size, larger than any file that PostMark creates."""
 
 
 class OverFuse:
-    """A :class:`qunfs.bench.workloads.nfs_server.workloads.Directory` on a mount."""
+    """A :class:`qunfs.bench.workloads.nfs_server.workloads.Directory` that uses system calls on a mount."""
 
     def __init__(self, path: str) -> None:
         self._directory = os.open(path, os.O_PATH)

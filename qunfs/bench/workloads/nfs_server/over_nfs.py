@@ -1,4 +1,4 @@
-"""A lean NFSv3 client: one connection, one call at a time, and no cache but the handles of its own files."""
+"""A minimal NFSv3 client: one connection, one call at a time, and no cache except the handles of its own files."""
 
 import contextlib
 import os
@@ -23,7 +23,7 @@ _BEFORE_SIZE_BYTES: Final = 20
 _WCC_ATTR_BYTES: Final = 24
 _RECEIVE_BYTES: Final = 16 * 1024
 _ACCEPTED: Final = uints(REPLY, 0, AUTH_NONE, 0, 0)
-"""What follows the xid in the reply to a call that has run."""
+"""The RPC header that follows the xid in the reply to a successfully executed call."""
 
 
 class _Mount(IntEnum):
@@ -41,7 +41,7 @@ class _Nfs(IntEnum):
 
 
 class Address(NamedTuple):
-    """Where a server listens on loopback; ``network`` is its process if it has a network of its own."""
+    """A server's NFS and MOUNT ports on loopback.  ``network`` is a pid in its network namespace, or 0 for ours."""
 
     port: int
     mount_port: int
@@ -59,7 +59,7 @@ class _Connection:
         self._caller = uint(AUTH_SYS) + opaque(user) + uints(AUTH_NONE, 0)
 
     def call(self, procedure: IntEnum, *arguments: bytes) -> Reader:
-        """The result after its status.  Raises LocalError unless the call has succeeded."""
+        """Make an RPC call, and return a reader positioned after the status.  Raises LocalError if the call fails."""
         self._xid += 1
         xid = uint(self._xid)
         self._socket.sendall(marked(b"".join((xid, self._program, uint(procedure), self._caller, *arguments))))
@@ -84,7 +84,7 @@ class _Connection:
 
 
 class OverNfs:
-    """A :class:`qunfs.bench.workloads.nfs_server.workloads.Directory` at an NFS server."""
+    """A :class:`qunfs.bench.workloads.nfs_server.workloads.Directory` that sends NFSv3 calls to a server."""
 
     def __init__(self, address: Address, export: str) -> None:
         with contextlib.closing(_Connection(address.network, address.mount_port, _MOUNT_V3)) as mounting:
@@ -140,7 +140,7 @@ class OverNfs:
 
 
 def _only_mode(mode: int) -> bytes:
-    """A sattr3 without owner, group, size and the two times."""
+    """Encode a sattr3 that sets only the mode."""
     return TRUE + uint(mode) + 5 * FALSE
 
 

@@ -1,4 +1,4 @@
-"""The plot of the comparison: each operation by the number of clients, and how many updates share a round trip."""
+"""The plot of ``qunfs bench nfs-server``: throughput and creates per round trip, by number of clients."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
@@ -17,7 +17,7 @@ _PANELS: Final = {
 
 
 def nfs_server(records: Sequence[Figures]) -> "Figure | None":
-    """None if there are no records of it."""
+    """Plot the NFS server comparison.  Return None if there are no records of this benchmark."""
     ours = sorted((one for one in records if one["workload"] == "nfs-server"), key=lambda one: one["clients"])
     panels = {}
     for title, (operation, figure) in _PANELS.items():

@@ -1,4 +1,4 @@
-"""Rounds in which each contestant is started anew and does every operation with every number of clients."""
+"""Run the NFS server comparison: each round restarts every server and measures all operations and client counts."""
 
 import itertools
 import os
@@ -27,24 +27,24 @@ GANESHA: Final = "ganesha"
 VARIANTS: Final = {"nfs": contestants.nfs, GANESHA: contestants.ganesha, "fuse": contestants.fuse}
 OPERATIONS: Final = ("getattr", "create", "transaction")
 SETTLING_UPDATES: Final = 32
-"""More than it takes for qunfs to open a lease, so that the first run has delegations like the others."""
+"""Number of warm-up creates: enough for qunfs to acquire a lease, so that the first run has delegations too."""
 PREPARE_SECONDS_MAX: Final = 600.0
 
 Runs = dict[tuple[str, int], Figures]
-"""Those of one turn, by operation and number of clients."""
+"""One server's results in one round, by operation and number of clients."""
 
 
 class Comparison:
-    """The benchmark on a system that is not mounted; ``files`` are PostMark's, of all clients together."""
+    """The NFS server benchmark.  The system must be unmounted; ``files`` is PostMark's file count over all clients."""
 
     def __init__(self, system: System, servers: Servers, timing: Timing, files: int, step: Tell, tell: Tell) -> None:
         self._system, self._servers, self._timing, self._files = system, servers, timing, files
         self._step, self._tell = step, tell
         self._expected: dict[Path, dict[str, int]] = {}
-        """The files that each run's directory must have, with their sizes."""
+        """Map from each run's directory to the names and sizes of the files that it must contain."""
 
     def in_turns(self, variants: Sequence[str], counts: Sequence[int]) -> list[Figures]:
-        """A record for each operation, number of clients and variant.  Raises LocalError."""
+        """Return a record for each operation, number of clients and server variant.  Raises LocalError."""
         self._step("starting the clients")
         tasks = [{"number": number} for number in range(max(counts))]
         with client_processes(MODULE, tasks, self._system.scratch) as clients:
@@ -73,14 +73,18 @@ class Comparison:
     def _run(
         self, variant: str, serving: Serving, at: Directory, home: str, operation: str, clients: Clients
     ) -> Figures:
-        """One run in a new directory.  The clients know nothing of requests: those are taken with the warm-up."""
+        """Measure one run in a new directory.
+
+        The clients cannot see the requests to the replicas.  Traffic and the server's CPU time are therefore measured
+        here, over the whole run including the warm-up.
+        """
         is_ours, name = variant != GANESHA, secrets.token_hex(8)
         servers = self._servers if is_ours else NoServers()
         job = Job(serving.address, serving.top, f"{home}/{name}", operation, max(1, self._files // len(clients.pids)))
         at.mkdir(name)
         clients.ask(asdict(job), PREPARE_SECONDS_MAX)
         if operation == "transaction":
-            os.sync()  # or its stable writes would wait for what others wrote before
+            os.sync()  # Flush earlier writes, so that this run's stable writes do not wait for them.
 
         on_progress = progress_of(operation, self._timing, self._tell)
         before, before_s = look(servers.pids(), servers.ask()), sum(map(cpu_s, serving.pids))
@@ -108,7 +112,7 @@ class Comparison:
 
 
 def _set_shares(records: Sequence[Figures]) -> None:
-    """Our NFS server beside each of the others, under the same load."""
+    """Add to each ``qunfs nfs`` run its throughput relative to each other server under the same load."""
     ours = {(one["operation"], one["clients"]): one["runs"][0] for one in records if one["variant"] == "nfs"}
     for other in records:
         if other["variant"] != "nfs":

@@ -1,4 +1,4 @@
-"""What each client does in the common directory, and what must be there afterwards."""
+"""The getattr, create and PostMark workloads that clients run in a shared directory, and the check of their files."""
 
 import itertools
 import os
@@ -13,12 +13,12 @@ from qunfs.bench.workloads.postmark.postmark_trace import Action, Kind
 from qunfs.protocol.model.errors import LocalError
 
 _PATTERN_BYTES: Final = 61
-"""A prime, so that a block in the wrong place shows."""
+"""Length of the pattern that is repeated in each file.  It is prime, so that a misplaced block is detected."""
 _SEEDS_APART: Final = 1 << 16
 
 
 class Directory(Protocol):
-    """A client's way to a directory.  Methods block, and raise LocalError or OSError."""
+    """Access to a directory over NFS or through a mount.  Methods block, and raise LocalError or OSError."""
 
     def mkdir(self, name: str) -> None: ...
     def enter(self, name: str) -> None: ...
@@ -31,23 +31,23 @@ class Directory(Protocol):
 
 
 def contents(name: str, size: int) -> bytes:
-    """What a file holds; a longer one of the same name begins with it."""
+    """Return the expected contents of a file.  For a given name, shorter contents are a prefix of longer ones."""
     return (blake2b(name.encode(), digest_size=_PATTERN_BYTES).digest() * (size // _PATTERN_BYTES + 1))[:size]
 
 
 class Worker:
-    """One client and its files."""
+    """One client's workload, with the expected sizes of the files that it has created."""
 
     def __init__(self, directory: Directory, number: int, files: int) -> None:
         self._directory, self._number, self._files = directory, number, files
         self.sizes: dict[str, int] = {}
         self.updates = 0
-        """Creates, writes and removals since the preparation: each is one update of the replicas."""
+        """Number of creates, writes and removals since :meth:`prepare`.  Each is one update at the replicas."""
 
     def prepare(self, operation: str) -> Callable[[], None]:
-        """Make the files that an operation needs; a function that does it once."""
+        """Create the files that an operation needs, and return a function that performs the operation once."""
         steps = {"getattr": self._getattrs, "create": self._creates, "transaction": self._transactions}[operation]()
-        next(steps)  # each of them yields before every operation
+        next(steps)  # Run the setup: each generator yields just before every operation.
         self.updates = 0
         return steps.__next__
 
@@ -65,7 +65,8 @@ class Worker:
             self._create(f"{self._number}-{count}", 0)
 
     def _transactions(self) -> Iterator[None]:
-        for seed in itertools.count(postmark_trace.SEED + self._number, _SEEDS_APART):  # anew when out of files
+        # Restart with a new seed whenever PostMark runs out of files.
+        for seed in itertools.count(postmark_trace.SEED + self._number, _SEEDS_APART):
             trace = postmark_trace.actions(self._files, sys.maxsize, seed)
             for transaction, actions in itertools.groupby(trace, lambda action: action.transaction):
                 if transaction is not None:
@@ -96,7 +97,7 @@ class Worker:
 
 
 def check(directory: Path, sizes: Mapping[str, int]) -> None:
-    """Raises LocalError unless a directory has exactly these files, with all that was written to them."""
+    """Raise LocalError unless the directory holds exactly these files, and all written data is intact."""
     if wrong := sizes.keys() ^ os.listdir(directory):
         raise LocalError(f"{directory}: {len(wrong)} names are missing or too many, such as {min(wrong)}")
     for name, size in sizes.items():

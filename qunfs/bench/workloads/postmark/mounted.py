@@ -1,4 +1,4 @@
-"""PostMark through the kernel: on a mount of ours, on a plain passthrough, on the directory beneath (Table 4)."""
+"""Measure PostMark on a qunfs mount, a FUSE passthrough or an ordinary directory (paper, Table 4)."""
 
 import contextlib
 import os
@@ -20,13 +20,13 @@ from qunfs.host.processes import arguments_of
 from qunfs.protocol.model.errors import LocalError
 
 NOT_SEEN: Final = ("p50", "p90", "p99", "p99.9", "deviation", "max")
-"""What PostMark does not tell of its transactions."""
+"""Latency statistics that PostMark's own output does not provide."""
 
 Watch = Callable[[Progress], object]
 
 
 class _Meter:
-    """Looks at servers and machine when the transactions begin and when they end."""
+    """A progress callback that samples server and machine statistics at the start and end of the transaction phase."""
 
     def __init__(self, servers: Servers, clients: Sequence[int], watch: Watch, strike: Strike) -> None:
         self._servers, self._clients, self._watch = servers, clients, watch
@@ -49,7 +49,7 @@ class _Meter:
             self.transactions.enter_context(self._strike())
 
     def figures(self, result: Result, latencies_ns: Sequence[int]) -> Figures:
-        """Those of the transactions."""
+        """Return the measurements of the transaction phase."""
         while len(self._looks) < 2:
             self._look()
         before, after = self._looks
@@ -67,7 +67,7 @@ class _Meter:
 
 
 def _postmarks() -> list[int]:
-    """The PostMark that this process runs."""
+    """Return the pids of this process's children that run PostMark."""
     children = map(int, Path(f"/proc/self/task/{os.getpid()}/children").read_text().split())
     return [pid for pid in children if any(Path(word).name == "postmark" for word in arguments_of(pid)[:1])]
 
@@ -86,15 +86,17 @@ def measure(
     judge: Callable[[Figures], Figures] = dict,
     strike: Strike = contextlib.nullcontext,
 ) -> Figures:
-    """The record of PostMark in a directory; ``clients`` are the processes that serve it.
+    """Run PostMark in a directory, and return the record.
 
-    ``judge`` may amend a run before it is looked at.    Raises LocalError when PostMark met errors or counted wrong.
+    ``made`` holds the record's configuration fields.  ``clients`` returns the pids of the processes that serve the
+    directory.  ``judge`` may amend a run's results before they are checked for interference from other programs.
+    Raises LocalError if PostMark reports errors or wrong counts.
     """
     files, transactions = size
     expected = postmark_trace.counts(files, transactions)
 
     def once(_number: int) -> Figures:
-        os.sync()  # or what others wrote before goes to the disk meanwhile
+        os.sync()  # Flush earlier writes, so that their disk I/O does not fall into this run.
         meter = _Meter(servers or NoServers(), clients(), watch, strike)
         paced = pace.changes_of(directory) if "fault" in made else contextlib.nullcontext(list[int]())
         with meter.transactions, paced as times:
@@ -108,13 +110,13 @@ def measure(
 
 
 def on_mount(system: System, servers: Servers, variant: str = "fuse", **given: Any) -> Figures:
-    """The record of a system that is mounted; ``variant`` says how."""
+    """Measure PostMark on the system's existing mount, and return the record, labeled with ``variant``."""
     made = configuration(system, "postmark", variant=variant, clients=1, processes=1)
     return measure(made, system.mountpoint, system.scratch, servers=servers, clients=system.mount_pids, **given)
 
 
 def on_directory(directory: Path, scratch: Path, variant: str, clients: Sequence[int] = (), **given: Any) -> Figures:
-    """The record of a directory that no replica knows of."""
+    """Measure PostMark in a directory that is not backed by replicas, and return the record."""
     made = {"workload": "postmark", "operation": "transaction", "variant": variant, **WITHOUT_SERVERS}
     run_in = directory / "run"
     run_in.mkdir()
@@ -127,14 +129,14 @@ def on_directory(directory: Path, scratch: Path, variant: str, clients: Sequence
 
 
 def check(result: Result, expected: postmark.Counts) -> None:
-    """Raises LocalError when PostMark met errors or did not do what it must."""
+    """Raise LocalError if PostMark reported errors or its counts differ from ``expected``."""
     complaints = result.complaints(expected)
     if complaints:
         raise LocalError("; ".join(complaints))
 
 
 def as_fields(result: Result) -> Figures:
-    """A result as JSON fields; times in seconds."""
+    """Convert a result to the fields of a JSON record, with times in seconds."""
     return {
         "transactions_per_s": round(result.transactions_per_s, 1),
         **asdict(result.counts),

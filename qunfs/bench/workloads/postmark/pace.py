@@ -1,6 +1,6 @@
-"""How long each of PostMark's transactions takes, which it does not tell.
+"""Measure the latency of each PostMark transaction, which PostMark itself does not report.
 
-Each one ends with a creation or a deletion, and inotify reports those without a request to the file system.
+Every transaction ends by creating or deleting a file, and inotify reports that without a request to the file system.
 """
 
 import contextlib
@@ -26,7 +26,10 @@ _EVENT: Final = struct.Struct("iIII")
 
 @contextlib.contextmanager
 def changes_of(directory: Path) -> Iterator[list[int]]:
-    """When names came and went during the block, in nanoseconds.  Raises LocalError."""
+    """Yield a list that collects the time, in nanoseconds, of each creation and deletion in the directory.
+
+    Raises LocalError if the directory cannot be watched.
+    """
     libc = ctypes.CDLL(None, use_errno=True)
     times: list[int] = []
     with contextlib.ExitStack() as stack:
@@ -56,7 +59,7 @@ def _note(events: int, over: int, times: list[int]) -> None:
 
 
 def latencies_ns(times: Sequence[int], files: int, transactions: int) -> list[int]:
-    """Those of the transactions; none unless exactly PostMark's changes were seen."""
+    """Return the transactions' latencies, or an empty list if ``times`` has not one entry per creation or deletion."""
     phases = [one.phase for one in actions(files, transactions) if one.kind in (Kind.CREATE, Kind.DELETE)]
     if len(phases) != len(times):
         return []

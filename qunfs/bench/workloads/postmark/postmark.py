@@ -1,7 +1,8 @@
-"""PostMark, the mail server benchmark, run for real in a directory.
+"""Run the PostMark mail server benchmark in a directory, and parse its output.
 
-PostMark rounds its rates to whole seconds and exits with 0 whatever happens: its phases are timed here, by what it
-prints and when, and its four counts are checked.  With its own seed the counts depend on the size alone.
+PostMark computes its rates from whole seconds and always exits with 0.  So its phases are timed here by when their
+output arrives, and its four operation counts are checked.  With the default seed, the counts depend only on the numbers
+of files and transactions.
 """
 
 import contextlib
@@ -22,26 +23,26 @@ from qunfs.protocol.model.errors import LocalError
 FILES: Final = 5000
 TRANSACTIONS: Final = 20000
 TRANSACTIONS_MIN: Final = 10
-"""PostMark prints a dot per tenth, and divides by zero when a tenth is none."""
+"""Minimum number of transactions.  With fewer, PostMark divides by zero when it prints its progress dots."""
 COUNT_MAX: Final = 2**31 - 1
-"""It would silently take a greater number for another one."""
+"""Maximum number of files or transactions.  PostMark would silently misread a larger number."""
 
 FILE_BYTES: Final = 5250
 TRANSACTION_BYTES: Final = 6500
-"""What a file and a transaction read or write on average: only to move the progress bar between the dots."""
+"""Average bytes of I/O per created file and per transaction, used only to estimate progress between the dots."""
 
 END_SECONDS_MAX: Final = 1.0
-"""A killed program that waits for a FUSE request lives on until the request is answered or the mount is gone."""
+"""Time to wait for a killed program.  If it is blocked in FUSE, it survives until the reply or the unmount."""
 
 SHORTEST_S: Final = 0.001
-"""All output of a tiny run comes in one piece: its phases have no length that could be seen."""
+"""Lower bound for a phase's duration.  A tiny run's output arrives all at once, so its phases seem to take no time."""
 
 STEP_SECONDS: Final = 0.2
 TENTHS: Final = 10
 
 
 class Phase(StrEnum):
-    """What PostMark does, in this order."""
+    """The phases of a PostMark run, in order."""
 
     START = "start"
     CREATION = "creation"
@@ -60,7 +61,7 @@ MARKS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Counts:
-    """The four counts of PostMark's report."""
+    """The numbers of files created, read, appended to and deleted, as in PostMark's report."""
 
     created: int
     read: int
@@ -72,24 +73,24 @@ class Counts:
 
 
 STANDARD_COUNTS: Final = Counts(created=14928, read=10018, appended=9954, deleted=14928)
-"""Of 5000 files and 20000 transactions."""
+"""The counts that a run with 5000 files and 20000 transactions must report."""
 
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """How far a run is: the phase, the tenths of its transactions that began, the share of the phase that is done."""
+    """A run's progress.  ``tenths`` counts PostMark's dots: one at the start of each 10 % of the transactions."""
 
     phase: Phase
     tenths: int
     share: float | None
-    """From 0 to 1; None in phases that show no sign of progress."""
+    """Completed fraction of the phase, from 0 to 1, or None if the phase's progress cannot be estimated."""
     seconds: float
-    """Since the phase began."""
+    """Time since the phase began."""
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """A finished run; times in seconds."""
+    """The result of a finished PostMark run, with phase durations in seconds."""
 
     files: int
     transactions: int
@@ -101,11 +102,11 @@ class Result:
 
     @property
     def transactions_per_s(self) -> float:
-        """By our own clock, over the transaction phase alone."""
+        """Throughput of the transaction phase, by our clock instead of PostMark's."""
         return self.transactions / max(self.transactions_s, SHORTEST_S)
 
     def complaints(self, expected: Counts) -> list[str]:
-        """What is wrong with the run; empty when it did what it must."""
+        """Return messages about PostMark's errors and unexpected counts, or an empty list if the run was correct."""
         wrong = [f"PostMark: {line}" for line in self.errors[:3]]
         if len(self.errors) > len(wrong):
             wrong.append(f"and {len(self.errors) - len(wrong)} more errors")
@@ -115,7 +116,7 @@ class Result:
 
 
 class Transcript:
-    """PostMark's output as it comes: phases, tenths, errors, and the report at the end."""
+    """An incremental parser of PostMark's output that tracks phases, progress dots, errors and the final report."""
 
     def __init__(self, now: float) -> None:
         self.phase = Phase.START
@@ -126,9 +127,10 @@ class Transcript:
         self._unread = ""
 
     def feed(self, text: str, now: float) -> None:
-        """More output, that came at ``now``."""
+        """Parse more output, which arrived at time ``now``."""
         self._unread += text
-        while match := re.search(r"Error:[^\n]*\n", self._unread):  # they stand in the middle of the dots
+        # Extract error lines first, because they can appear in the middle of the progress dots.
+        while match := re.search(r"Error:[^\n]*\n", self._unread):
             self.errors.append(match[0].strip())
             self._unread = self._unread[: match.start()] + self._unread[match.end() :]
         whole = self._unread.find("Error:")
@@ -141,7 +143,7 @@ class Transcript:
         self.tenths = len(dots[1]) if dots else 0
 
     def counts(self) -> Counts:
-        """The four counts of the report.  Raises LocalError when there is none: PostMark broke off."""
+        """Return the four counts from the final report.  Raises LocalError if PostMark stopped without one."""
         if "out of files!" in self.text:
             raise LocalError("PostMark has run out of files; give fewer transactions or more files")
         found = {name: re.search(rf"^\s*(\d+) {name}\b", self.text, re.MULTILINE) for name in Counts.__slots__}
@@ -152,12 +154,12 @@ class Transcript:
         return Counts(**numbers)
 
     def seconds(self, phase: Phase, following: Phase) -> float:
-        """How long a phase took."""
+        """Return the time from the start of ``phase`` to the start of ``following``."""
         return self.began[following] - self.began[phase]
 
 
 def find_program() -> str:
-    """Where PostMark is.  Raises LocalError when it is missing."""
+    """Return the path of the postmark executable.  Raises LocalError if it is not installed."""
     program = shutil.which("postmark")
     if program is None:
         raise LocalError("postmark is missing; install the package postmark")
@@ -171,10 +173,10 @@ def run(
     transactions: int = TRANSACTIONS,
     on_progress: Callable[[Progress], None] | None = None,
 ) -> Result:
-    """Run PostMark once in ``directory``; its configuration goes to ``scratch``.
+    """Run PostMark once in ``directory``, with its configuration file in ``scratch``.
 
-    ``on_progress`` is called several times a second and may take its time: PostMark goes on meanwhile.  PostMark is
-    killed when the caller is interrupted.  Raises LocalError when it is missing or breaks off.
+    ``on_progress`` is called several times a second.  It may be slow, because PostMark keeps running meanwhile.
+    PostMark is killed if the caller is interrupted.  Raises LocalError if PostMark is not installed or stops early.
     """
     if transactions < TRANSACTIONS_MIN or files < 1:
         raise LocalError(f"PostMark needs at least one file and {TRANSACTIONS_MIN} transactions")
@@ -215,7 +217,7 @@ def run(
 
 
 def expected_counts(scratch: Path, files: int, transactions: int) -> Counts:
-    """What a run of this size must count, found by running it in an ordinary directory made in ``scratch``."""
+    """Return the correct counts for a run of this size, if necessary by running PostMark in ``scratch``."""
     if (files, transactions) == (FILES, TRANSACTIONS):
         return STANDARD_COUNTS
     plain = scratch / "plain"
@@ -233,6 +235,7 @@ def _follow(
     transactions: int,
     on_progress: Callable[[Progress], None] | None,
 ) -> None:
+    """Feed PostMark's output to ``transcript`` and report progress, until the output ends."""
     assert child.stdout is not None
     output = child.stdout.fileno()
     mark, moved_at_mark = (Phase.START, 0), 0
@@ -252,17 +255,18 @@ def _follow(
 
 
 def _share(transcript: Transcript, moved: int, files: int, transactions: int) -> float | None:
-    """The share of the phase that is done, from the last mark and the bytes that PostMark moved since."""
+    """Estimate the completed fraction of the phase from ``moved``, the bytes of I/O since the last heading or dot."""
     if transcript.phase is Phase.CREATION:
         return min(1.0, moved / (files * FILE_BYTES))
     if transcript.phase is Phase.TRANSACTIONS:
         since = min(1.0, moved / (transactions / TENTHS * TRANSACTION_BYTES))
-        return max(0.0, min(1.0, (transcript.tenths - 1 + since) / TENTHS))  # a dot opens its tenth
+        # PostMark prints each dot at the start of a tenth, not at its end.
+        return max(0.0, min(1.0, (transcript.tenths - 1 + since) / TENTHS))
     return None
 
 
 def _bytes_moved(pid: int) -> int:
-    """Bytes that a process has read and written; 0 where the kernel does not tell."""
+    """Return the total bytes that a process has read and written, or 0 if /proc does not provide them."""
     with contextlib.suppress(OSError, ValueError):
         rows = dict(row.split(": ") for row in Path(f"/proc/{pid}/io").read_text("ascii").splitlines())
         return int(rows.get("rchar", 0)) + int(rows.get("wchar", 0))

@@ -1,6 +1,6 @@
-"""PostMark on mounts, on a plain passthrough, on the directory beneath and on rivals, in turns (Table 4).
+"""Compare PostMark on qunfs mounts, a FUSE passthrough, its backing directory and other file systems (Table 4).
 
-A machine that others share changes its speed from minute to minute, so that shares are taken within each turn.
+The speed of a shared machine varies from minute to minute, so the runs alternate and ratios are computed per round.
 """
 
 from collections.abc import Sequence
@@ -18,9 +18,9 @@ NOCTO: Final = "fuse, nocto"
 
 
 def in_turns(places: Sequence[Place], scratch: Path, repeat: int, step: Tell, **given: Any) -> list[Figures]:
-    """A record for each place; the first is a mount of ours.
+    """Run PostMark ``repeat`` times in each place, and return one record per place.  The first must be a qunfs mount.
 
-    Raises LocalError when PostMark met errors or counted wrong, or something cannot be mounted.
+    Raises LocalError if PostMark reports errors or wrong counts, or if a mount fails.
     """
 
     def once(place: Place, strike: Strike) -> Figures:

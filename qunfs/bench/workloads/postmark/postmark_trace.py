@@ -1,7 +1,7 @@
-"""PostMark's workload without PostMark: the same random numbers, names and sizes, action after action.
+"""Generate PostMark's exact sequence of file operations in Python, with the same names and sizes.
 
-PostMark 1.53 draws from a Mersenne Twister with the seeding of 1998; with the same settings this makes exactly the
-actions that it does, which the four counts of any run show.
+PostMark 1.53 uses a Mersenne Twister with the 1998 seeding algorithm.  With the same settings, this module produces the
+same actions, as the four counts in any run's report confirm.
 """
 
 import random
@@ -20,13 +20,13 @@ SEED: Final = 42
 BYTES_MIN: Final = 500
 BYTES_MAX: Final = 10_000
 _BIAS: Final = 5
-"""Of ten: so often a read rather than an append, and a creation rather than a deletion."""
+"""Chance out of ten that a transaction reads instead of appending, and that it creates instead of deleting."""
 _FILLER: Final = 2 * BYTES_MAX
-"""Random bytes that PostMark makes before anything else, as contents of all files."""
+"""Number of random bytes that PostMark draws at startup as the data for all files."""
 
 
 class Kind(StrEnum):
-    """What PostMark does to a file."""
+    """The kinds of file operation that PostMark performs."""
 
     CREATE = "create"
     READ = "read"
@@ -36,7 +36,10 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """One action; ``size`` is the file's afterwards, ``transaction`` its number from 0, or None beside them."""
+    """One file operation.
+
+    ``size`` is the file's size afterwards.  ``transaction`` counts from 0, and is None outside the transaction phase.
+    """
 
     phase: Phase
     kind: Kind
@@ -46,20 +49,20 @@ class Action:
 
 
 def twister(seed: int) -> Callable[[], int]:
-    """32 random bits at a time."""
+    """Return a function that generates PostMark's sequence of 32-bit random numbers for ``seed``."""
     state = []
     for _ in range(624):
         high = seed & 0xFFFF0000
         seed = (69069 * seed + 1) & 0xFFFFFFFF
         state.append(high | seed >> 16)
         seed = (69069 * seed + 1) & 0xFFFFFFFF
-    generator = random.Random()  # noqa: S311 - PostMark's
+    generator = random.Random()  # noqa: S311 - reproduces PostMark's generator
     generator.setstate((3, (*state, 624), None))
     return lambda: generator.getrandbits(32)
 
 
 class _Files:
-    """PostMark's table of files, twice as large as the number it begins with."""
+    """PostMark's file table, which has twice as many slots as there are initial files."""
 
     def __init__(self, files: int, seed: int) -> None:
         self._draw = twister(seed)
@@ -71,14 +74,14 @@ class _Files:
         self._next_free = 0
         self._created = 0
         self.live = 0
-        """Files that there are."""
+        """Number of files that currently exist."""
 
     def below(self, bound: int) -> int:
-        """A random number."""
+        """Return the next random number in ``range(bound)``."""
         return self._draw() % bound
 
     def create(self) -> tuple[str, int] | None:
-        """A new file; none when the table is full."""
+        """Add a file, and return its name and size, or None if the table is full."""
         entry = self._free_entry()
         if entry is None:
             return None
@@ -99,43 +102,43 @@ class _Files:
         return entry
 
     def used_entry(self) -> int:
-        """An entry that holds a file."""
+        """Return the index of a randomly chosen slot that holds a file."""
         while True:
             entry = self.below(self._entries)
             if self._sizes[entry]:
                 return entry
 
     def look(self, entry: int) -> tuple[str, int]:
-        """Name and size."""
+        """Return the name and size of the file in a slot."""
         return self._names[entry], self._sizes[entry]
 
     def append(self, entry: int) -> bool:
-        """Let a file grow; whether it could."""
+        """Grow a file by a random amount.  Return False if it already has the maximum size."""
         room = BYTES_MAX - self._sizes[entry]
         if room > 0:
             self._sizes[entry] += self.below(room) + 1
         return room > 0
 
     def delete(self, entry: int) -> str:
-        """Take a file away; its name."""
+        """Remove the file in a slot, and return its name."""
         self._sizes[entry] = 0
         self.live -= 1
         return self._names[entry]
 
     def left(self) -> list[int]:
-        """The entries that hold a file."""
+        """Return the indexes of all slots that hold a file."""
         return [entry for entry, size in enumerate(self._sizes) if size]
 
 
 def actions(files: int, transactions: int, seed: int = SEED) -> Iterator[Action]:
-    """Everything that PostMark does, in order."""
+    """Yield all actions of a PostMark run, in order."""
     table = _Files(files, seed)
     for _ in range(files):
         made = table.create()
         assert made is not None
         yield Action(Phase.CREATION, Kind.CREATE, *made)
     for number in range(transactions):
-        if not table.live:  # PostMark says that it is out of files, and ends
+        if not table.live:  # PostMark stops its transactions here with "out of files!".
             break
         yield from _transaction(table, number)
     for entry in table.left():
@@ -150,7 +153,7 @@ def endless(files: int) -> Iterator[list[Action]]:
 
 
 def _transaction(table: _Files, number: int) -> Iterator[Action]:
-    """A read or an append, then a creation or a deletion."""
+    """Yield one transaction's actions: a read or an append, then a creation or a deletion."""
     is_read = table.below(10) < _BIAS
     entry = table.used_entry()
     if is_read or table.append(entry):
@@ -165,11 +168,12 @@ def _transaction(table: _Files, number: int) -> Iterator[Action]:
 
 
 def counts(files: int, transactions: int) -> Counts:
-    """What PostMark's report must say.  Raises LocalError for a size at which it would end early, without one."""
+    """Return the counts that PostMark must report.  Raises LocalError if it would run out of files at this size."""
     done = Counter[Kind]()
     for action in actions(files, transactions):
         done[action.kind] += 1
-    if action.transaction is not None and action.transaction + 1 < transactions:  # that one took the last file
+    # The trace ended early, because this transaction deleted the last file.
+    if action.transaction is not None and action.transaction + 1 < transactions:
         most = action.transaction + 1
         raise LocalError(
             f"PostMark runs out of files after {most:,} transactions if it begins with {files:,}; "

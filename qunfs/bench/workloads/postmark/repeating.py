@@ -1,4 +1,4 @@
-"""A small PostMark runs again and again, to show how much a command slows other work down."""
+"""Run a small PostMark repeatedly, to measure how much an administrative command slows down other work."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -13,7 +13,7 @@ _TRANSACTIONS_PER_FILE: Final = 3
 
 
 class Span(NamedTuple):
-    """Something has lasted from one time of the monotonic clock to another."""
+    """A time interval on the monotonic clock."""
 
     began: float
     ended: float
@@ -26,9 +26,9 @@ class Span(NamedTuple):
 def repeated(
     system: System, goes_on: Callable[[int], bool], watch: Callable[[], None] = lambda: None, transactions: int = 900
 ) -> list[Span]:
-    """Run PostMark on the system's mount while ``goes_on`` says so, which gets the number of runs so far.
+    """Run PostMark on the system's mount while ``goes_on(runs_so_far)`` is true, and return each run's interval.
 
-    ``watch`` is called several times a second, and may raise.  Raises LocalError if PostMark gets an error.
+    ``watch`` is called several times a second, and may raise.  Raises LocalError if PostMark reports an error.
     """
     directory, runs = system.mountpoint / "postmark", list[Span]()
     size = (transactions // _TRANSACTIONS_PER_FILE, transactions)
@@ -42,5 +42,5 @@ def repeated(
 
 
 def speed_against(runs: Sequence[Span], alone: Sequence[Span]) -> float:
-    """Return the speed of some runs as a share of the speed of those that ran alone."""
+    """Return the mean speed of ``runs`` as a fraction of the mean speed of the baseline runs ``alone``."""
     return fmean(run.seconds for run in alone) / fmean(run.seconds for run in runs)

@@ -1,1 +1,5 @@
-"""This benchmark measures what a resize costs the command and the programs on a mount."""
+"""``qunfs bench resize``: the cost of resizing a cluster, and its effect on programs that use a mount.
+
+Read :mod:`rounds` first: it runs one measurement and computes the results.  ``Command`` runs ``qunfs resize`` and
+follows its output.  ``Probe`` measures how long operations on the mount block meanwhile.
+"""

@@ -1,4 +1,4 @@
-"""This module runs ``qunfs resize`` as a child process, and notes when it seals and when it ends."""
+"""Run ``qunfs resize`` as a child process, and record when it seals the old servers and when it exits."""
 
 import os
 import re
@@ -19,7 +19,10 @@ _PAUSED: Final = re.compile(r"the servers paused for ([\d.]+) s")
 
 
 class Command:
-    """The command starts at once, and does not outlive the block.  ``step`` is told of its progress."""
+    """A ``qunfs resize`` process that starts on construction and is killed when the ``with`` block ends.
+
+    Its progress lines are passed to ``step``.
+    """
 
     def __init__(self, system: System, b: int, step: Tell) -> None:
         self._directory, self._step = system.directory, step
@@ -43,12 +46,12 @@ class Command:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """The command must be gone before the system is torn down, or it could start more servers."""
+        """Kill the command before the cluster is torn down, because it could otherwise start more servers."""
         self._child.kill()
         self._child.wait()
 
     def is_running(self) -> bool:
-        """Raises LocalError if the command has failed."""
+        """Return whether the command is still running.  Raises LocalError if it has failed."""
         if self._reader.is_alive():
             return True
         if self._child.returncode is None:
@@ -58,7 +61,7 @@ class Command:
         return False
 
     def figures(self) -> Figures:
-        """Return what is known of a command that has ended."""
+        """Return the duration, reported pause and resource usage of the finished command."""
         paused = _PAUSED.search("\n".join(self._said))
         return {"seconds": self.ended - self.began, "servers_pause_s": paused and float(paused[1]), **self._figures}
 
@@ -76,7 +79,10 @@ class Command:
         self.ended = time.monotonic()
 
     def _note_others(self) -> None:
-        """Note the load of other programs during the copy.  Only at its end do both sets of servers still run."""
+        """Record how much CPU unrelated programs used during the copy.
+
+        This must happen when the copy ends, the last moment at which both the old and the new servers run.
+        """
         others = foreign(self._before, self._moment(), children_cpu_s(os.getpid()) - self._children_s).share
         self._figures |= {"foreign_cpu": others, "disturbed": others > FOREIGN_MAX}
 

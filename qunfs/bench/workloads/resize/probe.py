@@ -1,4 +1,4 @@
-"""A probe feels how long a program on a mount has to wait."""
+"""A background thread that measures how long operations on a mount block."""
 
 import os
 import threading
@@ -14,7 +14,7 @@ _WAIT_MAX_S: Final = 600.0
 
 
 class Probe:
-    """Within its block, a thread sets the times of a new file again and again.  No cache can answer that."""
+    """A context manager whose thread repeatedly times utime() on a new file, a call that no cache can serve."""
 
     def __init__(self, path: Path) -> None:
         self._path, self._ends = path, threading.Event()
@@ -29,18 +29,18 @@ class Probe:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """The thread is not waited for, because sealed servers may hold it until the mount ends."""
+        """Signal the thread to stop, but do not join it: sealed servers may block it until the mount ends."""
         self._ends.set()
 
     def check(self) -> None:
-        """Raises LocalError if an operation has failed, or does not end."""
+        """Raise LocalError if an operation has failed or has been blocked for too long."""
         if self._error is not None:
             raise LocalError(f"the probe on the mount got an error: {self._error.strerror}")
         if time.monotonic() - self._asked_at > _WAIT_MAX_S:
             raise LocalError(f"the probe on the mount has had no answer for {_WAIT_MAX_S:.0f} s")
 
     def finish(self) -> None:
-        """Wait for the last operation.  Raises LocalError as :meth:`check` does."""
+        """Stop the probe, and wait for its last operation.  Raises LocalError as :meth:`check` does."""
         self._ends.set()
         while self._thread.is_alive():
             self.check()

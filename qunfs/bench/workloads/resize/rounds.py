@@ -1,4 +1,4 @@
-"""In a round, a tree is loaded into a new cluster, which is then resized beside PostMark and a probe."""
+"""One round of the resize benchmark: load a tree, then resize the cluster while PostMark and a latency probe run."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -14,7 +14,7 @@ from qunfs.bench.workloads.scale.filling import fill
 from qunfs.protocol.model.errors import LocalError
 
 _RUNS_BEFORE: Final = 3
-"""So many runs of PostMark are the yardstick.  One more before them warms the mount up."""
+"""Number of baseline PostMark runs before the resize.  One additional run before them warms up the mount."""
 
 _ROWS: Final = {
     "copy_s": "the copy, s",
@@ -29,7 +29,7 @@ _ROWS: Final = {
 
 
 def one_round(system: System, files: int, to: int, transactions: int, step: Tell) -> Figures:
-    """Resize a system that has no files yet, and return the run.  Raises LocalError."""
+    """Fill an empty cluster, resize it to ``b=to`` under load, and return the measurements.  Raises LocalError."""
     fill(system, files, step)
     step("mounting")
     mount(system)
@@ -57,9 +57,10 @@ def one_round(system: System, files: int, to: int, transactions: int, step: Tell
 def felt(
     command: Span, sealed: float, waits: Sequence[Span], before: Sequence[Span], beside: Sequence[Span]
 ) -> Figures:
-    """Return what the probe's ``waits`` and the runs of PostMark say about a command that has sealed at that time.
+    """Compute a resize's effect on the mount from the probe's ``waits`` and the PostMark runs before and during it.
 
-    The pause is the longest wait that reaches past the seal.  Only runs that have ended by then count for the copy.
+    ``sealed`` is the time at which the old servers were sealed.  The pause is the longest wait that ends after that
+    time.  Only PostMark runs that ended by that time count as running during the copy.
     """
     waits = [wait for wait in waits if wait.ended > command.began and wait.began < command.ended]
     pause = max((wait for wait in waits if wait.ended > sealed), key=lambda wait: wait.seconds, default=None)
@@ -74,7 +75,7 @@ def felt(
 
 
 def record_of(system: System, files: int, to: int, runs: Sequence[Figures]) -> Figures:
-    """Return the record, with the medians of the rounds."""
+    """Return the benchmark's record, with the medians over all rounds."""
     made = configuration(system, "resize", operation="resize", clients=1, processes=1)
     one = record(dict.fromkeys(MEASURED) | made, runs, size=files, files=files, to_b=to)
     return one | {"resize": [{"what": what, "figure": one[name]} for name, what in _ROWS.items()]}

@@ -1,9 +1,9 @@
-"""What it takes to load and to dump a tree.
+"""Measure the time and memory of ``qunfs load`` and ``qunfs dump``.
 
 ``python -m qunfs.bench.workloads.scale.dumping --files 100000 --entries 100,100000``
 
-The dump is made up here, loaded into a temporary cluster without fsync, and dumped from there: the two dumps must say
-the same.  ``--entries`` is how many files a directory has; the commands are those that users run.
+A synthetic dump is loaded into a temporary cluster without fsync and then dumped again.  The two dumps must match.
+``--entries`` is the number of files per directory.  The commands run as subprocesses, just as users run them.
 """
 
 import argparse
@@ -32,11 +32,11 @@ _TIME: Final = 1_700_000_000_000_000_000
 
 
 Contents = Callable[[int], tuple[bytes, int]]
-"""This gives the root and the size of the file with a number."""
+"""A function that maps a file's number to its root hash and size."""
 
 
 def tree(files: int, entries: int, contents: Contents | None = None) -> Iterator[Line]:
-    """The lines of a tree, less the first and the last.  Without ``contents`` the files are local."""
+    """Yield the dump lines of a synthetic tree, without header and end line.  Without ``contents``, files are local."""
     chance, count = Random(files), -(-files // entries)  # noqa: S311 - the same tree each time
     directories = sorted({new_id(number % _N, _N, True, chance.getrandbits) for number in range(count)})
     for place, obj in enumerate(directories):
@@ -62,7 +62,7 @@ def _attributes(kind: ftype3, size: int, store: bytes) -> Attributes:
 
 
 def write(path: Path, files: int, entries: int, contents: Contents | None = None) -> int:
-    """Write such a dump; how many names it has."""
+    """Write the dump of a synthetic tree to ``path``, and return its number of directory entries."""
     digest, directories, names = sha256(), 0, 0
     with path.open("wb") as file:
         for line in chain([Header(bytes(16), "made up")], tree(files, entries, contents)):
@@ -76,7 +76,7 @@ def write(path: Path, files: int, entries: int, contents: Contents | None = None
 
 
 def run(made: Cluster, *words: str | Path) -> str:
-    """Run a command of qunfs: columns of the table."""
+    """Run a qunfs command, and return its time, CPU and memory use as Markdown table cells."""
     replicas = running_pids(made)
     before, served = moment(replicas), sum(map(cpu_s, replicas))
     running = subprocess.Popen([*QUNFS, *map(str, words)], stderr=subprocess.DEVNULL)
@@ -90,14 +90,14 @@ def run(made: Cluster, *words: str | Path) -> str:
 
 
 def same(one: Path, other: Path) -> bool:
-    """Whether two dumps are of the same tree."""
+    """Return whether two dumps describe the same tree."""
     with one.open("rb") as left, other.open("rb") as right:
         left.readline(), right.readline()
         return all(a == b or b'"end"' in a for a, b in zip(left, right, strict=True))
 
 
 def main() -> None:
-    """Run and print the table."""
+    """Measure load and dump for each directory size, and print the table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--files", type=int, default=100_000)
     parser.add_argument("--entries", default="100,100000", help="files in a directory, by commas")

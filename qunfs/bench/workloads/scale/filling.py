@@ -1,4 +1,4 @@
-"""This module fills an empty system with a tree of small files, much faster than a mount could."""
+"""Fill an empty cluster with a tree of small files through ``qunfs load``, which is much faster than a mount."""
 
 import subprocess
 from typing import Final
@@ -18,7 +18,7 @@ ENTRIES: Final = 100
 
 
 def fill(system: System, files: int, step: Tell) -> None:
-    """Load the tree.  With replicated contents, each file has one small block.  Raises LocalError."""
+    """Load a tree of ``files`` files.  With replicated contents, each file has one small block.  Raises LocalError."""
     step(f"loading {files:,} files")
     if not system.cluster.replicates_contents:
         _load(system, files, None)

@@ -1,9 +1,9 @@
-"""What operations cost in a small and in a large directory.
+"""Compare the cost of operations in a small and in a large directory.
 
 ``python -m qunfs.bench.workloads.scale.large_directory --entries 100 100000``.
 
-Both directories lie in one temporary cluster and take turns, so that whatever else the machine does falls on both.
-Costs are processor time, of the replicas and of the client; time that passes says little on a machine that is shared.
+Both directories are in one temporary cluster and are measured alternately, so that background load affects both.  Costs
+are the CPU time of the replicas and of the client, because elapsed time is unreliable on a shared machine.
 """
 
 import argparse
@@ -32,18 +32,18 @@ from qunfs.protocol.model.operation import Credentials
 CRED: Final = Credentials(0, 0)
 BATCH: Final = 25
 PAGE_BYTES: Final = 2048
-"""Some fifty entries: a page of either directory is full."""
+"""READDIR page size: about fifty entries, so that even the small directory fills a page."""
 
 Procedure = Callable[[nfs_fh3, int], Awaitable[nfsstat3]]
 
 
 def name_of(number: int) -> bytes:
-    """The name of the entry of a number, as long as any other."""
+    """Return the fixed-length name of directory entry ``number``."""
     return b"entry%09d" % number
 
 
 class Measurement:
-    """Directories of some sizes, and what procedures cost in them."""
+    """One directory of each size, and the CPU time measured for NFS procedures in them."""
 
     def __init__(self, made: Cluster, service: MetadataService, sizes: list[int]) -> None:
         self.service, self.sizes = service, sizes
@@ -53,7 +53,7 @@ class Measurement:
         self.costs: dict[tuple[str, int], list[tuple[float, float]]] = {}
 
     async def fill(self) -> None:
-        """Make the directories."""
+        """Create the directories and their entries."""
         for size in self.sizes:
             made = await self.service.mkdir(CRED, ROOT, b"of%d" % size, sattr3(mode=0o755))
             self.directories[size] = made.obj
@@ -77,7 +77,7 @@ class Measurement:
         return (await self.service.remove(CRED, directory, name_of(number))).status
 
     async def batch(self, what: str, size: int, procedure: Procedure, numbers: list[int]) -> None:
-        """Run a procedure a few times and note what one costs."""
+        """Call a procedure once for each of ``numbers``, and record the mean CPU time per call."""
         replicas, client = self.replica_time(), time.process_time()
         for number in numbers:
             demand(await procedure(self.directories[size], number))
@@ -85,12 +85,12 @@ class Measurement:
         self.costs.setdefault((what, size), []).append(each)
 
     def replica_time(self) -> float:
-        """Seconds of processor time that the replicas have had; ``cpu_s`` may count in ticks, too coarse here."""
+        """Return the replicas' total CPU seconds.  ``cpu_s`` may count in clock ticks, which are too coarse here."""
         tasks = [task for pid in self.replicas for task in Path(f"/proc/{pid}/task").iterdir()]
         return sum(int((task / "schedstat").read_text().split()[0]) for task in tasks) / 1e9
 
     async def run(self, batches: int) -> None:
-        """All procedures, in all directories, in turns."""
+        """Measure ``batches`` batches of every procedure, alternating between the directories."""
         for number in range(batches):
             for size in self.sizes:
                 old = [self.chance.randrange(size) for _ in range(BATCH)]
@@ -102,7 +102,7 @@ class Measurement:
                 await self.batch("remove", size, self.remove, new)
 
     def table(self) -> str:
-        """Medians over the batches, in microseconds for one operation, as a table in Markdown."""
+        """Return a Markdown table of the median microseconds per operation over all batches."""
         lines = [
             "| | entries | replicas | client | against the smallest |",
             "| --- | --- | --- | --- | --- |",
@@ -115,25 +115,25 @@ class Measurement:
 
 
 def demand(status: nfsstat3) -> None:
-    """Stop unless a procedure succeeded."""
+    """Exit the program unless ``status`` is NFS3_OK."""
     if status is not nfsstat3.NFS3_OK:
         raise SystemExit(f"a procedure failed: {status.name}")
 
 
 @contextlib.contextmanager
 def temporary_cluster(b: int) -> Iterator[Cluster]:
-    """A cluster that runs for the block, without fsync."""
+    """Run a temporary cluster without fsync during the block."""
     with temporary_replicas(b, "async") as system:
         yield system.cluster
 
 
 async def measure(made: Cluster, sizes: list[int], batches: int) -> str:
-    """The table of costs."""
+    """Fill the directories, run the measurement, and return the table of costs."""
     async with open_client(made, None, REGISTRY) as core:
         measurement = Measurement(made, MetadataService(core, made.n, SystemRandom().getrandbits), sizes)
         await measurement.fill()
         await measurement.run(1)
-        measurement.costs.clear()  # the first time is dearer
+        measurement.costs.clear()  # Discard the first batch, which is slower because it is the warm-up.
         await measurement.run(batches)
         return measurement.table()
 

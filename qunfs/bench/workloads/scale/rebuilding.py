@@ -1,9 +1,9 @@
-"""What it takes to rebuild a server while clients work.
+"""Measure the time to rebuild a server, and the rebuild's effect on a busy client.
 
 ``python -m qunfs.bench.workloads.scale.rebuilding``
 
-A made-up tree is loaded into a temporary cluster without fsync.  Then some tasks of one client create, grow, look up
-and remove files all the time, and ``qunfs rebuild --from-nothing`` has a server lose what it had.
+A synthetic tree is loaded into a temporary cluster without fsync.  Several tasks of one client then continuously
+create, extend, look up and remove files, while ``qunfs rebuild --from-nothing`` discards and rebuilds a server's data.
 """
 
 import argparse
@@ -35,14 +35,14 @@ from qunfs.protocol.model.operation import Credentials
 
 TASKS: Final = 4
 WINDOW_S: Final = 20.0
-"""How long to measure what clients get while nothing is amiss, before and after."""
+"""Duration of the baseline measurements before and after the rebuild."""
 SERVER: Final = 3
 _STORE: Final = bytes(range(16))
 _WHO: Final = Credentials(0, 0)
 
 
 class Load:
-    """Some tasks that make files, grow them, look them up and remove them."""
+    """A client workload that creates, extends, looks up and removes files, and records each latency."""
 
     def __init__(self, service: MetadataService) -> None:
         self._service = service
@@ -50,7 +50,7 @@ class Load:
         self._took: array[float] = array("d")
 
     async def work(self, directory: nfs_fh3, task: int) -> None:
-        """Until cancelled."""
+        """Create, extend, look up and remove one file in a loop until cancelled."""
         service, name = self._service, b"task %d" % task
         while True:
             made = await self._timed(service.create(_WHO, directory, name, createmode3.GUARDED, sattr3(mode=0o644)))
@@ -68,7 +68,7 @@ class Load:
         return result
 
     def during(self, began: float, ended: float) -> str:
-        """Operations in a second, and how long they took, as columns."""
+        """Return the throughput and latencies of the operations that ended in an interval, as Markdown table cells."""
         took = [seconds for at, seconds in zip(self._ended, self._took, strict=True) if began <= at < ended]
         slow = quantiles(took, n=100)[98]
         return f"{len(took) / (ended - began):.0f} | {1000 * median(took):.1f} | {1000 * slow:.1f} | {max(took):.2f}"
@@ -86,7 +86,7 @@ def _rebuild(made: Cluster) -> None:
 
 
 async def measure(made: Cluster) -> None:
-    """Print the table."""
+    """Measure the client before, during and after the rebuild, and print a table row for each."""
     async with open_client(made, "client-2", REGISTRY) as core, trio.open_nursery() as nursery:
         service = MetadataService(core, made.n, random.SystemRandom().getrandbits)
         load = Load(service)
@@ -112,7 +112,7 @@ async def measure(made: Cluster) -> None:
 
 
 def main() -> None:
-    """Make the tree, and measure."""
+    """Load a synthetic tree into a temporary cluster, and run the measurement."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--files", type=int, default=100_000)
     parser.add_argument("--entries", type=int, default=100, help="files in a directory")

@@ -1,7 +1,7 @@
-"""What an operation costs as things grow: names in a directory, objects, clients, updates of one object.
+"""Measure how an operation's cost grows with directory size, object count, client count and earlier updates.
 
-A directory of a million names is not made by a million operations: its rows are written into each replica's database
-while it is stopped, the same at all of them.
+A directory with a million entries would take too long to create through the protocol.  Instead, identical rows are
+written directly into the database of each stopped replica.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -34,12 +34,12 @@ from qunfs.server.lmdb_rows import LmdbRows
 
 BATCH_ROWS: Final = 50_000
 NAMED: Final = (1 << 61) + 12345
-"""What all names that were there before are bound to; nobody asks for it."""
+"""Dummy object id that all pre-filled directory entries point to.  The object is never accessed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Quantity:
-    """Something that grows."""
+    """A dimension that the benchmark scales, with its default sizes and a description."""
 
     sizes: tuple[int, ...]
     meaning: str
@@ -54,7 +54,7 @@ QUANTITIES: Final[Mapping[str, Quantity]] = {
 
 
 def names(system: System, size: int, count: int, timing: Timing, tell: Tell) -> Figures:
-    """The record of a directory with so many names; its ``parts`` are the procedures."""
+    """Measure a directory with ``size`` entries, and return a record with one entry in ``parts`` per procedure."""
     made = single_run(MODULE, asdict(task_of(system, "mkdir")), system.scratch, tell)
     directory = int(made["directory"])
     tell(f"{size} names: writing them")
@@ -74,7 +74,10 @@ def names(system: System, size: int, count: int, timing: Timing, tell: Tell) -> 
 
 
 def fill(data: Path, directory: int, size: int) -> bool:
-    """Put names into the rows of a directory, in the database of a replica that does not run; False if it has none."""
+    """Add ``size`` entries to a directory in a stopped replica's database.
+
+    Return False if that replica does not store the directory.
+    """
     rows = LmdbRows(data, "async")
     try:
         prefix = b"r" + directory.to_bytes(8, "big")
@@ -95,7 +98,7 @@ def fill(data: Path, directory: int, size: int) -> bool:
 
 
 def _rows(prefix: bytes, first_cookie: int, size: int) -> Iterator[tuple[bytes, bytes]]:
-    """The rows of the names, in the order of their keys."""
+    """Yield the database rows for ``size`` directory entries, in key order."""
     assert first_cookie >= FIRST_COOKIE
     kind = int(ftype3.NF3REG)
     for i in range(size):
@@ -105,7 +108,7 @@ def _rows(prefix: bytes, first_cookie: int, size: int) -> Iterator[tuple[bytes, 
 
 
 def loops(system: System, servers: Servers, variant: str, size: int, timing: Timing, tell: Tell) -> Figures:
-    """The record of increments with so many objects, clients or updates before."""
+    """Measure increments with ``size`` objects, clients or earlier updates, as ``variant`` says.  Return the record."""
     load = {
         "objects": Load(1, spread=size, variant=variant, workload="scale"),
         "clients": Load(size, variant=variant, workload="scale"),
@@ -115,5 +118,5 @@ def loops(system: System, servers: Servers, variant: str, size: int, timing: Tim
 
 
 def sizes_of(variant: str, given: Sequence[int]) -> Sequence[int]:
-    """What to measure of a quantity: what was asked for, or its own sizes."""
+    """Return the sizes to measure: ``given``, or the variant's default sizes if none were given."""
     return given or QUANTITIES[variant].sizes

@@ -1,1 +1,5 @@
-"""This benchmark measures what a snapshot costs its taker, the disks and other work."""
+"""``qunfs bench snapshot``: the time, memory and disk space that a snapshot takes, and its effect on other work.
+
+Read :mod:`rounds` first: its ``Rounds`` loads a tree and times ``qunfs snapshot take`` under several conditions.
+:mod:`writer` is the client that changes files between and during snapshots.
+"""

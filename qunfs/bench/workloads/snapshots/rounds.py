@@ -1,4 +1,4 @@
-"""The steps on one cluster: a tree is loaded, and snapshots are taken of it, alone and beside PostMark."""
+"""Load a tree into a cluster and time snapshots of it, both when idle and while a writer or PostMark runs."""
 
 import subprocess
 from itertools import cycle, takewhile
@@ -24,15 +24,16 @@ _CHANGED: Final = 100
 
 
 class Rounds:
-    """The system has replicated contents and no files.  Methods raise LocalError."""
+    """The snapshot benchmark.  The cluster must be empty and have replicated contents.  Methods raise LocalError."""
 
     def __init__(self, system: System, step: Tell) -> None:
         self._system, self._step = system, step
 
     def measure(self, files: int, repeat: int, with_postmark: bool) -> Figures:
-        """Return the record.  Its figures are medians of the rounds, but waits and memory are maxima."""
+        """Run all measurements, and return the record.  Waits and memory are maxima, other values are medians."""
         fill(self._system, files, self._step)
-        first = self._take("the first snapshot", "30d")  # Later ones end sooner, as under the schedule 1h:2d 1d:30d.
+        # Later snapshots expire sooner than this one, as under the schedule 1h:2d 1d:30d.
+        first = self._take("the first snapshot", "30d")
         runs = [self._take(f"snapshot {number + 1} of {repeat}, nothing changed") for number in range(repeat)]
         again = {name: median(run[name] for run in runs) for name in first}
         spread, changed = range(0, files, max(1, files // _CHANGED))[:_CHANGED], []
@@ -59,6 +60,7 @@ class Rounds:
         return record(dict.fromkeys(MEASURED) | made, runs, size=files, files=files, snapshot=rows)
 
     def _take(self, what: str, keep: str = "2d") -> dict[str, float]:
+        """Take one snapshot, and return its duration, resource usage and bytes stored per copy."""
         self._step(what)
         cluster = self._system.cluster
         servers = [*running_pids(cluster), *filter(None, (block_pid(cluster, one) for one in range(cluster.n)))]
@@ -75,6 +77,7 @@ class Rounds:
         }
 
     def _longest_wait(self, numbers: range) -> float:
+        """Rewrite files continuously during a snapshot, and return the seconds that the slowest rewrite took."""
         self._step("a snapshot beside a writer that never rests")
         with self._start() as taker:
             wait_s = trio.run(rewrite, self._system.cluster, takewhile(lambda _: taker.poll() is None, cycle(numbers)))
@@ -82,7 +85,7 @@ class Rounds:
         return wait_s
 
     def _share(self, number: int, repeat: int) -> float:
-        """Return PostMark's speed while a snapshot is taken, against that of some runs before and after."""
+        """Return PostMark's speed during a snapshot, relative to two runs before and two runs after it."""
         self._step(f"PostMark {number} of {repeat}")
         alone, taker = repeated(self._system, lambda runs: runs < 2), self._start()
         beside = repeated(self._system, lambda runs: not runs or taker.poll() is None)

@@ -1,4 +1,4 @@
-"""A client that rewrites files of the loaded tree.  It needs no mount, and no cache hides its waits."""
+"""A client that rewrites files of the benchmark's tree without a mount, so that no cache hides its latency."""
 
 import os
 import secrets
@@ -24,7 +24,7 @@ _BYTES: Final = 21
 
 
 async def rewrite(cluster: Cluster, numbers: Iterable[int]) -> float:
-    """Give the files with these numbers new contents, and return the longest time that one took."""
+    """Replace the contents of the files with these numbers, and return the seconds that the slowest one took."""
     seal, blocks, longest_s = Seal(cluster.contents_key(_CLIENT)), BlockClient(cluster, _CLIENT), 0.0
     async with open_client(cluster, _CLIENT, REGISTRY) as core, blocks.running():
         service = MetadataService(core, cluster.n, secrets.randbits)

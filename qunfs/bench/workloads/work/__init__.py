@@ -1,6 +1,7 @@
-"""Real programs as a benchmark.
+"""``qunfs bench work``: time everyday programs such as tar, git, make and rsync on a tree of files.
 
-:mod:`tree` generates what they work on, :mod:`steps` says what is run and what must come of it, :mod:`shell` runs it,
-and :mod:`turns` measures it on mounts, on a passthrough and on the directory beneath.  :mod:`reading` measures
-mounts that read what another has written, if need be behind the delay of a :mod:`line`.
+Read :mod:`steps` first: it defines each command (a ``Step``) and its expected result (in a ``Job``).  :mod:`tree`
+generates the input, and :mod:`shell` runs the commands.  :mod:`turns` times them on qunfs mounts, on a FUSE passthrough
+and on its backing directory.  :mod:`reading` times mounts that read another mount's files, optionally with the network
+delay that :mod:`line` adds.
 """

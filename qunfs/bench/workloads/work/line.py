@@ -1,9 +1,9 @@
-"""A network namespace that reaches this machine through a delay line.
+"""A delay line: a network namespace whose packets to and from this machine are delayed.
 
-``python -m qunfs.bench.workloads.work.line MS`` joins a new namespace to the current one with two tun devices, and
-holds each packet for half of MS.  Programs in there find this machine's servers at their usual addresses, 127.0.0.1
-included, so any file system can be mounted at a distance.  Devices and routes disappear with the process.  Not every
-kernel has netem, so the packets pass through user space.
+``python -m qunfs.bench.workloads.work.line MS`` connects a new namespace to the current one with two tun devices, and
+holds each packet for MS/2 milliseconds.  Programs in the namespace reach this machine's servers at their usual
+addresses, including 127.0.0.1, so any network file system can be mounted with added latency.  The devices and routes
+disappear with the process.  Packets pass through user space, because not every kernel has netem.
 """
 
 import contextlib
@@ -28,18 +28,18 @@ _TUNSETIFF: Final = 0x400454CA
 _IFF_TUN_NO_PI: Final = 0x1001
 _CLONE_NEWNET: Final = 0x40000000
 _MTU: Final = 60_000
-"""Large packets keep the line's own processor time low."""
+"""MTU of the tun devices.  Large packets keep the forwarding process's CPU time low."""
 
 
 def require_root() -> None:
-    """Raise LocalError if this user may not set up a line."""
+    """Raise LocalError unless this process runs as root, which creating a network namespace requires."""
     if os.geteuid() != 0:
         raise LocalError("--reading with --delay makes a network namespace: run it as root, or leave out --delay")
 
 
 @contextlib.contextmanager
 def delay_line(round_trip_ms: float) -> Iterator[int]:
-    """Run a line for the block, and yield its process id.  Raises LocalError."""
+    """Run a delay line process during the block, and yield its pid.  Raises LocalError."""
     require_root()
     with subprocess.Popen(
         [sys.executable, "-m", __name__, str(round_trip_ms)],
@@ -56,7 +56,7 @@ def delay_line(round_trip_ms: float) -> Iterator[int]:
 
 
 def behind(line: int) -> list[str]:
-    """Return the prefix that runs a command at the far end of a line."""
+    """Return the command prefix that runs a program in the network namespace of the delay line with pid ``line``."""
     return ["nsenter", f"--net=/proc/{line}/ns/net"]
 
 
@@ -71,23 +71,25 @@ def _device(name: str, *commands: str) -> int:
 
 
 def _connect() -> tuple[int, int]:
-    """Move this process to a new namespace, and return the devices at both ends."""
-    # 198.18.0.0/15 is reserved for benchmarks.  The random part lets several lines coexist.
+    """Move this process to a new network namespace, and return the descriptors of the outer and inner tun devices."""
+    # 198.18.0.0/15 is reserved for benchmarks.  A random address lets several delay lines coexist.
     high, low = secrets.randbelow(256), 1 + secrets.randbelow(254)
     name, address = f"qunfs-{high}-{low}", f"198.18.{high}.{low}"
     near = _device(name, f"route add {address}")
     libc.call("unshare", _CLONE_NEWNET)
-    # Loopback stays down so that 127.0.0.1 is routed over the line, but some clients must still bind to it.
+    # Loopback stays down so that 127.0.0.1 is routed through the tun device.  Some clients must still bind to that
+    # address, so allow non-local binds.
     Path("/proc/sys/net/ipv4/ip_nonlocal_bind").write_text("1")
     return near, _device(name, f"address add {address}", "route add default")
 
 
 def forward(near: int, far: int, one_way_s: float, stop: int) -> None:
-    """Pass packets between two descriptors, in order and late, until ``stop`` becomes readable."""
+    """Forward packets in order between two descriptors, each delayed by ``one_way_s``, until ``stop`` is readable."""
     under_way: deque[tuple[float, int, bytes]] = deque()
     while True:
         wait_s = max(0.0, under_way[0][0] - time.monotonic()) if under_way else None
-        for source in select.select([near, far, stop], [], [], wait_s)[0]:  # poll would round to milliseconds
+        # Use select, because poll would round the timeout to milliseconds.
+        for source in select.select([near, far, stop], [], [], wait_s)[0]:
             if source == stop:
                 return
             under_way.append((time.monotonic() + one_way_s, far if source == near else near, os.read(source, _MTU)))
@@ -96,13 +98,14 @@ def forward(near: int, far: int, one_way_s: float, stop: int) -> None:
 
 
 def main(round_trip_ms: str) -> None:
-    """Run a line until standard input ends."""
+    """Run a delay line until standard input is closed."""
     try:
         near, far = _connect()
     except (OSError, subprocess.CalledProcessError) as error:
         sys.exit(str(error))
     with contextlib.suppress(OSError):
-        Path("/proc/self/timerslack_ns").write_text("1")  # the default would add 50 microseconds each way
+        # The default timer slack would add 50 microseconds in each direction.
+        Path("/proc/self/timerslack_ns").write_text("1")
     print(_READY, flush=True)
     forward(near, far, float(round_trip_ms) / 2000, sys.stdin.fileno())
 

@@ -1,7 +1,7 @@
-"""Reading a tree that another mount has written.
+"""Measure reading a tree through one mount after another mount has written it.
 
-Every contestant has a writer's mount, which stays, and a command that makes a reader's mount.  Ours and the rivals' are
-run in the same way, and behind the same line if there is a delay.
+Each file system under test has a permanent writer's mount and a shell command that creates a reader's mount. qunfs and
+other file systems are run in the same way, and with the same network delay if there is one.
 """
 
 import contextlib
@@ -34,20 +34,25 @@ from qunfs.host import mounts
 from qunfs.protocol.model.errors import LocalError
 
 OPENS: Final = 20
-"""Opens that each follow a change by the writer."""
+"""Number of opens in the staleness check.  The writer changes the file before each one."""
 
 _EXPIRY_S: Final = 1.1
-"""Longer than the second for which mounts cache names and attributes by default."""
+"""A pause longer than the one second for which mounts cache names and attributes by default."""
 _PAUSES_S: Final = (*[0.13] * 8, _EXPIRY_S)
-"""The pause before each warm open.  All outlast a mount's trust in a directory, and the last outlasts its caches."""
+"""The pause before each timed open of a cached file.
+
+Each pause outlasts the short time for which a mount trusts a directory without revalidating it.  The last one also
+outlasts the name and attribute caches.
+"""
 _MOUNT_SECONDS_MAX: Final = 120.0
 
 _DEEP: Final = "a/b/c/file"
-"""With the scratch directory, it is four directories deep."""
+"""Path of the file whose opens are timed.  Including the scratch directory, it is four directories deep."""
 _NOTE: Final = "note"
 _LIBRARY: Final = shlex.quote(sysconfig.get_path("stdlib"))
 _FILL: Final = (
-    f'{UNTAR} && cp -R "$SOURCE/tree/.git" tree && git -C tree status --porcelain && '  # that refreshes the index
+    # "git status" refreshes the index of the copied repository.
+    f'{UNTAR} && cp -R "$SOURCE/tree/.git" tree && git -C tree status --porcelain && '
     f"mkdir -p py $(dirname {_DEEP}) && echo deep >{_DEEP} && echo >{_NOTE} && "
     f"for name in asyncio json logging; do cp -RL --preserve=timestamps {_LIBRARY}/$name py || exit; done"
 )
@@ -65,12 +70,12 @@ _MOUNTS: Final = (
         Step("imports", (), f"PYTHONPATH=py {shlex.quote(sys.executable)} -S -B -c '{_IMPORTS}'"),
     ),
 )
-"""The steps of each fresh mount."""
+"""The reading steps, in groups.  Each group runs on a new mount."""
 _AFTER_EXPIRY: Final = ("tar", "git-status")
 
 
 class ReadingJob(Job):
-    """The input of the reading steps, and what they print in an ordinary directory."""
+    """The input tree of the reading steps, and their expected output as recorded in an ordinary directory."""
 
     known = (_WRITE, *(step for steps in _MOUNTS for step in steps))
     writes = False
@@ -86,38 +91,39 @@ class ReadingJob(Job):
         self.run(f"{COMMIT} && git repack -adq --window=0", self.source)
 
     def write(self, top: Path) -> None:
-        """Put everything that the readers need into an empty directory.  Raises LocalError."""
+        """Write all files that the reading steps need into the empty directory ``top``.  Raises LocalError."""
         self.check_output(_WRITE, self.run(_WRITE.command, top))
 
 
 @dataclass(frozen=True, slots=True)
 class Reader:
-    """A contestant.  The root of its place is the writer's scratch directory."""
+    """A file system under test and the command that mounts it.  ``place.root`` is the writer's scratch directory."""
 
     place: Place
     command: str
-    """A shell command that mounts the parent of that directory at $MOUNTPOINT, and then returns."""
+    """A shell command that mounts the parent of ``place.root`` at $MOUNTPOINT, and then returns."""
     line: int | None = None
-    """The process of the delay line that the mount is behind."""
+    """Pid of the delay line through which the mount reaches its servers, or None for no added delay."""
 
     def at(self, delay_ms: float, line: int | None) -> "Reader":
-        """Return the same contestant behind a line."""
+        """Return a copy of this reader that mounts through the given delay line."""
         configuration = self.place.configuration | {"delay_ms": delay_ms, "delay_line": line is not None}
         return Reader(replace(self.place, configuration=configuration), self.command, line)
 
     @contextlib.contextmanager
     def mounted(self, scratch: Path) -> Iterator[tuple[Path, list[int]]]:
-        """Mount afresh below ``scratch``, and yield the reader's view of the root and the mount's processes.
+        """Create a new mount under ``scratch``, and yield the path of ``place.root`` in it and the mount's pids.
 
         Raises LocalError.
         """
         with temporary_directory(scratch) as own, tempfile.TemporaryFile("w+", errors="replace") as said:
             (mountpoint := own / "mnt").mkdir()
-            # Unix sockets would bypass the line.
+            # Force TCP, because Unix sockets would bypass the delay line.
             prefix = [] if self.line is None else [*behind(self.line), "env", f"{TCP_ONLY}=1"]
             try:
                 code = subprocess.call(
-                    [*prefix, "/bin/sh", "-c", self.command, mountpoint],  # the clean-up finds it by that name
+                    # The mount point is passed as $0, so that cleanup can find the process by its command line.
+                    [*prefix, "/bin/sh", "-c", self.command, mountpoint],
                     env={**os.environ, "MOUNTPOINT": str(mountpoint)},
                     stdin=subprocess.DEVNULL,
                     stdout=said,
@@ -138,12 +144,13 @@ class Reader:
 
 @contextlib.contextmanager
 def readers_of(system: System, job: ReadingJob, variants: Mapping[str, str]) -> Iterator[list[Reader]]:
-    """Write the tree to a system that is not mounted, and yield a reader for each variant.  Raises LocalError."""
+    """Mount the system, write the tree, and yield a reader for each variant of mount options.  Raises LocalError."""
     root = system.mountpoint / scratch_name()
-    with mounted_with(system, ""):  # it ends so that the first reader need not recall its delegations
+    # Unmount after writing, so that the first reader need not recall the writer's delegations.
+    with mounted_with(system, ""):
         root.mkdir()
         job.write(root)
-    # A new contents folder for each mount, so that no blocks are cached.
+    # Give each mount a new contents folder, so that it starts with no cached blocks.
     mount = f'{shlex.join(command_line(system, "mount"))} "$MOUNTPOINT" --contents "$MOUNTPOINT.contents"'
     with observed(system) as servers, mounted_with(system, "") as writer:
         yield [
@@ -171,6 +178,7 @@ def read_in_turns(
 
 
 def _turn(job: ReadingJob, reader: Reader, others: Sequence[int], tell: Tell) -> Figures:
+    """Run all reading steps once, then time opens of a cached file and count stale opens."""
     place, parts, probes = reader.place, [], {}
     for steps in _MOUNTS:
         with reader.mounted(job.source) as (top, serving):
@@ -180,7 +188,8 @@ def _turn(job: ReadingJob, reader: Reader, others: Sequence[int], tell: Tell) ->
                     time.sleep(_EXPIRY_S)
                 part = measure(job, step, top, place, serving, others)
                 mount_s = significant(part["client_cpu_us_per_op"] * job.entries / 1e6)
-                parts.append(part | {"mount_cpu_s": mount_s if serving else None})  # a kernel client has no process
+                # A kernel client, such as NFS, has no process whose CPU time could be measured.
+                parts.append(part | {"mount_cpu_s": mount_s if serving else None})
             if steps is _MOUNTS[-1]:
                 probes = _warm_opens(top / _DEEP, place.configuration["delay_ms"])
                 probes["stale_opens"] = stale_opens(place.root / _NOTE, top / _NOTE)
@@ -210,12 +219,12 @@ def stale_opens(written: Path, read: Path) -> int:
     """Rewrite a file through one path, and count how often an open of the other path then finds different bytes."""
     stale = 0
     for number in range(OPENS):
-        data = b"%04d" % number * (1 + number % 3)  # the size varies, so a stale size shows too
+        data = b"%04d" % number * (1 + number % 3)  # Vary the size, so that a stale cached size is detected too.
         written.write_bytes(data)
         stale += read.read_bytes() != data
     return stale
 
 
 def stale_of_all_rounds(one: Figures) -> str:
-    """Format a record's total of stale opens.  A median would hide a round that had some."""
+    """Format a record's total number of stale opens over all rounds.  A median could hide a round that had some."""
     return f"{sum(run['stale_opens'] for run in one['runs']):g} of {one['opens'] * len(one['runs'])}"

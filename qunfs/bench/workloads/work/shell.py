@@ -1,4 +1,4 @@
-"""Running a command line in the same way for every user, and leaving none of its processes behind."""
+"""Run shell commands in a fixed environment, and kill their process group if the caller is interrupted."""
 
 import contextlib
 import os
@@ -13,20 +13,20 @@ from qunfs.bench.workloads.postmark.postmark import END_SECONDS_MAX
 from qunfs.protocol.model.errors import LocalError
 
 _PACKAGES: Final = {"find": "findutils", "md5sum": "coreutils", "rm": "coreutils"}
-"""Debian's, where they are not called as the program is."""
+"""Map from program to its Debian package, for packages that are not named after the program."""
 _ENVIRONMENT: Final = {"LC_ALL": "C", "GIT_CONFIG_NOSYSTEM": "1"}
-"""Without HOME and MAKEFLAGS, the user's settings have no say."""
+"""Environment of the commands.  HOME and MAKEFLAGS are omitted, so that the user's settings have no effect."""
 
 
 def require(programs: Iterable[str]) -> None:
-    """Raises LocalError for a program that is not installed."""
+    """Raise LocalError if any of the programs is not installed."""
     for program in programs:
         if shutil.which(program) is None:
             raise LocalError(f"{program} is missing; install the package {_PACKAGES.get(program, program)}")
 
 
 def run(command: str, directory: Path, source: Path) -> list[str]:
-    """The lines that a command prints, sorted; it knows ``source`` as $SOURCE.  Raises LocalError when it fails."""
+    """Run a command with $SOURCE set to ``source``, and return its sorted output.  Raises LocalError on failure."""
     child = subprocess.Popen(
         ["/bin/sh", "-c", command],
         cwd=directory,

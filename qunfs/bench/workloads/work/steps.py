@@ -1,4 +1,4 @@
-"""What is run, and what must come of it: the same as in an ordinary directory."""
+"""The commands of ``qunfs bench work``, and checks that their results match those in an ordinary directory."""
 
 import shlex
 import shutil
@@ -15,21 +15,21 @@ from qunfs.protocol.model.errors import LocalError
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A command line, run in the top directory."""
+    """One timed shell command, which runs in the benchmark's working directory."""
 
     name: str
     programs: tuple[str, ...]
     command: str
     needs: tuple[str, ...] = ()
-    """All steps that must have run before, measured or not."""
+    """Names of all steps that must run earlier, even if they are not selected for measurement."""
     before: str = ""
-    """A command that prepares it and is not measured."""
+    """An untimed command that runs first to prepare the step."""
     result: str = ""
-    """The directory whose contents show that it worked, besides what it prints."""
+    """Directory whose contents are verified afterwards, in addition to the command's output."""
     cold: bool = False
-    """Whether it runs after a remount, and so stays out of the mean."""
+    """Whether the step runs after a remount, with cold caches.  Such steps are excluded from the mean."""
     removes: str = ""
-    """The directory that it takes away, with the results of earlier steps in it."""
+    """Directory that the step deletes, so that earlier steps' results in it cannot be verified."""
 
 
 UNTAR: Final = 'tar -xf "$SOURCE/tree.tar"'
@@ -75,7 +75,7 @@ _POSTMARK: Final = (
     "grep -oE '^[[:space:]]*[0-9]+ (created|read|appended|deleted)|Error.*'"
 )
 POSTMARK_SIZE: Final = (1000, 3000)
-"""Files and transactions."""
+"""Default numbers of files and transactions for the "postmark" step."""
 ON_REQUEST: Final = (
     Step("sqlite-insert", (), f"{_SQLITE} insert"),
     Step("sqlite-select", (), f"{_SQLITE} select", ("sqlite-insert",)),
@@ -87,23 +87,27 @@ ON_REQUEST: Final = (
     Step("cold-git-status", ("git",), _STATUS, ("untar", "git-commit"), cold=True),
     Step("cold-rm", ("rm",), "rm -rf tree/lib && test ! -e tree/lib", ("untar",), cold=True, removes="tree"),
 )
-"""Each statement of SQLite is a transaction."""
+"""Steps that run only if named in ``--steps``.  In the SQLite steps, each statement is its own transaction."""
 
 FILES_PER_TARGET: Final = 8
 
 
 def steps_for(names: Collection[str], steps: Sequence[Step] = (*STEPS, *ON_REQUEST)) -> list[Step]:
-    """These steps and those that they need, in the order in which they run."""
+    """Return the named steps and their prerequisites, in execution order."""
     needed = {name for step in steps if step.name in names for name in (step.name, *step.needs)}
     return [step for step in steps if step.name in needed]
 
 
 class Job:
-    """The steps' input in ``source``, and their results in an ordinary directory.  Making one raises LocalError."""
+    """The selected steps, with their input files in ``source`` and their expected results.
+
+    The constructor generates the input, and runs the steps in an ordinary directory to record the expected results.  It
+    raises LocalError if that fails.
+    """
 
     known: ClassVar[Sequence[Step]] = (*STEPS, *ON_REQUEST)
     writes: ClassVar[bool] = True
-    """Whether a step must wait for its changes to be synced."""
+    """Whether the steps change files, so that each step must end with a sync."""
 
     def __init__(
         self,
@@ -116,9 +120,10 @@ class Job:
         self.source, self.measured, self.entries, self.seed = source, measured, entries, seed
         self.steps = steps_for(measured, self.known)
         self.postmark = {"files": postmark[0], "transactions": postmark[1]} if "postmark" in measured else {}
-        """Its size, if it runs."""
+        """PostMark's numbers of files and transactions, or empty if the "postmark" step is not selected."""
         if self.postmark:
-            postmark_trace.counts(*postmark)  # refuses a size at which the model would end early too
+            # Reject sizes at which PostMark runs out of files, which the reference run would also do.
+            postmark_trace.counts(*postmark)
         shell.require(["tar", "rm", *(program for step in self.steps for program in step.programs)])
         try:
             self._make_input()
@@ -150,18 +155,18 @@ class Job:
             self.run(f"{COMMIT} && git repack -adq --window=0", self.source)
 
     def run(self, command: str, top: Path) -> list[str]:
-        """What a command prints, if there is one.  Raises LocalError when it fails."""
+        """Run a command in ``top`` unless it is empty, and return its sorted output.  Raises LocalError on failure."""
         return shell.run(command, top, self.source) if command else []
 
     def check_output(self, step: Step, lines: list[str]) -> None:
-        """Raises LocalError unless a step printed what it must."""
+        """Raise LocalError unless a step's output matches its output in an ordinary directory."""
         expected = self._outputs[step.name]
         if lines != expected:
             odd = min(set(lines) ^ set(expected), default="a repeated line")
             raise LocalError(f"the output of {step.name} differs from that in an ordinary directory: {odd}")
 
     def check_results(self, top: Path) -> None:
-        """Raises LocalError unless the steps left what they must."""
+        """Raise LocalError unless the files under ``top`` match those that the steps left in an ordinary directory."""
         for step, expected in self._results.items():
             odd = [path for path, _ in tree.contents(top / step.result).items() ^ expected.items()]
             if odd:
@@ -169,7 +174,7 @@ class Job:
 
 
 def _makefile(files: Sequence[str]) -> str:
-    """A build with cat for a compiler and linker: a real compiler's time would hide the file system's."""
+    """Return a Makefile that uses cat as compiler and linker.  A real compiler's time would hide the file system's."""
     targets = {
         f"build/{first}.o": " ".join(f"tree/{file}" for file in files[first : first + FILES_PER_TARGET])
         for first in range(0, len(files), FILES_PER_TARGET)

@@ -1,4 +1,4 @@
-"""A tree shaped like installed Python packages: many small modules, a few large ones.  A seed decides everything."""
+"""Generate a reproducible tree that resembles installed Python packages: many small modules and a few large ones."""
 
 import hashlib
 import keyword
@@ -8,19 +8,19 @@ from random import Random
 from typing import Final
 
 ENTRY_BYTES: Final = 13_500
-"""On average: 27 MB for 2,000 entries."""
+"""Average bytes of file data per tree entry, which gives 27 MB for 2,000 entries."""
 ENTRIES_PER_DIRECTORY: Final = 10
 DEPTH_MAX: Final = 6
 TOP_LEVEL_SHARE: Final = 0.15
 SIZE_SIGMA: Final = 1.5
-"""Of log-normal sizes: the median file has a third of the mean size."""
+"""Sigma of the log-normal file sizes.  At this value, the median size is a third of the mean."""
 MODIFIED_S: Final = 1_700_000_000
-"""Long ago, because git reads a file again that is as young as its index."""
+"""Modification time of all files.  It is far in the past, because git rereads files that are as new as its index."""
 _LINES: Final = 4096
 
 
 def generate(top: Path, entries: int, seed: int) -> list[str]:
-    """Make ``top/lib``, so many files and directories in all; the files' paths from ``top``, sorted."""
+    """Create ``top/lib`` with ``entries`` files and directories.  Return the sorted file paths, relative to ``top``."""
     chance = Random(seed)  # noqa: S311 - it must be repeatable
     directories = [Path("lib")]
     for number in range(entries // ENTRIES_PER_DIRECTORY):
@@ -47,13 +47,13 @@ def generate(top: Path, entries: int, seed: int) -> list[str]:
 
 
 def _lines(chance: Random) -> list[bytes]:
-    """Text with few different words, which compresses as source code does."""
+    """Return random lines with a small vocabulary, so that files compress like source code."""
     words = [*keyword.kwlist, *(f"name_{number}" for number in range(200))]
     return [f"{'    ' * chance.randrange(4)}{' '.join(chance.choices(words, k=6))}\n".encode() for _ in range(_LINES)]
 
 
 def contents(top: Path) -> dict[Path, bytes | None]:
-    """Everything below a directory: a digest for each file, None for each directory."""
+    """Return a map from each relative path under ``top`` to the file's SHA-256 digest, or to None for a directory."""
     return {
         path.relative_to(top): None if path.is_dir() else hashlib.sha256(path.read_bytes()).digest()
         for path in top.rglob("*")

@@ -1,7 +1,7 @@
-"""The steps on each kind of mount, on a passthrough, on the directory beneath and on rivals, in turns.
+"""Time the steps alternately on qunfs mounts, a FUSE passthrough, its backing directory and other file systems.
 
-Results are read only at the end of a turn and after a remount.  So checking warms no cache for a step, and it sees what
-the replicas have instead of what a mount remembers.
+The resulting files are verified only after the last step and a remount.  Verification therefore warms no cache for a
+timed step, and it reads the replicas' state instead of the mount's cache.
 """
 
 import contextlib
@@ -41,7 +41,7 @@ _UNKNOWN: Final = {**NOT_COUNTED, "latency_us": dict.fromkeys(PERCENTILE_FIELDS)
 
 
 def in_turns(job: Job, places: Sequence[Place], repeat: int, attempts: int, step: Tell, tell: Tell) -> list[Figures]:
-    """A record for each place, with a part for each step.  Raises LocalError when a step fails or does wrong."""
+    """Return a record for each place, with a part for each step.  Raises LocalError if a step fails or is wrong."""
 
     def once(place: Place, strike: Strike) -> Figures:
         run = _all_steps(job, place, processes_behind(places), tell, strike)
@@ -54,7 +54,7 @@ def in_turns(job: Job, places: Sequence[Place], repeat: int, attempts: int, step
 def take_turns(
     places: Sequence[Place], trials: Sequence[Callable[[], Figures]], repeat: int, attempts: int, step: Tell, tell: Tell
 ) -> list[Figures]:
-    """Run each place's trial in every round, and return the medians with the ratios between the places."""
+    """Run each place's trial once per round, and return records with the medians and the ratios between places."""
 
     def turn(trial: Callable[[], Figures], _round: int) -> list[Figures]:
         return [undisturbed(trial, attempts, tell)]
@@ -68,6 +68,7 @@ def take_turns(
 
 
 def _all_steps(job: Job, place: Place, others: Sequence[int], tell: Tell, strike: Strike) -> Figures:
+    """Run all steps once in a place, remounting for each cold step.  Then verify and remove the files."""
     top, what = place.root / "work", name_of(place.configuration)
     parts = []
 
@@ -100,21 +101,24 @@ def measure(
     others: Sequence[int],
     strike: Strike = contextlib.nullcontext,
 ) -> Figures:
-    """Run and check one step.  Each entry of the tree counts as an operation.
+    """Run, time and check one step.  Each entry of the tree counts as one operation.
 
-    ``serving`` are the mount's processes, and ``others`` the rest of those that belong to the benchmark.
+    ``serving`` are the pids of the mount's processes, and ``others`` the pids of the benchmark's other processes.
     """
     servers, is_yardstick = place.servers, place.configuration["b"] is None and "rival" not in place.configuration
-    os.sync()  # or what was written before goes to the disk meanwhile
-    job.run(step.before, top)  # not synced: freeing blocks on the disk would be most of rm's time, everywhere
+    os.sync()  # Flush earlier writes, so that their disk I/O does not fall into this step.
+    # Do not flush the setup's files: freeing their disk blocks would dominate the time of rm on any file system.
+    job.run(step.before, top)
     if job.writes:
-        sync_directory(top, names_only=True)  # no rival would sync the files below
+        # Sync only names, because other file systems would not sync the files under a directory either.
+        sync_directory(top, names_only=True)
     before = look(servers.pids(), servers.ask(), [*serving, *others])
     programs_s, mount_s = _children_cpu_s(), sum(map(cpu_s, serving))
     with strike():
         began = time.monotonic()
         output = job.run(step.command, top)
-        if job.writes and not is_yardstick:  # there it would wait for the local disk, which a mount of ours does not
+        # Skip the sync on the local baselines.  It would wait for the local disk, which a qunfs mount does not.
+        if job.writes and not is_yardstick:
             sync_directory(top, names_only=True)
         seconds = time.monotonic() - began
     programs_s, mount_s = _children_cpu_s() - programs_s, sum(map(cpu_s, serving)) - mount_s
@@ -134,7 +138,11 @@ def _children_cpu_s() -> float:
 
 
 def whole(parts: Sequence[Figures], servers: Servers) -> Figures:
-    """Sum up a turn.  Its rate is the geometric mean of the steps', so a ratio of two is that of the steps' ratios."""
+    """Combine the steps' results into the result of one run.
+
+    Its rate is the geometric mean of the steps' rates, so the ratio between two runs is the geometric mean of the
+    per-step ratios.  Cold steps are left out, unless there are no others.
+    """
     counted = [part for part in parts if not part["cold"]] or parts
     lengths = [part["seconds"] for part in parts]
     others = {
