@@ -1,1 +1,5 @@
-"""What live and removed files take at a replica, and how long it stalls with many of them."""
+"""``qunfs bench room``: a replica's disk use, memory use and longest stall when it holds many files.
+
+Read :mod:`run` first: its ``Room`` runs the measurement and reports the bytes per live file and per removed file.
+:mod:`files` has the workload, ``Files``, which creates and removes files directly through MetadataService.
+"""

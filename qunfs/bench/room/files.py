@@ -1,4 +1,4 @@
-"""Files as a mount makes them, by several loops straight at MetadataService."""
+"""Create, modify and remove files with the MetadataService calls that a mount would make, in concurrent loops."""
 
 import contextlib
 import os
@@ -32,7 +32,7 @@ _SIZE_MAX: Final = 100_000
 
 @contextlib.asynccontextmanager
 async def holding_client(cluster: Cluster) -> AsyncIterator[QuClient]:
-    """One that takes delegations, as a mount does: their marks take room."""
+    """Yield a client that takes delegations as a mount does, because their marks use space at the replicas too."""
     client = HoldingClient(cluster, None, REGISTRY, HISTORIES_KEPT)
     async with client.running():
         client.delegate(Mode.WRITE_THROUGH, secrets.token_bytes(16), Backlog())
@@ -40,16 +40,19 @@ async def holding_client(cluster: Cluster) -> AsyncIterator[QuClient]:
 
 
 class Files:
-    """A directory is filled by one loop, so that no updates form groups.  Methods raise LocalError."""
+    """A workload that creates, modifies and removes files.  Methods raise LocalError.
+
+    Each directory is filled by a single loop, so that no concurrent updates are batched into groups.
+    """
 
     def __init__(self, servers: Replicas) -> None:
         self._servers, self._who = servers, Credentials(os.getuid(), os.getgid())
-        self._chance, self._store = Random(1), secrets.token_bytes(16)  # noqa: S311 - sizes and choices
+        self._chance, self._store = Random(1), secrets.token_bytes(16)  # noqa: S311 - only picks sizes and files
         self._files, self._directories = array("Q"), array("Q")
         self._names = 0
 
     def make(self, count: int, is_kept: bool, on_progress: Callable[[int], object]) -> None:
-        """In new directories; unless ``is_kept``, each is emptied and removed again."""
+        """Create ``count`` files in new directories.  Unless ``is_kept``, remove the files and directories again."""
         for done in range(0, count, LOOPS * PER_DIRECTORY):
             end = min(count, done + LOOPS * PER_DIRECTORY)
             counts = [min(PER_DIRECTORY, end - first) for first in range(done, end, PER_DIRECTORY)]
@@ -57,7 +60,10 @@ class Files:
             on_progress(end)
 
     def churn(self, seconds: float) -> list[int]:
-        """Append to any kept file, and let a new one come and go in any directory; how long each such round took."""
+        """Run transactions for ``seconds``, and return their latencies in nanoseconds.
+
+        A transaction changes the size of a random live file, then creates and removes a file in a random directory.
+        """
         latencies_ns: list[int] = []
         until = time.monotonic() + seconds
 
@@ -74,6 +80,8 @@ class Files:
         return latencies_ns
 
     def _together(self, work: Callable[[MetadataService, int], Awaitable[None]], each: Iterable[int]) -> None:
+        """Run ``work`` concurrently for every value in ``each``, and wait for all calls to finish."""
+
         async def run(core: QuClient) -> None:
             service = MetadataService(core, self._servers.n, secrets.randbits)
             async with trio.open_nursery() as nursery:
@@ -110,6 +118,7 @@ class Files:
         return name, made.obj
 
     async def _close(self, service: MetadataService, file: int) -> None:
+        """Set a random size, with the SETATTR that a mount sends when a written file is closed."""
         size, now = self._chance.randint(1, _SIZE_MAX), time.time_ns()
         wrote = sattr3(size=size, mtime=now, wrote=True, store=self._store, when=now)
         sound((await service.setattr(self._who, file, wrote)).status, "SETATTR")

@@ -1,4 +1,4 @@
-"""The steps on one cluster: removed files, live files, a restart, load."""
+"""Measure a replica's footprint in four steps: create and remove files, create live files, restart, apply load."""
 
 import os
 import time
@@ -17,7 +17,7 @@ from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 
 TIMES: Final = Times(rest_after_s=5, bury_after_s=1)
-"""So that objects rest and are buried while the load lasts."""
+"""Short timers, so that old versions are pruned and removed objects become tombstones during the load."""
 _ATTEMPTS: Final = 3
 _STOP_SECONDS_MAX: Final = 120.0
 
@@ -25,14 +25,14 @@ Told = list[dict[str, Any]]
 
 
 class Room:
-    """On replicas that have :data:`TIMES` and no files.  Methods raise LocalError."""
+    """The disk and memory benchmark.  The cluster must be empty and use :data:`TIMES`.  Methods raise LocalError."""
 
     def __init__(self, system: System, servers: Replicas, step: Tell, tell: Tell) -> None:
         self._system, self._servers, self._step, self._tell = system, servers, step, tell
         self._files = Files(servers)
 
     def measure(self, files: int, removed: int, seconds: float) -> Figures:
-        """The record; its speeds are those of the load."""
+        """Run all steps, and return the record.  Its throughput and latencies are those of the final load."""
         empty = self._compacted()
         self._make(removed, is_kept=False)
         buried = self._compacted()
@@ -61,7 +61,7 @@ class Room:
         return record(made, [run], size=files, files=files, removed=removed, room=room)
 
     def _each(self, before: Told, after: Told, files: int) -> float:
-        """At each of the replicas that hold a file."""
+        """Return the growth in bytes per file at each replica that stores the file."""
         grown = sum(late["bytes_used"] - early["bytes_used"] for early, late in zip(before, after, strict=True))
         return float(grown / (files * self._servers.q))
 
@@ -71,12 +71,14 @@ class Room:
         self._files.make(count, is_kept, lambda done: self._tell(f"{doing} files: {done:,} of {count:,}"))
 
     def _ask(self) -> Told:
+        """Return every replica's status.  Raises LocalError if a replica does not reply."""
         told = self._servers.ask()
         if None in told:
             raise LocalError(f"replica {told.index(None)} does not answer; see whether memory or disk ran out")
         return [one for one in told if one is not None]
 
     def _compacted(self) -> Told:
+        """Run ``qunfs compact`` until all removed objects are tombstones, and return every replica's status."""
         self._step("compacting")
         for _ in range(_ATTEMPTS):
             time.sleep(TIMES.bury_after_s)
@@ -87,7 +89,7 @@ class Room:
         raise LocalError(f"{_most(told, 'dead_objects'):.0f} removed objects are not buried by qunfs compact")
 
     def _restart(self) -> None:
-        """Replicas tell the longest stall since their start."""
+        """Restart the replicas to reset their longest stall, which they report since startup."""
         self._step("restarting the replicas")
         cluster = self._system.cluster
         processes.stop(cluster, range(cluster.n), _STOP_SECONDS_MAX)
@@ -103,7 +105,10 @@ class Room:
         return window.figures(after, latencies_ns, None, client_s, rss_bytes(os.getpid()) / 1e6, counters) | NOT_COUNTED
 
     def _memory_mb(self) -> tuple[float, float]:
-        """Of the largest replica: its own, and pages of files, which the kernel takes back when it needs them."""
+        """Return the private and the file-backed resident memory of the replica with the most private memory.
+
+        The kernel can reclaim the file-backed pages when it needs them.
+        """
         pages = [
             [int(field) for field in Path(f"/proc/{pid}/statm").read_text().split()[1:3]]
             for pid in self._servers.pids()
