@@ -1,4 +1,4 @@
-"""The work: a fixed number of files, of which each transaction replaces one, appends to one and reads one."""
+"""The soak workload: a fixed number of files, of which each transaction replaces one, appends to one and reads one."""
 
 import os
 from dataclasses import dataclass
@@ -11,7 +11,7 @@ from qunfs.protocol.model.errors import LocalError
 
 PER_DIRECTORY: Final = 100
 SIZES: Final = (500, 10_000)
-"""Of a new file, as in PostMark."""
+"""Minimum and maximum size of a new file, as in PostMark."""
 APPENDED_BYTES: Final = 100
 
 
@@ -21,7 +21,7 @@ class _File:
     size: int
 
     def contents(self) -> bytes:
-        """They follow from its name, and a longer file begins like a shorter one."""
+        """Return the expected contents.  They are derived from the name, and growing the file only appends bytes."""
         return shake_128(self.path.name.encode()).digest(self.size)
 
     def check(self) -> None:
@@ -30,7 +30,7 @@ class _File:
 
 
 class Churn:
-    """Methods raise OSError, and LocalError for what is not as it was written."""
+    """A set of files under continuous change.  Methods raise OSError, and LocalError if a check finds wrong data."""
 
     def __init__(self, top: Path) -> None:
         self._top, self._chance = top, Random(1)  # noqa: S311 - every run does the same
@@ -38,7 +38,7 @@ class Churn:
         self._created = 0
 
     def grow(self) -> None:
-        """One live file more."""
+        """Add one file to the set of live files."""
         directory = self._top / f"d{len(self._live) // PER_DIRECTORY}"
         if not len(self._live) % PER_DIRECTORY:
             directory.mkdir()
@@ -52,6 +52,7 @@ class Churn:
         return file
 
     def transaction(self) -> None:
+        """Replace one random file with a new one, append to a random file, and read and verify a random file."""
         place = self._chance.randrange(len(self._live))
         old = self._live[place].path
         old.unlink()
@@ -63,7 +64,7 @@ class Churn:
         self._chance.choice(self._live).check()
 
     def check(self) -> None:
-        """The live files are there with their bytes, and no others."""
+        """Verify that exactly the live files exist, each with its expected contents."""
         listed = {folder / name for folder in self._top.iterdir() for name in os.listdir(folder)}
         for path in sorted(listed ^ {file.path for file in self._live}):
             raise LocalError(f"{path}: {'listed, but it was removed' if path in listed else 'not listed'}")

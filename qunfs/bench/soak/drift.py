@@ -1,4 +1,4 @@
-"""How level a run was: its last sixth against its second, for the first fills caches."""
+"""Measure drift by comparing the last sixth of a soak run with the second.  The first sixth only warms up caches."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -10,7 +10,7 @@ from qunfs.bench.soak.sampling import BLOCK_SERVER, MOUNT, REPLICA
 
 PARTS: Final = 6
 TOMBSTONE_BYTES: Final = 24
-"""What is taken off a replica's disk for each.  Whatever they take beyond that counts as growth."""
+"""Bytes subtracted from a replica's disk use per tombstone.  Any space they use beyond this counts as growth."""
 
 _Figure = Callable[[Sequence[Figures]], float]
 
@@ -53,7 +53,10 @@ _FIGURES: Final[dict[str, _Figure]] = {
 
 
 def drift(samples: Sequence[Figures]) -> list[Figures]:
-    """Means over both parts, and their ratio; nothing if there are too few samples."""
+    """Return a row per metric with its means in the second and last sixth and their ratio.
+
+    The list is empty if there are fewer than six samples.
+    """
     part = len(samples) // PARTS
     rows = []
     for what, get in _FIGURES.items() if part else ():

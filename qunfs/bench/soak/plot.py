@@ -1,4 +1,4 @@
-"""A soak over time."""
+"""Plot a soak run's speed, latency, CPU, memory and disk use over time."""
 
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
@@ -12,7 +12,7 @@ Figures = Mapping[str, Any]
 
 
 def soak(records: Sequence[Figures]) -> "Figure | None":
-    """A column for each run."""
+    """Return a figure with a column of panels for each soak record, or None if there is no such record."""
     ours = [one for one in records if one["workload"] == "soak"]
     columns = [(f"b={one['b']}, {one['files']:,} files, {one['variant']}", _panels(one["samples"])) for one in ours]
     return courses_plot(columns, "minutes") if ours else None

@@ -1,4 +1,7 @@
-"""One soak: fill, churn and sample, check; and the record of as much as was done."""
+"""Run one soak test: create the files, keep changing them while sampling, and verify them at the end.
+
+An aborted run still yields a record of the samples taken so far.
+"""
 
 import time
 from array import array
@@ -19,29 +22,35 @@ from qunfs.protocol.model.errors import LocalError
 
 _SAMPLES_PER_PART_MAX: Final = 20
 _GRACE_MIN_S: Final = 10
-"""Blocks must outlast the commit that is going to name them, also on a busy machine."""
+"""Minimum gc grace period.  A new block must survive until the commit that references it, even on a busy machine."""
 
 
 def shortened(seconds: float) -> Times:
-    """Times with which a run is steady by its second part: a minute or two for an hour, and less for less."""
+    """Return maintenance timers scaled down so that a run of this length is in a steady state by its second sixth.
+
+    An hour's run gets timers of one or two minutes, and shorter runs get proportionally shorter ones.
+    """
     unit = min(60, max(1, round(seconds / 60)))
     return Times(unit, 2 * unit, gc_every_s=unit, gc_grace_s=max(unit, _GRACE_MIN_S), scrub_every_s=2 * unit)
 
 
 class Soak:
-    """On a system that is mounted with ``options``."""
+    """A soak test.  The system must already be mounted with ``options``."""
 
     def __init__(self, system: System, servers: Servers, options: str, files: int, step: Tell, tell: Tell) -> None:
         self._system, self._servers, self._options, self._files = system, servers, options, files
         self._step, self._tell = step, tell
         self._churn = Churn(system.mountpoint)
         self._so_far: tuple[list[Figures], int, Look, float, float] | None = None
-        """At the last sample: all samples, operations, the look, and the mount's processor time and memory."""
+        """State at the latest sample: all samples, the operation count, server statistics, mount CPU and memory."""
         self._latencies_ns = array("Q")
         self._checked = False
 
     def run(self, seconds: float, rate: int | None = None) -> None:
-        """At most ``rate`` operations a second.  Raises LocalError for a call that fails, and for wrong files."""
+        """Run the test for ``seconds``, with at most ``rate`` transactions per second.
+
+        Raises LocalError if a file operation fails or a file is missing or has wrong contents.
+        """
         try:
             self._step(f"making {self._files:,} files")
             for made in range(self._files):
@@ -83,7 +92,7 @@ class Soak:
             (self._tell if number % per_part else self._step)(_line(samples[-1], seconds))
 
     def record(self) -> Figures | None:
-        """Up to the last sample; None before the first."""
+        """Return the record up to the latest sample, or None if no sample has been taken."""
         if self._so_far is None:
             return None
         samples, done, last, mount_s, mount_mb = self._so_far

@@ -1,4 +1,4 @@
-"""What is noted of a system at the end of each stretch of work."""
+"""Sample the speed, CPU, memory and disk use of a cluster and its mount at intervals during a soak test."""
 
 import contextlib
 import os
@@ -20,13 +20,13 @@ REPLICA: Final = "replica"
 BLOCK_SERVER: Final = "block server"
 MOUNT: Final = "mount"
 UPKEEP: Final = "upkeep"
-"""With the children that it runs gc and scrub in."""
+"""Name under which the upkeep process is sampled, together with its gc and scrub child processes."""
 TOLD: Final = ("live_objects", "resting_objects", "dead_objects", "tombstones", "bytes_used", "stall_s_max")
-"""What is kept of each replica's status."""
+"""The fields of each replica's status that are copied into a sample."""
 
 
 def disk_bytes(top: Path) -> int:
-    """As du(1) counts them; what goes away meanwhile is left out."""
+    """Return a tree's disk use as du(1) counts it, skipping files that vanish during the walk."""
     total = 0
     for folder, _, names in os.walk(top):
         for name in (".", *names):
@@ -36,7 +36,7 @@ def disk_bytes(top: Path) -> int:
 
 
 class Sampler:
-    """Of a system that is mounted.  Its processes are named by their kind, and by their server if they have one."""
+    """A sampler for a mounted system.  Samples name processes by kind and server number, as in "replica 2"."""
 
     def __init__(self, system: System, servers: Servers, beside: Yardstick) -> None:
         self._system, self._servers, self._beside = system, servers, beside
@@ -64,10 +64,11 @@ class Sampler:
         return {name: sum(cpu_s(pid) + children_cpu_s(pid) for pid in ours) for name, ours in pids.items()}
 
     def sample(self, at_s: float, latencies_ns: Sequence[int]) -> Figures:
-        """With the operations since the last one.  Raises LocalError when a process has ended."""
+        """Take a sample, given the latencies since the previous one.  Raises LocalError if a process has exited."""
         pids, done = self._pids(at_s), len(latencies_ns)
         before, now = self._cpu_s, self._spent_s(pids)
-        self._cpu_s = {name: max(before[name], now[name]) for name in pids}  # an ended child is missed for a while
+        # Never let CPU time decrease: a child that has exited is not counted until its parent has waited for it.
+        self._cpu_s = {name: max(before[name], now[name]) for name in pids}
         earlier, self._moment = self._moment, moment([self._beside.pid])
         spent_us = {name: (self._cpu_s[name] - before[name]) * 1e6 for name in pids}
         each: dict[str, Figures] = {

@@ -1,4 +1,7 @@
-"""The same work on a passthrough, in between: a machine's speed changes over an hour by more than a soak may."""
+"""The soak test's baseline: the same workload on a FUSE passthrough, interleaved with the real one.
+
+A baseline is needed because a machine's speed varies more over an hour than the drift that the test must detect.
+"""
 
 import contextlib
 import time
@@ -10,12 +13,12 @@ from qunfs.bench.harness.mounting import passed_through, passthrough_directories
 from qunfs.bench.soak.churn import PER_DIRECTORY, Churn
 
 EVERY: Final = 4
-"""One operation for so many of the soak's, which leaves the replicas next to no pause."""
+"""Number of soak transactions per baseline transaction, chosen so that the replicas are almost never idle."""
 _CACHE_S: Final = 1.0
 
 
 class Yardstick:
-    """Made by :func:`yardstick`.  Methods raise OSError."""
+    """The soak workload on a FUSE passthrough.  Create it with :func:`yardstick`.  Methods raise OSError."""
 
     def __init__(self, top: Path, pid: int) -> None:
         self.pid: Final = pid
@@ -31,14 +34,14 @@ class Yardstick:
         self._operations += 1
 
     def ops_per_s(self) -> float:
-        """Since the last call; there must have been a transaction."""
+        """Return the transaction rate since the previous call.  At least one transaction must have run since then."""
         rate, self._operations, self._spent_ns = self._operations * 1e9 / self._spent_ns, 0, 0
         return rate
 
 
 @contextlib.contextmanager
 def yardstick(scratch: Path) -> Iterator[Yardstick]:
-    """Raises LocalError if it cannot be mounted."""
+    """Mount a passthrough, and yield the baseline workload on it.  Raises LocalError if the mount fails."""
     below, top = passthrough_directories(scratch)
     with passed_through(below, top, _CACHE_S) as pid:
         yield Yardstick(top, pid)
