@@ -1,4 +1,10 @@
-"""``qunfs bench``: measure; one module per benchmark."""
+"""The ``qunfs bench`` commands, one module per benchmark.
+
+A command parses its options, runs a workload from ``qunfs.bench``, and defines the columns of its result table.  Read
+:mod:`nfs` first, as a short example.  Four modules are shared: :mod:`options` (common options), :mod:`output` (progress
+in a ``View``, results in a ``Sink``), :mod:`levels` (fault injection options) and :mod:`places` (the clusters and other
+file systems to compare).
+"""
 
 import typer
 
@@ -28,9 +34,9 @@ app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
 
 @app.callback()
 def top() -> None:
-    """Measure the system.
+    """Run benchmarks.
 
-    Each benchmark sets up what it needs and leaves nothing behind but what it was told to write.
+    Each benchmark sets up what it needs, and leaves behind only the output files that you ask for.
 
     \b
     Example:

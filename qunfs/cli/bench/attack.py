@@ -1,4 +1,4 @@
-"""``qunfs bench attack``: what correct clients get done beside malevolent clients and servers."""
+"""``qunfs bench attack``: the throughput of correct clients under attack by Byzantine clients and servers."""
 
 from collections.abc import Callable
 from typing import Annotated, Any, Final
@@ -18,7 +18,7 @@ QUICK_SECONDS: Final = 0.6
 
 
 class Kinds(tuple[str, ...]):
-    """Names of attacks."""
+    """A list of attack names, written with commas."""
 
     __slots__ = ()
 
@@ -27,17 +27,17 @@ class Kinds(tuple[str, ...]):
 
 
 def faults(text: str) -> Numbers:
-    """Levels of faults; where no server may lie, one is all there is to attack."""
+    """Parse a list of fault levels.  The minimum is 1, because b=0 has a single server and tolerates no liar."""
     return numbers(str(text), 1, FAULTS_MAX)
 
 
 def attacker_counts(text: str) -> Numbers:
-    """Numbers of malevolent clients."""
+    """Parse a list of attacker counts."""
     return numbers(str(text), 1, ATTACKERS_MAX)
 
 
 def kinds(text: str) -> Kinds:
-    """Names of attacks, in the order given.  Raises typer.BadParameter."""
+    """Parse a comma-separated list of attack names, keeping their order.  Raises typer.BadParameter."""
     from qunfs.bench.workloads.attack.attacking import ATTACKS
 
     found = Kinds(dict.fromkeys(part.strip() for part in str(text).split(",")))
@@ -74,9 +74,9 @@ def attack(
 ) -> None:
     """Attack a temporary cluster.
 
-    Correct clients increment the counter that is attacked, then counters of their own, then one of them does what
-    PostMark does: beside each kind of malevolent clients and servers, and without any.  What they get done and how long
-    they wait is told as shares of what it is without attackers.
+    Correct clients run three workloads: they increment the attacked counter, they increment private counters, and one
+    of them replays PostMark.  Each workload runs without attackers and under each attack by malevolent clients or
+    servers.  Throughput and latency are shown relative to the runs without attackers.
 
     \b
     Example:
@@ -104,7 +104,7 @@ def attack(
             plan = attacking.plan(b, chosen, attackers)
             rounds: list[list[dict[str, Any]]] = [[] for _ in range(repeat)]
             for number, done in enumerate(rounds, 1):
-                # Each round gets a new cluster, because servers remember who has lied.
+                # Each round gets a new cluster, because servers remember which peers have misbehaved.
                 with attacking.battlefield(b, clients, attackers[-1], durability.value, place, view.of(b)) as found:
                     battles = attacking.Battles(*found, clients, timing, view.progress)
                     for turn, (chosen_one, count) in enumerate(plan, 1):

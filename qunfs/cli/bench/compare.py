@@ -1,4 +1,4 @@
-"""``qunfs bench compare``: the whole comparison of fault levels, with a report."""
+"""``qunfs bench compare``: compare the performance of several fault levels, and write a report."""
 
 import contextlib
 import math
@@ -41,7 +41,7 @@ assert ALL_LEVELS[-1] <= FAULTS_MAX
 ALL_FAULTS: Final = "healthy,dead,lying"
 _NOT_IN_THE_PAPER: Final = ("faulty", "contents", "cluster")
 _FOR_THE_TABLE: Final = 0.55
-"""The table gets this share of the time, and no round begins that would end later.
+"""Fraction of the time budget for the table of fault levels.  No round starts if it would exceed this budget.
 
 The paper's benchmarks get the rest.
 """
@@ -90,12 +90,12 @@ def compare(
         typer.Option(min=10, max=FILES_MAX, metavar="N", help="Of its PostMark: 2,000, or 150 with --quick."),
     ] = None,
 ) -> None:
-    """Find out what fault levels cost.
+    """Compare the performance of fault levels.
 
-    The levels take short turns at PostMark on a mount and at counters, and then longer ones with dead servers and with
-    liars.  Clusters and mounts have their default settings.  A second table projects the throughput with a machine for
-    each server.  It leaves report.html, plots and JSON files in a directory.  Unless -t, --contents or --cluster is
-    given, the paper's other benchmarks follow, with PBFT beside them.
+    The levels are measured alternately with PostMark on a mount and with counters: first in short runs, then in longer
+    ones with dead or lying servers.  Clusters and mounts use their default settings.  A second table projects the
+    throughput if each server had its own machine.  The command writes report.html, plots and JSON files to a directory.
+    Unless -t, --contents or --cluster is given, it also runs the paper's other benchmarks, compared with PBFT.
 
     \b
     Example:
@@ -149,7 +149,7 @@ def _levels(
     out: Path,
     view: View,
 ) -> dict[str, Any]:
-    """The document for the table, which is saved after each round."""
+    """Measure the table of fault levels, and return its result document.  It is saved after each round."""
     from qunfs.bench.harness.document import HEALTHY, document, save
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.levels import short_turns, turns
@@ -189,7 +189,7 @@ def _of_the_paper(
     out: Path,
     view: View,
 ) -> list[dict[str, Any]]:
-    """A document for each workload, which is saved after each level."""
+    """Run the paper's benchmarks, and return one result document per workload.  They are saved after each level."""
     from qunfs.bench.comparing import FULL, QUICK, Comparison, Progress
     from qunfs.bench.harness.document import document, save
 
@@ -209,6 +209,7 @@ def _of_the_paper(
 
 
 def _present(documents: list[dict[str, Any]], out: Path, plots_in: Path, view: View) -> None:
+    """Draw the plots, and write levels.md and report.html."""
     from qunfs.bench.harness.drawing import why_no_plots
     from qunfs.bench.report import level_plot
     from qunfs.bench.report.html_page import page
@@ -229,7 +230,7 @@ def _present(documents: list[dict[str, Any]], out: Path, plots_in: Path, view: V
 
 
 def in_a_line(one: Figures) -> str:
-    """A record of any workload."""
+    """Format a record of any workload as a one-line summary."""
     what = f"{one['workload']}, b={one['b']}, {one['operation']}, {one['clients']} clients"
     p50 = one["latency_us"].get("p50") or one["latency_us"]["mean"]
     mark = "*" if one["disturbed"] else ""

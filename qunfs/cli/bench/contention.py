@@ -34,10 +34,10 @@ def contention(
     json_to: JsonOption = None,
     plot_to: PlotOption = None,
 ) -> None:
-    """Let clients contend.
+    """Measure contention for one counter.
 
-    Five clients run.  One increments a shared counter; of the four others, none to all work on the shared one too
-    (contending), the rest on counters of their own (isolated).  Clients that increment read the histories first.
+    Five clients run.  One increments a shared counter.  Zero to four of the others use it too (contending), and the
+    rest use private counters (isolated).  Clients read the counter's histories before each increment.
 
     \b
     Example:
@@ -65,7 +65,7 @@ def contention(
 
 
 def rows(records: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """One row for each number of contending clients."""
+    """Return one table row for each operation and number of contending clients."""
     return by_part(records)
 
 

@@ -1,4 +1,4 @@
-"""``qunfs bench contents``: what replicated contents cost."""
+"""``qunfs bench contents``: the cost of storing file contents on block servers."""
 
 from dataclasses import asdict
 from pathlib import Path
@@ -49,16 +49,16 @@ def contents(
 ) -> None:
     """Measure replicated contents.
 
-    Each part takes turns with its baseline, at the same durability.  All take some minutes, and 7 GB of disk.
+    Each part alternates with its baseline, at the same durability.  Together they take some minutes and 7 GB of disk.
 
     \b
       postmark  PostMark, against local contents
       write     a large file written and synced, against t+b+1 plain copies
       read      that file read by a new mount, against one plain copy
       cached    that file read again, against local contents
-      latency   getattr beside a writer, against an idle cluster
+      latency   getattr during a large write, against an idle cluster
       room      bytes stored for an append and for a page, against their size
-      memory    a mount that writes a very large file, against its first tenth
+      memory    peak memory while writing a huge file, against its first tenth
 
     \b
     Example:

@@ -1,4 +1,4 @@
-"""``qunfs bench counter``: closed loops on counters (paper, Figures 4 and 5)."""
+"""``qunfs bench counter``: throughput and latency of closed-loop clients on counters (paper, Figures 4 and 5)."""
 
 from contextlib import nullcontext
 from functools import partial
@@ -66,13 +66,13 @@ def counter(
     faulty: FaultyOption = None,
     under: UnderOption = None,
 ) -> None:
-    """Increment counters as fast as it goes.
+    """Measure counter throughput and latency.
 
-    Clients are closed loops, each on a counter of its own.  With several numbers of clients the best one of each
-    level of faults is its peak.  All servers and clients share this machine's processors: beside what is measured
-    there is a projection of what servers would do with a machine each.  With --counters the loops are divided evenly
-    among that many counters, whose values are checked after each run.  With --cluster it takes counters that
-    are zero, and sets them back to zero.
+    Each client is a closed loop on a private counter: it starts the next operation when the last one completes.  With
+    several client counts, the fastest at each fault level is marked as the peak.  All servers and clients share this
+    machine's CPUs, so the table also projects the throughput if each server had its own machine.  With --counters the
+    clients are divided evenly among that many counters, whose values are checked after each run.  With --cluster the
+    benchmark uses counters that are zero, and resets them afterwards.
 
     \b
     Example:
@@ -145,7 +145,7 @@ def _level(
     cluster: ClusterOption,
     client: ClientOption,
 ) -> list[dict[str, Any]]:
-    """The records of one level of faults."""
+    """Measure all loads at fault level ``b``, alternating with PBFT if requested, and return the records."""
     from qunfs.bench.baselines.beside_pbft import in_turns
     from qunfs.bench.baselines.pbft.runner import temporary_group
     from qunfs.bench.harness.existing import existing_system
@@ -183,7 +183,7 @@ def _under(
     place: PlaceOption,
     view: "View",
 ) -> list[dict[str, Any]]:
-    """The records of one level, whose faults take turns."""
+    """Measure all loads on one cluster under each of ``faults`` in turn, and return the records."""
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.levels import trials, turns
     from qunfs.bench.levels.faults import Faults

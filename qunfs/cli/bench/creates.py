@@ -1,4 +1,4 @@
-"""``qunfs bench creates``: what many gain over one when they create files in the same directory."""
+"""``qunfs bench creates``: the speedup from creating files concurrently in one directory."""
 
 from typing import Any, Final
 
@@ -33,10 +33,11 @@ def creates(
     json_to: JsonOption = None,
     plot_to: PlotOption = None,
 ) -> None:
-    """Create files in one directory, alone and together.
+    """Measure concurrent file creation in one directory.
 
-    Clients are processes on one mount, and then loops of one process straight at MetadataService ("direct").  The
-    speedup is over the fewest clients in the same round.  In the end a new mount counts the names.
+    The clients are first processes on one mount, and then loops in one process that call MetadataService without a
+    mount ("direct").  The speedup is relative to the smallest client count in the same round.  At the end, a new mount
+    checks the number of files.
 
     \b
     Example:

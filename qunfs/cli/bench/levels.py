@@ -1,4 +1,4 @@
-"""The options that choose fault levels and faults, and the columns that tell what a fault did."""
+"""The options that select fault levels and injected faults, and the table columns that show a fault's effect."""
 
 from collections.abc import Sequence
 from typing import Annotated, Final
@@ -28,12 +28,15 @@ UnderOption = Annotated[
 
 
 def faulty_of(b: int, faulty: Sequence[int] | None) -> list[int]:
-    """The values of t that go with a b."""
+    """Return the requested values of t that are at least ``b``, or ``[b]`` if none were requested."""
     return [t for t in faulty or [b] if t >= b]
 
 
 def faults_of(malevolent: Sequence[int], faulty: Sequence[int] | None, under: str | None) -> list[str]:
-    """The faults that were asked for, in the order of their turns.  Raises typer.BadParameter for impossible levels."""
+    """Parse ``--under``, and return the fault names in the order in which they run.
+
+    Raises typer.BadParameter if the values of b and t do not fit each other or cannot tolerate those faults.
+    """
     from qunfs.bench.harness.document import DEAD, FAULTS, HEALTHY
 
     if not faulty_of(max(malevolent), faulty):
@@ -46,7 +49,7 @@ def faults_of(malevolent: Sequence[int], faulty: Sequence[int] | None, under: st
 
 
 def fault_columns(records: Sequence[Figures]) -> list[Column]:
-    """Return the columns that tell what faults did.  There are none unless faults were asked for."""
+    """Return the table columns for latency and lies under faults, or an empty list if no record names a fault."""
 
     def wait(name: str) -> Column:
         def cell(one: Figures) -> str:

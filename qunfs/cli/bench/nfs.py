@@ -26,10 +26,10 @@ def nfs(
     json_to: JsonOption = None,
     plot_to: PlotOption = None,
 ) -> None:
-    """Call each NFS procedure.
+    """Measure the latency of each NFS procedure.
 
-    One client calls one procedure after the other, each over and over, straight at MetadataService: no kernel, no
-    FUSE.  It already knows the ids that names are bound to, as a mount does.
+    One client calls each procedure repeatedly, directly on MetadataService, without the kernel or FUSE.  Like a mount,
+    the client already knows the object id behind each name.
 
     \b
     Example:

@@ -1,4 +1,4 @@
-"""``qunfs bench nfs-server``: our NFS server beside nfs-ganesha and beside our FUSE mount."""
+"""``qunfs bench nfs-server``: compare the qunfs NFS server with nfs-ganesha and with a qunfs FUSE mount."""
 
 from collections.abc import Sequence
 from typing import Annotated
@@ -38,9 +38,9 @@ def nfs_server(
 ) -> None:
     """Compare the NFS server with nfs-ganesha and a mount.
 
-    Clients in one directory ask for attributes, create files and do PostMark's transactions.  They do so in turns at
-    qunfs nfs, at nfs-ganesha over a plain FUSE passthrough, and on a qunfs mount.  No kernel NFS client is needed.
-    ganesha needs root and the packages nfs-ganesha nfs-ganesha-vfs rpcbind; without them it is left out.
+    Clients in one directory read attributes, create files and run PostMark's transactions.  They alternate between
+    qunfs nfs, nfs-ganesha on a plain FUSE passthrough, and a qunfs mount.  No kernel NFS client is needed.  ganesha
+    needs root and the packages nfs-ganesha nfs-ganesha-vfs rpcbind; without them it is skipped.
 
     \b
     Example:
@@ -68,7 +68,7 @@ def nfs_server(
 
 
 def _side_by_side(records: Sequence[Figures]) -> list[Figures]:
-    """A row for each load, with its records by variant."""
+    """Group the records into one row per operation and client count.  Each row maps server variants to records."""
     rows: dict[tuple[str, int], dict[str, Figures]] = {}
     for one in records:
         rows.setdefault((one["operation"], one["clients"]), {})[one["variant"]] = one

@@ -1,4 +1,4 @@
-"""Options that benchmarks share, and how their values are written."""
+"""Command-line options shared by the benchmarks, and parsers for their values."""
 
 from collections.abc import Sequence
 from enum import StrEnum
@@ -10,21 +10,21 @@ import typer
 from qunfs.cli.options import cluster_directory, duration_option
 
 FAULTS_MAX: Final = 20
-"""101 replicas: more than one machine runs in earnest."""
+"""Maximum value of b.  It needs 101 replicas, which is already more than one machine can usefully run."""
 CLIENTS_MAX: Final = 1024
 FILES_MAX: Final = 2**31 - 1
-"""PostMark counts in an int of C."""
+"""Maximum number of files or transactions, because PostMark stores them in a C int."""
 
 
 class CounterOperation(StrEnum):
-    """What the loops do."""
+    """The operation that the counter benchmarks' clients repeat."""
 
     INCREMENT = "increment"
     FETCH = "fetch"
 
 
 class Numbers(tuple[int, ...]):
-    """Ascending numbers, written as in ``3``, ``0-5`` or ``1,4,16``."""
+    """A sorted list of integers, written like ``3``, ``0-5`` or ``1,4,16``."""
 
     __slots__ = ()
 
@@ -35,7 +35,7 @@ class Numbers(tuple[int, ...]):
 
 
 def numbers(text: str, least: int, most: int) -> Numbers:
-    """Parse a list of numbers.  Raises typer.BadParameter."""
+    """Parse a list of integers and ranges between ``least`` and ``most``.  Raises typer.BadParameter."""
     found: set[int] = set()
     for part in text.split(","):
         first, dash, last = part.strip().partition("-")
@@ -49,17 +49,17 @@ def numbers(text: str, least: int, most: int) -> Numbers:
 
 
 def faults(text: str) -> Numbers:
-    """Levels of faults."""
+    """Parse a list of fault levels."""
     return numbers(str(text), 0, FAULTS_MAX)
 
 
 def client_counts(text: str) -> Numbers:
-    """Numbers of closed loops."""
+    """Parse a list of client counts."""
     return numbers(str(text), 1, CLIENTS_MAX)
 
 
 def chosen(text: str | None, known: Sequence[str], kind: str) -> Sequence[str]:
-    """The names that a text lists with commas; all without one.  Raises typer.BadParameter."""
+    """Parse a comma-separated list of ``known`` names, or return them all for None.  Raises typer.BadParameter."""
     names = known if text is None else [name.strip() for name in text.split(",")]
     for name in names:
         if name not in known:
@@ -68,14 +68,17 @@ def chosen(text: str | None, known: Sequence[str], kind: str) -> Sequence[str]:
 
 
 def given_of(context: typer.Context, names: Sequence[str]) -> list[str]:
-    """The flags of those parameters that the command line has."""
+    """Return the flags, such as ``--faults``, of those named parameters that the user set explicitly."""
     flags = {option.name: option.opts[0] for option in context.command.params}
     sources = {name: context.get_parameter_source(name) for name in names if name in flags}
     return [flags[name] for name, source in sources.items() if source is not None and source.name != "DEFAULT"]
 
 
 def refuse_beside_cluster(context: typer.Context, names: Sequence[str] = ()) -> None:
-    """With --cluster, what describes a temporary one is a mistake, as are ``names``.  Raises typer.BadParameter."""
+    """Raise typer.BadParameter for options that conflict with --cluster, or for --client without --cluster.
+
+    The options that configure a temporary cluster conflict with it, and so do the parameters in ``names``.
+    """
     if given_of(context, ["cluster"]):
         for flag in given_of(context, ["faults", "durability", "contents", "delay", "faulty", "under", *names]):
             raise typer.BadParameter(f"--cluster measures that cluster as it is: leave out {flag}")

@@ -1,4 +1,4 @@
-"""How benchmarks speak: live progress on the terminal, a table at the end, JSON, plots."""
+"""Benchmark output: live progress on the terminal, a final table, JSON and plots."""
 
 import contextlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -16,31 +16,31 @@ Column = tuple[str, Callable[[Figures], str]]
 
 
 class View:
-    """What goes on, on one line of the terminal; elsewhere a line for each thing that is done."""
+    """A progress display: a single updating line on a terminal, and otherwise one line per step."""
 
     def __init__(self) -> None:
         self._status = Status()
 
     def step(self, text: str) -> None:
-        """Something new has begun."""
+        """Show that a new step has begun."""
         self._status.show(text)
 
     def of(self, b: int) -> Callable[[str], None]:
-        """Return a function like :meth:`step` for the steps at a level of faults."""
+        """Return a function like :meth:`step` that prefixes each message with the fault level."""
         return lambda text: self.step(f"b={b}: {text}")
 
     def progress(self, text: str) -> None:
-        """Show how far a step is, but only on a terminal, where the line is written over."""
+        """Show progress within a step.  This is displayed only on a terminal, where the line can be overwritten."""
         if self._status.interactive:
             self._status.show(text)
 
     def done(self, text: str) -> None:
-        """A line that stays."""
+        """Print a permanent line."""
         self._status.clear()
         say(text)
 
     def clear(self) -> None:
-        """Remove the line of progress."""
+        """Erase the progress line."""
         self._status.clear()
 
     def __enter__(self) -> "View":
@@ -51,14 +51,14 @@ class View:
 
 
 class Sink:
-    """Where results go, opened before anything is measured, so that a wrong name costs no run."""
+    """The destination of a benchmark's results.  Create it with :func:`sink`, which checks the paths before any run."""
 
     def __init__(self, json_to: str | None) -> None:
         self._json_to = json_to
 
     @property
     def wants_table(self) -> bool:
-        """Whether standard output is free for people."""
+        """True unless standard output is reserved for JSON."""
         return self._json_to != "-"
 
     def finish(
@@ -69,7 +69,7 @@ class Sink:
         plot_to: Path | None = None,
         rows: Sequence[Figures] | None = None,
     ) -> None:
-        """The document where it was asked for, a table of its results (or of ``rows``), plots."""
+        """Print a table of the document's results (or of ``rows``), and write its JSON and plots if requested."""
         view.clear()
         self._write(made, columns, made["results"] if rows is None else rows)
         if plot_to is not None:
@@ -79,7 +79,7 @@ class Sink:
                 say(f"written: {path}")
 
     def only_json(self, made: Figures) -> None:
-        """The document where it was asked for."""
+        """Write the result document as JSON to the file or stream given by --json, if any."""
         from qunfs.bench.harness.document import as_text, save
 
         if self._json_to == "-":
@@ -98,7 +98,10 @@ class Sink:
 
 @contextlib.contextmanager
 def sink(json_to: str | None, plot_to: Path | None = None) -> Iterator[Sink]:
-    """Where the block's results go.  Raises LocalError for a file or directory that cannot be written to."""
+    """Check that the JSON file and plot directory are writable, and yield a :class:`Sink`.
+
+    Raises LocalError if they are not.  If the block fails, a JSON file that was created here is removed.
+    """
     from qunfs.bench.harness.machine import warn_if_uncompiled
 
     if plot_to is not None:
@@ -124,7 +127,7 @@ def sink(json_to: str | None, plot_to: Path | None = None) -> Iterator[Sink]:
 
 
 def make_directory(directory: Path) -> None:
-    """A directory to write to.  Raises LocalError."""
+    """Create a directory if necessary, and check that it is writable.  Raises LocalError."""
     try:
         directory.mkdir(parents=True, exist_ok=True)
         probe = directory / ".qunfs-bench"
@@ -138,7 +141,7 @@ def make_directory(directory: Path) -> None:
 
 
 def table_of(records: Sequence[Figures], columns: Sequence[Column]) -> "Table":
-    """Records as rows."""
+    """Build a table with one row per record."""
     from rich.table import Table
 
     table = Table()
@@ -150,7 +153,7 @@ def table_of(records: Sequence[Figures], columns: Sequence[Column]) -> "Table":
 
 
 def number(value: float | None, digits: int | None = None) -> str:
-    """A figure for a table: three digits that mean something, thousands apart."""
+    """Format a number with thousands separators and ``digits`` decimals (by default 0 to 2, depending on its size)."""
     if value is None:
         return "-"
     if digits is None:
@@ -159,7 +162,7 @@ def number(value: float | None, digits: int | None = None) -> str:
 
 
 def field(*path: str, digits: int | None = None) -> Callable[[Figures], str]:
-    """A figure of a record, by where it is."""
+    """Return a cell formatter for the record field at ``path``, a sequence of nested keys."""
 
     def cell(one: Figures) -> str:
         value: Any = one
@@ -171,17 +174,17 @@ def field(*path: str, digits: int | None = None) -> Callable[[Figures], str]:
 
 
 def kilobytes(name: str) -> Callable[[Figures], str]:
-    """A figure of a record that is in bytes."""
+    """Return a cell formatter that shows the byte count in field ``name`` as kilobytes."""
     return lambda one: number(one[name] / 1000, 1)
 
 
 def by_part(records: Sequence[Figures]) -> list[dict[str, Any]]:
-    """A row for each part of each record; one for a record without parts."""
+    """Return a table row for each entry in each record's ``parts``, or a single row for a record without parts."""
     return [{**one, **part} for one in records for part in one.get("parts") or [one]]
 
 
 def throughput(one: Figures) -> str:
-    """Operations per second, marked when others disturbed the runs."""
+    """Format a record's operations per second, with an asterisk if other programs disturbed the runs."""
     return number(one["ops_per_s"]) + ("*" if one["disturbed"] else "")
 
 
@@ -197,13 +200,14 @@ COMMON: Final[tuple[Column, ...]] = (
     ("trips/op", field("round_trips_per_op", digits=2)),
     ("projected ops/s", field("projected_ops_per_s", digits=0)),
 )
-"""Columns of every workload of closed loops."""
+"""Table columns shared by the closed-loop benchmarks."""
 
 
 def remarks(records: Sequence[Figures], columns: Sequence[Column]) -> list[str]:
-    """What must be said below a table."""
+    """Return the footnotes to print below a table."""
     lines = []
-    if any(one["disturbed"] for one in records if one["workload"] != "soak"):  # its table has their share
+    # The soak table needs no footnote, because it has a row for other programs' CPU use.
+    if any(one["disturbed"] for one in records if one["workload"] != "soak"):
         lines.append("* others used more than 5 % of the processors at each attempt: foreign_cpu in the JSON")
     if any(name.startswith("projected") for name, _ in columns):
         lines.append(
@@ -218,6 +222,6 @@ def remarks(records: Sequence[Figures], columns: Sequence[Column]) -> list[str]:
 
 
 def spread(one: Figures) -> str:
-    """The range over the runs of a record."""
+    """Format the lowest and highest throughput among a record's runs."""
     values = [run["ops_per_s"] for run in one["runs"]]
     return f"{number(min(values))}-{number(max(values))}" if len(values) > 1 else "-"

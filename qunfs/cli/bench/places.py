@@ -1,4 +1,7 @@
-"""Where ``work`` and ``postmark`` run, as their options say: on clusters, and in rivals' directories."""
+"""Set up the file systems that ``bench work`` and ``bench postmark`` compare, from their options.
+
+A *place* is a directory in which the workload runs.  A *rival* is another file system, given with ``--rival``.
+"""
 
 import contextlib
 import os
@@ -29,7 +32,7 @@ _LIKES: Final = {
     "healthy": "of healthy",
 }
 _TAKEN: Final = (*_LIKES, "passthrough", "directory", "fuse", "direct", "this")
-"""Names that variants and shares have already."""
+"""Names that a rival may not have, because variants or ``share_of_*`` fields already use them."""
 
 ContentsOption = Annotated[
     list[Contents] | None,
@@ -54,7 +57,7 @@ RivalOption = Annotated[
 
 @dataclass(frozen=True, slots=True)
 class Clusters:
-    """There is a cluster for each combination of the first three fields, or else only the existing one."""
+    """The clusters to measure: the ``existing`` one, or one per combination of durability, contents, delay and t."""
 
     durabilities: Sequence[Durability] | None
     contents: Sequence[Contents] | None
@@ -63,16 +66,16 @@ class Clusters:
     client: str | None
     place: Path | None
     faulty: Sequence[int] | None = None
-    """Values of t, each with a cluster of its own."""
+    """Values of t, the number of tolerated faulty servers.  Each value gets its own cluster."""
     faults: Sequence[str] = ()
-    """What each mount is measured under."""
+    """Names of the faults, such as "dead", under which each mount is measured."""
 
     def __post_init__(self) -> None:
         if not all(0 <= delay <= DELAY_MS_MAX for delay in self.delays_ms or ()):
             raise typer.BadParameter(f"--delay: give milliseconds from 0 to {DELAY_MS_MAX}")
 
     def systems(self, b: int, view: View) -> "list[contextlib.AbstractContextManager[System]]":
-        """Return the clusters of a level of faults, as context managers that are yet to be entered."""
+        """Return the clusters for fault level ``b``, as context managers that have not been entered yet."""
         from qunfs.bench.harness.existing import existing_system
         from qunfs.bench.system import temporary_replicas
 
@@ -93,7 +96,7 @@ class Clusters:
 
 
 def check_options(variants: Mapping[str, str]) -> None:
-    """Raise LocalError for a wrong mount option, so that it costs no run."""
+    """Raise LocalError for an invalid mount option, before any time is spent on measurements."""
     from qunfs.daemons.mount_options import parse_options, typed_options
 
     for options in variants.values():
@@ -104,7 +107,7 @@ def check_options(variants: Mapping[str, str]) -> None:
 def mounts(
     clusters: Clusters, b: int, variants: Mapping[str, str], view: View, *, with_waits: bool = False
 ) -> "Iterator[list[Place]]":
-    """Mount each cluster with each variant's options within the block.  Raises LocalError."""
+    """Start the clusters, and yield a place for each cluster, mount variant and fault.  Raises LocalError."""
     from qunfs.bench.harness.places import mounts_of
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.levels.faults import Faults
@@ -122,7 +125,7 @@ def mounts(
 
 
 def rivals_of(texts: Sequence[str] | None) -> dict[str, Path]:
-    """Directories by name.  Raises typer.BadParameter."""
+    """Parse the --rival options into a map from name to directory.  Raises typer.BadParameter."""
     found: dict[str, Path] = {}
     for text in texts or ():
         name, _, directory = text.partition("=")
@@ -135,7 +138,7 @@ def rivals_of(texts: Sequence[str] | None) -> dict[str, Path]:
 
 
 def by_rival(flag: str, texts: Sequence[str] | None, names: Collection[str]) -> dict[str, str]:
-    """Parse an option that says something about rivals, as NAME=VALUE.  Raises typer.BadParameter."""
+    """Parse a repeated NAME=VALUE option, where each NAME must be a rival's name.  Raises typer.BadParameter."""
     found: dict[str, str] = {}
     for text in texts or ():
         name, _, value = text.partition("=")
@@ -156,7 +159,7 @@ def pids_of(texts: Sequence[str] | None, names: Collection[str]) -> dict[str, li
 
 @contextlib.contextmanager
 def rivals(directories: Mapping[str, Path], pids: Mapping[str, Sequence[int]] | None = None) -> "Iterator[list[Place]]":
-    """Make a scratch directory in each rival's directory for the block.  Raises LocalError."""
+    """Yield a place for each rival, in a scratch directory that is removed afterwards.  Raises LocalError."""
     from qunfs.bench.harness.places import rival
 
     with contextlib.ExitStack() as stack:
@@ -167,7 +170,7 @@ def rivals(directories: Mapping[str, Path], pids: Mapping[str, Sequence[int]] | 
 
 
 def share_columns(records: Sequence[Figures]) -> list[Column]:
-    """Return a column for each rival and for each way in which clusters differ, and then those for faults."""
+    """Return the columns for speed relative to each rival and to each baseline cluster, then the fault columns."""
     titles = {one["variant"]: f"of {one['variant']}" for one in records if one.get("rival")} | _LIKES
     return [
         (title, field(f"share_of_{name}", digits=2))

@@ -1,4 +1,4 @@
-"""``qunfs bench postmark``: PostMark (paper, Table 4)."""
+"""``qunfs bench postmark``: run the PostMark mail server benchmark (paper, Table 4)."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -88,9 +88,9 @@ def postmark(
 ) -> None:
     """Run PostMark.
 
-    It runs on a temporary cluster through a real mount.  Phases are timed by our own clock and PostMark's counts are
-    checked.  "transactions per second" covers the transaction phase alone.  With --direct, what PostMark does is done
-    without it, and with --directory it runs in an ordinary directory.
+    PostMark runs on a mount of a temporary cluster.  qunfs times its phases and checks its operation counts.
+    "transactions per second" covers only the transaction phase.  With --direct, PostMark's operations are replayed
+    without a mount.  With --directory, PostMark runs in an ordinary directory.
 
     \b
     Example:
@@ -129,7 +129,7 @@ def postmark(
 
 
 def _refuse_contradictions(context: typer.Context, plain: Path | None, direct: bool) -> None:
-    """An option that would have no effect is a mistake.  Raises typer.BadParameter."""
+    """Raise typer.BadParameter for an option that would have no effect with --directory or --direct."""
     if plain is not None:
         for flag in given_of(context, ONLY_WITH_REPLICAS):
             raise typer.BadParameter(f"--directory uses no replicas and no mount: leave out {flag}")
@@ -160,10 +160,11 @@ def _through_fuse(
     floor: bool,
     also: list[str],
 ) -> list[dict[str, Any]]:
-    """The records through FUSE and of rivals, and with ``floor`` those of the passthrough and the directory.
+    """Run PostMark on qunfs mounts and rival file systems, and return the records.
 
-    The passthrough believes attributes at an open as long as the kernel does, which is what ``nocto`` means: beside
-    it both kinds of mount are measured, unless ``also`` names other options.
+    With ``floor``, also measure a FUSE passthrough and its backing directory.  The passthrough does not revalidate
+    cached attributes on open, which is what ``nocto`` means.  So ``floor`` also adds a ``nocto`` mount, unless ``also``
+    names other options or the main mount already has it.
     """
     from qunfs.bench.harness.mounting import variants_of
     from qunfs.bench.harness.places import yardsticks
@@ -203,7 +204,7 @@ def _in_directory(directory: Path, view: View, given: dict[str, Any]) -> dict[st
 
 
 def show(view: View, progress: "Progress") -> None:
-    """How far PostMark is."""
+    """Show PostMark's current phase and progress."""
     done = f" {progress.share:.0%}" if progress.share is not None else ""
     view.progress(f"PostMark: {progress.phase}{done}, {progress.seconds:.0f} s")
 

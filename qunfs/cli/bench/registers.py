@@ -1,4 +1,4 @@
-"""``qunfs bench registers``: what an object that can compute costs over a register."""
+"""``qunfs bench registers``: the cost of Q/U objects, which run methods, compared with read/write registers."""
 
 from typing import Final
 
@@ -19,7 +19,7 @@ from qunfs.cli.bench.output import View, field, sink, throughput
 from qunfs.cli.options import Durability, DurabilityOption
 
 _START_S: Final = 0.5
-"""What a client process takes to be ready, about."""
+"""Approximate startup time of a client process, used to estimate the total duration."""
 
 COLUMNS: Final = (
     ("f", field("b", digits=0)),
@@ -47,10 +47,11 @@ def registers(
     json_to: JsonOption = None,
     plot_to: PlotOption = None,
 ) -> None:
-    """Read and write registers, beside Q/U's counters.
+    """Compare registers with Q/U's counters.
 
-    At each level of faults all variants run on the processes of one Q/U cluster, each on as many as it needs.  A "first
-    read" checks the value's signature; a "read" has seen it before.  A level takes about a minute.
+    At each fault level, all register variants run on the server processes of one Q/U cluster, each on as many as it
+    needs.  A "first read" verifies the value's signature, and a "read" finds it already verified.  Each level takes
+    about a minute.
 
     \b
     Example:

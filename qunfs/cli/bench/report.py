@@ -1,4 +1,4 @@
-"""``qunfs bench report``: one page from results."""
+"""``qunfs bench report``: combine JSON benchmark results into one HTML page."""
 
 import re
 from collections.abc import Callable, Sequence
@@ -25,8 +25,8 @@ def report(
 ) -> None:
     """Make one HTML page from results.
 
-    It reads every result of "qunfs bench" in the directories (*.json), makes a page that needs no other file, and
-    prints its table of fault levels.  A file that cannot be read is named, here and on the page.
+    Reads all results of "qunfs bench" (*.json) in the directories, writes a self-contained page, and prints its table
+    of fault levels.  Unreadable files are listed, both in the output and on the page.
 
     \b
     Example:
@@ -52,7 +52,7 @@ def report(
         documents = [one for each in (directory, *(more or ())) for one in read_all(each, on_damage, reader)]
         return documents, page_of(documents, damaged)
 
-    with interruptible():  # plots are drawn in a temporary directory
+    with interruptible():  # Make sure that an interrupt removes the temporary directory of the plots.
         try:
             documents, text = made(read)
         except _OF_ODD_VALUES:
@@ -60,14 +60,18 @@ def report(
         if lack := why_no_plots():
             say(f"left out: {lack}")
         write(directory / "report.html" if out is None else out, text)
-    if out is None or not out.exists() or out.is_file():  # not into a page that goes to standard output
+    # Skip the table if --out is a device or pipe, which may be standard output.
+    if out is None or not out.exists() or out.is_file():
         print_levels(documents)
     for line in uncompiled(documents):
         say(line)
 
 
 def _tried(path: Path) -> dict[str, Any]:
-    """A document of which a page can be made.  Raises LocalError.  Only its plots know a workload's fields."""
+    """Read a result document, and validate it by rendering it.  Raises LocalError if it is malformed.
+
+    Rendering is the only full check, because only a workload's plots know which fields they need.
+    """
     from qunfs.bench.harness.document import read
     from qunfs.bench.report.html_page import page_of
 
@@ -80,7 +84,7 @@ def _tried(path: Path) -> dict[str, Any]:
 
 
 def print_levels(documents: Sequence[Figures]) -> None:
-    """Print the top of the page, which compares the levels of faults."""
+    """Print the report's first section, which compares the fault levels, to the terminal."""
     from rich.box import SIMPLE_HEAD
     from rich.table import Table
     from rich.text import Text
@@ -99,7 +103,7 @@ def print_levels(documents: Sequence[Figures]) -> None:
     for table in levels.tables(documents):
         head, *rows = levels.rows(table)
         is_narrow = out.width < sum(2 + max(map(len, column)) for column in zip(head, *rows, strict=True))
-        if is_narrow:  # without the figures behind the shares
+        if is_narrow:  # To fit the terminal, drop the absolute values in parentheses after the ratios.
             rows = [[*row[:4], *(re.sub(r" \(.*?(\*?)\)", r"\1", cell) for cell in row[4:])] for row in rows]
         parts = ["", drawn(head, rows, 4), "", *table.legend(), "", *answers.sentences(table), *answers.warnings(table)]
         if table.projected:
@@ -113,7 +117,7 @@ def print_levels(documents: Sequence[Figures]) -> None:
 
 
 def write(path: Path, text: str) -> None:
-    """Write a page and say so.  Raises LocalError."""
+    """Write a report file, and print its path.  Raises LocalError."""
     try:
         path.write_text(text, "utf-8", "replace")
     except OSError as error:

@@ -1,4 +1,4 @@
-"""``qunfs bench resize``: what a resize costs."""
+"""``qunfs bench resize``: the cost of resizing a cluster that is in use."""
 
 from typing import Annotated, Final
 
@@ -26,8 +26,8 @@ def resize(
 ) -> None:
     """Measure what a resize costs, and how long programs wait.
 
-    It loads a tree, and runs "qunfs resize" as a user would, while PostMark and a probe work on a mount.  An error of
-    either ends the benchmark.  Each round has a new cluster, and takes minutes at the default size.
+    Loads a tree and runs "qunfs resize" while PostMark and a latency probe use a mount.  An error in either one ends
+    the benchmark.  Each round uses a new cluster, and takes minutes at the default size.
 
     \b
     Example:

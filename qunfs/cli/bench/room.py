@@ -1,4 +1,4 @@
-"""``qunfs bench room``: what files take at a replica."""
+"""``qunfs bench room``: a replica's disk and memory use with many files."""
 
 from typing import Annotated, Final
 
@@ -26,8 +26,8 @@ def room(
 ) -> None:
     """Measure disk, memory and stalls of a replica with many files.
 
-    Bytes for a file are those at each replica that holds it, after "qunfs compact".  They do not depend on --faults,
-    so one replica is the default.  In the end the replicas are restarted and put under load for --seconds.
+    Bytes per file are measured at each replica that stores the file, after "qunfs compact".  They do not depend on
+    --faults, so the default is one replica.  Finally the replicas are restarted and put under load for --seconds.
 
     \b
     Example:

@@ -1,4 +1,4 @@
-"""``qunfs bench scale``: what an operation costs as things grow."""
+"""``qunfs bench scale``: how an operation's cost grows with the number of names, objects, clients or updates."""
 
 from enum import StrEnum
 from typing import Annotated, Any, Final
@@ -26,7 +26,7 @@ OWN_SIZES: Final = Numbers()
 
 
 class What(StrEnum):
-    """What grows."""
+    """The quantity that the benchmark scales."""
 
     NAMES = "names"
     OBJECTS = "objects"
@@ -58,11 +58,11 @@ def scale(
     json_to: JsonOption = None,
     plot_to: PlotOption = None,
 ) -> None:
-    """Let things grow.
+    """Measure how costs grow with size.
 
-    names: in a directory, 10 to 1,000,000 of them, where names are made, looked up, listed and removed.  objects:
-    counters that one client goes round.  clients: closed loops on counters of their own.  updates: those that a
-    counter has had before; versions that nobody needs any more must not cost anything.
+    --what selects the quantity that grows.  names: the entries of a directory, 10 to 1,000,000, in which files are
+    created, looked up, listed and removed.  objects: the counters that one client cycles through.  clients: closed
+    loops on private counters.  updates: the earlier updates of a counter, whose obsolete versions should cost nothing.
 
     \b
     Example:
@@ -92,7 +92,7 @@ def scale(
 def _measure(
     what: What, size: int, b: int, count: int, timing: Any, durability: Durability, place: PlaceOption, view: View
 ) -> dict[str, Any]:
-    """Measure one size on a cluster of its own, so that earlier sizes do not count."""
+    """Measure one size on a new cluster, so that earlier sizes do not affect the result."""
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.system import temporary_replicas
     from qunfs.bench.workloads.scale import scale as workload

@@ -1,4 +1,4 @@
-"""``qunfs bench snapshot``: what a snapshot costs."""
+"""``qunfs bench snapshot``: the cost of taking a snapshot."""
 
 from typing import Annotated, Final
 
@@ -20,10 +20,10 @@ def snapshot(
     place: PlaceOption = None,
     json_to: JsonOption = None,
 ) -> None:
-    """Measure what a snapshot costs its taker, the disks and other work.
+    """Measure the time, space and slowdown that a snapshot costs.
 
-    It loads a tree, and runs "qunfs snapshot take" as a user would: once with --keep 30d, and then with --keep 2d when
-    nothing has changed, when 100 files have, and beside a writer that never rests.
+    Loads a tree and runs "qunfs snapshot take", first with --keep 30d.  Further snapshots use --keep 2d: with nothing
+    changed, with 100 files changed, and while a client writes continuously.
 
     \b
     Example:

@@ -1,4 +1,4 @@
-"""``qunfs bench soak``: whether speed, memory and disk stay level while files come and go."""
+"""``qunfs bench soak``: check that speed, memory and disk use stay constant while files are continuously replaced."""
 
 from typing import Annotated, Final
 
@@ -40,11 +40,11 @@ def soak(
     json_to: JsonOption = None,
     plot_to: PlotOption = None,
 ) -> None:
-    """Churn files through a mount, and see what grows.
+    """Run a long, steady load, and look for leaks and slowdown.
 
-    Each operation replaces one of the live files, appends to one and reads one.  The table compares the last sixth of
-    the run with the second; the plot shows every process over time.  In the end a new mount reads all live files.
-    After Ctrl-C or a failure you still get what was measured.
+    Each operation replaces one file on a mount, appends to one and reads one.  The table compares the last sixth of the
+    run with the second sixth, and the plot shows every process over time.  At the end, a new mount verifies all files.
+    After Ctrl-C or a failure, the results so far are still reported.
 
     \b
     Example:

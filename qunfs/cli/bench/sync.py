@@ -1,4 +1,4 @@
-"""``qunfs bench sync``: what object sync and inline repair cost."""
+"""``qunfs bench sync``: the cost of object sync and of inline repair."""
 
 from typing import Annotated, Any, Final
 
@@ -28,11 +28,11 @@ def sync(
     json_to: JsonOption = None,
     plot_to: PlotOption = None,
 ) -> None:
-    """Have replicas catch up.
+    """Measure how replicas catch up on missed updates.
 
-    object sync: a replica was down while counters were incremented, and fetches each of them at the next increment.
-    inline repair: increments were accepted by too few replicas when their client went away, and the next client
-    completes each.  "first" is that next increment, "again" one more of each counter, when nothing is amiss.
+    object sync: a replica was down while counters were incremented, and fetches each counter at its next increment.
+    inline repair: a client exited after too few replicas had accepted its increments, and the next client completes
+    them.  "first" is the increment that triggers this recovery, and "again" is the normal increment after it.
 
     \b
     Example:

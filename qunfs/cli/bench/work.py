@@ -1,4 +1,4 @@
-"""``qunfs bench work``: tar, find, git, make, rsync and rm, beside a passthrough."""
+"""``qunfs bench work``: time tar, find, git, make, rsync and rm on a mount, compared with a FUSE passthrough."""
 
 import contextlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -83,15 +83,17 @@ def work(
     """Run everyday programs on a tree of files.
 
     The steps are untar, find, md5sum, git-commit, git-clone, git-status, make, rsync, rsync-again, rm and cold-read,
-    which follows a remount and stays out of the mean.  They run on a mount, on a plain pyfuse3 passthrough and on the
-    directory beneath, in turns.  Each ends with an fdatasync of the top directory, and its result is checked.
-    More run only when they are named: sqlite-insert makes a transaction for each entry, and sqlite-select ten; rm-all
-    removes the tree with what git-commit has added; untars unpacks eight trees in a row, and untars-at-once side by
-    side; postmark is a whole run of PostMark; cold-ls, cold-git-status and cold-rm each follow a remount.
+    which follows a remount and is excluded from the mean.  They run alternately on a mount, on a plain pyfuse3
+    passthrough and on its backing directory.  On the mount, each step ends with an fdatasync of the top directory.  All
+    results are checked.
 
-    With --reading, one mount writes the tree, with replicated contents, and fresh mounts read it.  The steps are then
-    random, grep, tar, random-again, git-status and imports.  It also times a warm open and counts stale ones.  Each
-    rival needs a --rival-mount.  Here --delay applies to the rivals too, and needs root.
+    More steps run only if --steps names them: sqlite-insert runs one transaction per tree entry, and sqlite-select ten;
+    rm-all removes the tree and its git repository; untars unpacks eight trees in a row, and untars-at-once in parallel;
+    postmark is a whole run of PostMark; cold-ls, cold-git-status and cold-rm each follow a remount.
+
+    With --reading, one mount writes the tree, with replicated contents, and new mounts read it.  The steps are then
+    random, grep, tar, random-again, git-status and imports.  It also times opening a cached file, and counts opens that
+    see stale data.  Each rival needs a --rival-mount.  Here --delay applies to the rivals too, and needs root.
 
     \b
     Example:
@@ -173,7 +175,7 @@ def _readers(
     rivals: "Sequence[Reader]",
     view: View,
 ) -> "Iterator[list[Reader]]":
-    """Start the clusters and the delay lines, and yield every contestant at every delay.  Raises LocalError."""
+    """Start the clusters and delay lines, and yield a reader for each file system and delay.  Raises LocalError."""
     from qunfs.bench.workloads.work.line import delay_line
     from qunfs.bench.workloads.work.reading import readers_of
 
@@ -188,11 +190,11 @@ def _readers(
 
 
 def _rows(one: Figures) -> list[Figures]:
-    """The steps, their mean, and then what stays out of it."""
+    """Return a record's table rows: the warm-cache steps, their geometric mean, and then the cold-cache steps."""
     parts = [{**part, "disturbed": one["disturbed"]} for part in one["parts"]]
     warm, cold = [part for part in parts if not part["cold"]], [part for part in parts if part["cold"]]
     mean = {**one, "operation": "geometric mean", "seconds": one["entries"] / one["ops_per_s"]}
-    is_shown = len(warm) > 1 or "fault" in one  # what a fault did is told of the whole
+    is_shown = len(warm) > 1 or "fault" in one  # A fault's effects are shown in the row of the mean, so keep that row.
     return [*warm, {**mean, "round_trips_per_op": None}, *cold] if is_shown else [*warm, *cold]
 
 
