@@ -46,8 +46,8 @@ class Files:
     """
 
     def __init__(self, servers: Replicas) -> None:
-        self._servers, self._who = servers, Credentials(os.getuid(), os.getgid())
-        self._chance, self._store = Random(1), secrets.token_bytes(16)  # noqa: S311 - only picks sizes and files
+        self._servers, self._credentials = servers, Credentials(os.getuid(), os.getgid())
+        self._rng, self._store = Random(1), secrets.token_bytes(16)  # noqa: S311 - only picks sizes and files
         self._files, self._directories = array("Q"), array("Q")
         self._names = 0
 
@@ -56,7 +56,7 @@ class Files:
         for done in range(0, count, LOOPS * PER_DIRECTORY):
             end = min(count, done + LOOPS * PER_DIRECTORY)
             counts = [min(PER_DIRECTORY, end - first) for first in range(done, end, PER_DIRECTORY)]
-            self._together(lambda service, files: self._fill(service, files, is_kept), counts)
+            self._run_concurrently(lambda service, files: self._fill(service, files, is_kept), counts)
             on_progress(end)
 
     def churn(self, seconds: float) -> list[int]:
@@ -69,17 +69,17 @@ class Files:
 
         async def loop(service: MetadataService, _: int) -> None:
             while time.monotonic() < until:
-                began, file = time.perf_counter_ns(), self._chance.choice(self._files)
-                sound((await service.getattr(self._who, file)).status, "GETATTR")
-                await self._close(service, file)
-                directory = self._chance.choice(self._directories)
+                began, file = time.perf_counter_ns(), self._rng.choice(self._files)
+                sound((await service.getattr(self._credentials, file)).status, "GETATTR")
+                await self._commit_size(service, file)
+                directory = self._rng.choice(self._directories)
                 await self._remove(service, directory, *await self._create(service, directory))
                 latencies_ns.append(time.perf_counter_ns() - began)
 
-        self._together(loop, range(LOOPS))
+        self._run_concurrently(loop, range(LOOPS))
         return latencies_ns
 
-    def _together(self, work: Callable[[MetadataService, int], Awaitable[None]], each: Iterable[int]) -> None:
+    def _run_concurrently(self, work: Callable[[MetadataService, int], Awaitable[None]], each: Iterable[int]) -> None:
         """Run ``work`` concurrently for every value in ``each``, and wait for all calls to finish."""
 
         async def run(core: QuClient) -> None:
@@ -99,7 +99,7 @@ class Files:
 
     async def _fill(self, service: MetadataService, count: int, is_kept: bool) -> None:
         name = self._name()
-        made = await service.mkdir(self._who, ROOT, name, sattr3(mode=0o755))
+        made = await service.mkdir(self._credentials, ROOT, name, sattr3(mode=0o755))
         sound(made.status, "MKDIR")
         files = [await self._create(service, made.obj) for _ in range(count)]
         if is_kept:
@@ -108,20 +108,20 @@ class Files:
             return
         for file in files:
             await self._remove(service, made.obj, *file)
-        sound((await service.rmdir(self._who, ROOT, name, made.obj)).status, "RMDIR")
+        sound((await service.rmdir(self._credentials, ROOT, name, made.obj)).status, "RMDIR")
 
     async def _create(self, service: MetadataService, directory: int) -> tuple[bytes, int]:
         name = self._name()
-        made = await service.create(self._who, directory, name, createmode3.GUARDED, sattr3(mode=0o644))
+        made = await service.create(self._credentials, directory, name, createmode3.GUARDED, sattr3(mode=0o644))
         sound(made.status, "CREATE")
-        await self._close(service, made.obj)
+        await self._commit_size(service, made.obj)
         return name, made.obj
 
-    async def _close(self, service: MetadataService, file: int) -> None:
+    async def _commit_size(self, service: MetadataService, file: int) -> None:
         """Set a random size, with the SETATTR that a mount sends when a written file is closed."""
-        size, now = self._chance.randint(1, _SIZE_MAX), time.time_ns()
+        size, now = self._rng.randint(1, _SIZE_MAX), time.time_ns()
         wrote = sattr3(size=size, mtime=now, wrote=True, store=self._store, when=now)
-        sound((await service.setattr(self._who, file, wrote)).status, "SETATTR")
+        sound((await service.setattr(self._credentials, file, wrote)).status, "SETATTR")
 
     async def _remove(self, service: MetadataService, directory: int, name: bytes, file: int) -> None:
-        sound((await service.remove(self._who, directory, name, file)).status, "REMOVE")
+        sound((await service.remove(self._credentials, directory, name, file)).status, "REMOVE")

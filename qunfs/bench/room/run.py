@@ -21,7 +21,7 @@ TIMES: Final = Times(rest_after_s=5, bury_after_s=1)
 _ATTEMPTS: Final = 3
 _STOP_SECONDS_MAX: Final = 120.0
 
-Told = list[dict[str, Any]]
+Statuses = list[dict[str, Any]]
 
 
 class Room:
@@ -35,24 +35,24 @@ class Room:
         """Run all steps, and return the record.  Its throughput and latencies are those of the final load."""
         empty = self._compacted()
         self._make(removed, is_kept=False)
-        buried = self._compacted()
+        after_removal = self._compacted()
         self._make(files, is_kept=True)
-        filled, filled_mb = self._ask(), self._memory_mb()
-        resting = self._compacted()
+        filled, filled_mb = self._statuses(), self._memory_mb()
+        compacted = self._compacted()
         self._restart()
         run = self._load(seconds)
-        loaded, loaded_mb = self._ask(), self._memory_mb()
+        under_load, under_load_mb = self._statuses(), self._memory_mb()
         figures = {
-            "bytes for a live file": self._each(buried, resting, files),
-            "bytes for a buried file": self._each(empty, buried, removed),
-            "disk without files, MB": _most(empty, "bytes_on_disk") / 1e6,
-            "disk after filling, MB": _most(filled, "bytes_on_disk") / 1e6,
-            "disk after compact, MB": _most(resting, "bytes_on_disk") / 1e6,
+            "bytes for a live file": self._bytes_per_file(after_removal, compacted, files),
+            "bytes for a buried file": self._bytes_per_file(empty, after_removal, removed),
+            "disk without files, MB": _maximum(empty, "bytes_on_disk") / 1e6,
+            "disk after filling, MB": _maximum(filled, "bytes_on_disk") / 1e6,
+            "disk after compact, MB": _maximum(compacted, "bytes_on_disk") / 1e6,
             "own memory after filling, MB": filled_mb[0],
-            "own memory under load, MB": loaded_mb[0],
-            "mapped files under load, MB": loaded_mb[1],
-            "longest stall while filling, ms": _most(filled, "stall_s_max") * 1000,
-            "longest stall under load, ms": _most(loaded, "stall_s_max") * 1000,
+            "own memory under load, MB": under_load_mb[0],
+            "mapped files under load, MB": under_load_mb[1],
+            "longest stall while filling, ms": _maximum(filled, "stall_s_max") * 1000,
+            "longest stall under load, ms": _maximum(under_load, "stall_s_max") * 1000,
             "operations/s under load": run["ops_per_s"],
             "longest operation under load, ms": run["latency_us"]["max"] / 1000,
         }
@@ -60,7 +60,7 @@ class Room:
         room = [{"what": what, "figure": significant(figure)} for what, figure in figures.items()]
         return record(made, [run], size=files, files=files, removed=removed, room=room)
 
-    def _each(self, before: Told, after: Told, files: int) -> float:
+    def _bytes_per_file(self, before: Statuses, after: Statuses, files: int) -> float:
         """Return the growth in bytes per file at each replica that stores the file."""
         grown = sum(late["bytes_used"] - early["bytes_used"] for early, late in zip(before, after, strict=True))
         return float(grown / (files * self._servers.q))
@@ -70,23 +70,23 @@ class Room:
         self._step(f"{doing} {count:,} files")
         self._files.make(count, is_kept, lambda done: self._tell(f"{doing} files: {done:,} of {count:,}"))
 
-    def _ask(self) -> Told:
+    def _statuses(self) -> Statuses:
         """Return every replica's status.  Raises LocalError if a replica does not reply."""
-        told = self._servers.ask()
-        if None in told:
-            raise LocalError(f"replica {told.index(None)} does not answer; see whether memory or disk ran out")
-        return [one for one in told if one is not None]
+        statuses = self._servers.ask()
+        if None in statuses:
+            raise LocalError(f"replica {statuses.index(None)} does not answer; see whether memory or disk ran out")
+        return [one for one in statuses if one is not None]
 
-    def _compacted(self) -> Told:
+    def _compacted(self) -> Statuses:
         """Run ``qunfs compact`` until all removed objects are tombstones, and return every replica's status."""
         self._step("compacting")
         for _ in range(_ATTEMPTS):
             time.sleep(TIMES.bury_after_s)
             run_command(self._system, "compact")
-            told = self._ask()
-            if not _most(told, "dead_objects"):
-                return told
-        raise LocalError(f"{_most(told, 'dead_objects'):.0f} removed objects are not buried by qunfs compact")
+            statuses = self._statuses()
+            if not _maximum(statuses, "dead_objects"):
+                return statuses
+        raise LocalError(f"{_maximum(statuses, 'dead_objects'):.0f} removed objects are not buried by qunfs compact")
 
     def _restart(self) -> None:
         """Restart the replicas to reset their longest stall, which they report since startup."""
@@ -98,9 +98,9 @@ class Room:
     def _load(self, seconds: float) -> Figures:
         self._step(f"load for {seconds:g} s")
         servers = self._servers
-        before, before_s = look(servers.pids(), self._ask()), time.process_time()
+        before, before_s = look(servers.pids(), self._statuses()), time.process_time()
         latencies_ns = self._files.churn(seconds)
-        after, client_s = look(servers.pids(), self._ask()), time.process_time() - before_s
+        after, client_s = look(servers.pids(), self._statuses()), time.process_time() - before_s
         window, counters = Window(servers.n, servers.q, before), traffic(before, after, servers.q)
         return window.figures(after, latencies_ns, None, client_s, rss_bytes(os.getpid()) / 1e6, counters) | NOT_COUNTED
 
@@ -117,5 +117,5 @@ class Room:
         return own * PAGE_BYTES / 1e6, mapped * PAGE_BYTES / 1e6
 
 
-def _most(told: Told, name: str) -> float:
-    return float(max(one[name] for one in told))
+def _maximum(statuses: Statuses, name: str) -> float:
+    return float(max(one[name] for one in statuses))

@@ -33,7 +33,7 @@ class Churn:
     """A set of files under continuous change.  Methods raise OSError, and LocalError if a check finds wrong data."""
 
     def __init__(self, top: Path) -> None:
-        self._top, self._chance = top, Random(1)  # noqa: S311 - every run does the same
+        self._top, self._rng = top, Random(1)  # noqa: S311 - every run does the same
         self._live: list[_File] = []
         self._created = 0
 
@@ -46,26 +46,28 @@ class Churn:
 
     def _create(self, directory: Path) -> _File:
         self._created += 1
-        file = _File(directory / f"f{self._created}", self._chance.randint(*SIZES))
+        file = _File(directory / f"f{self._created}", self._rng.randint(*SIZES))
         with file.path.open("xb") as out:
             out.write(file.contents())
         return file
 
     def transaction(self) -> None:
         """Replace one random file with a new one, append to a random file, and read and verify a random file."""
-        place = self._chance.randrange(len(self._live))
+        place = self._rng.randrange(len(self._live))
         old = self._live[place].path
         old.unlink()
         self._live[place] = self._create(old.parent)
-        longer = self._chance.choice(self._live)
+        longer = self._rng.choice(self._live)
         longer.size += APPENDED_BYTES
         with longer.path.open("ab") as out:
             out.write(longer.contents()[-APPENDED_BYTES:])
-        self._chance.choice(self._live).check()
+        self._rng.choice(self._live).check()
 
     def check(self) -> None:
         """Verify that exactly the live files exist, each with its expected contents."""
-        listed = {folder / name for folder in self._top.iterdir() for name in os.listdir(folder)}
+        listed = {
+            directory_path / name for directory_path in self._top.iterdir() for name in os.listdir(directory_path)
+        }
         for path in sorted(listed ^ {file.path for file in self._live}):
             raise LocalError(f"{path}: {'listed, but it was removed' if path in listed else 'not listed'}")
         for file in self._live:

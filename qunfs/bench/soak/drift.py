@@ -36,18 +36,18 @@ def _rate(seconds_per_op: Callable[[Figures], float]) -> _Figure:
     return lambda samples: 1 / fmean(map(seconds_per_op, samples), [sample["operations"] for sample in samples])
 
 
-_OURS: Final = _rate(lambda sample: 1 / sample["ops_per_s"])
-_PASSTHROUGH: Final = _rate(lambda sample: 1 / sample["passthrough_ops_per_s"])
-_WHOSE: Final = {"all": "", "replicas": REPLICA, "block servers": BLOCK_SERVER, "mount": MOUNT}
+_QUNFS_RATE: Final = _rate(lambda sample: 1 / sample["ops_per_s"])
+_PASSTHROUGH_RATE: Final = _rate(lambda sample: 1 / sample["passthrough_ops_per_s"])
+_PROCESS_GROUPS: Final = {"all": "", "replicas": REPLICA, "block servers": BLOCK_SERVER, "mount": MOUNT}
 _FIGURES: Final[dict[str, _Figure]] = {
-    "operations/s": _OURS,
-    "operations/s of a passthrough": _PASSTHROUGH,
-    "speed, % of the passthrough's": lambda samples: 100 * _OURS(samples) / _PASSTHROUGH(samples),
+    "operations/s": _QUNFS_RATE,
+    "operations/s of a passthrough": _PASSTHROUGH_RATE,
+    "speed, % of the passthrough's": lambda samples: 100 * _QUNFS_RATE(samples) / _PASSTHROUGH_RATE(samples),
     "operations per CPU second": _rate(lambda sample: sample["cpu_us_per_op"] / 1e6),
     "p99, ms": _mean(lambda sample: sample["p99_us"] / 1000),
     "others' share of the CPUs": _mean(lambda sample: sample["foreign_cpu"]),
-    **{f"memory of {whose}, MB": _mean(partial(_memory_mb, kind)) for whose, kind in _WHOSE.items()},
-    **{f"disk of {whose}, MB": _mean(partial(_disk_mb, kind)) for whose, kind in _WHOSE.items()},
+    **{f"memory of {group}, MB": _mean(partial(_memory_mb, kind)) for group, kind in _PROCESS_GROUPS.items()},
+    **{f"disk of {group}, MB": _mean(partial(_disk_mb, kind)) for group, kind in _PROCESS_GROUPS.items()},
     "tombstones, left out of disks": _mean(lambda sample: sum(map(_tombstones, sample["processes"].values()))),
 }
 

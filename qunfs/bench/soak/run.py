@@ -41,7 +41,7 @@ class Soak:
         self._system, self._servers, self._options, self._files = system, servers, options, files
         self._step, self._tell = step, tell
         self._churn = Churn(system.mountpoint)
-        self._so_far: tuple[list[Figures], int, Look, float, float] | None = None
+        self._latest: tuple[list[Figures], int, Look, float, float] | None = None
         """State at the latest sample: all samples, the operation count, server statistics, mount CPU and memory."""
         self._latencies_ns = array("Q")
         self._checked = False
@@ -56,8 +56,8 @@ class Soak:
             for made in range(self._files):
                 self._churn.grow()
                 self._tell(f"{made + 1:,} of {self._files:,} files made")
-            with yardstick(self._system.scratch) as beside:
-                self._soak(seconds, rate, beside)
+            with yardstick(self._system.scratch) as baseline:
+                self._soak(seconds, rate, baseline)
             self._step("reading the live files through a new mount")
             remount(self._system, self._options)
             self._churn.check()
@@ -65,15 +65,15 @@ class Soak:
         except OSError as error:
             raise LocalError(f"{error.filename or self._system.mountpoint}: {error.strerror}") from error
 
-    def _look(self, beside: Yardstick) -> Look:
+    def _read_statistics(self, baseline: Yardstick) -> Look:
         pids = self._servers.pids()
-        return look(pids, self._servers.ask(), list({*processes_of(self._system.directory)} - {*pids, beside.pid}))
+        return look(pids, self._servers.ask(), list({*processes_of(self._system.directory)} - {*pids, baseline.pid}))
 
-    def _soak(self, seconds: float, rate: int | None, beside: Yardstick) -> None:
+    def _soak(self, seconds: float, rate: int | None, baseline: Yardstick) -> None:
         self._step(f"churning for {seconds / 60:g} min")
         per_part = min(_SAMPLES_PER_PART_MAX, max(1, int(seconds) // PARTS))
-        sampler, latencies = Sampler(self._system, self._servers, beside), self._latencies_ns
-        self._first, mount = self._look(beside), sampler.mount_pid
+        sampler, latencies = Sampler(self._system, self._servers, baseline), self._latencies_ns
+        self._first, mount = self._read_statistics(baseline), sampler.mount_pid
         began, began_cpu_s = time.monotonic(), cpu_s(mount)
         samples: list[Figures] = []
         for number in range(1, PARTS * per_part + 1):
@@ -82,20 +82,20 @@ class Soak:
                 if rate is not None:
                     time.sleep(max(0.0, began + len(latencies) / rate - time.monotonic()))
                 if not (len(latencies) - done) % EVERY:
-                    beside.transaction()
+                    baseline.transaction()
                 start = time.perf_counter_ns()
                 self._churn.transaction()
                 latencies.append(time.perf_counter_ns() - start)
             samples = [*samples, sampler.sample(time.monotonic() - began, latencies[done:])]
-            last = self._look(beside)
-            self._so_far = (samples, len(latencies), last, cpu_s(mount) - began_cpu_s, rss_bytes(mount) / 1e6)
-            (self._tell if number % per_part else self._step)(_line(samples[-1], seconds))
+            last = self._read_statistics(baseline)
+            self._latest = (samples, len(latencies), last, cpu_s(mount) - began_cpu_s, rss_bytes(mount) / 1e6)
+            (self._tell if number % per_part else self._step)(_progress_line(samples[-1], seconds))
 
     def record(self) -> Figures | None:
         """Return the record up to the latest sample, or None if no sample has been taken."""
-        if self._so_far is None:
+        if self._latest is None:
             return None
-        samples, done, last, mount_s, mount_mb = self._so_far
+        samples, done, last, mount_s, mount_mb = self._latest
         cluster, q = self._system.cluster, self._servers.q
         window, counters = Window(cluster.n, q, self._first), traffic(self._first, last, q)
         run = window.figures(last, self._latencies_ns[:done], None, mount_s, mount_mb, counters) | NOT_COUNTED
@@ -107,7 +107,7 @@ class Soak:
         return record(made, [run], **more, drift=drift(samples), samples=samples)
 
 
-def _line(sample: Figures, seconds: float) -> str:
+def _progress_line(sample: Figures, seconds: float) -> str:
     each = sample["processes"]
     return (
         f"{sample['at_s'] / 60:.1f} of {seconds / 60:g} min: {sample['ops_per_s']:.0f} ops/s, "

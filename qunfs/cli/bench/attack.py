@@ -115,7 +115,7 @@ def attack(
         out.finish(document("attack", records, quick=quick), COLUMNS, view, plot_to, rows(records))
 
 
-def _of(work: str) -> Callable[[Figures], str]:
+def _workload_cell(work: str) -> Callable[[Figures], str]:
     def shown(row: Figures) -> str:
         from qunfs.bench.report.attack_table import cell
 
@@ -128,7 +128,7 @@ COLUMNS: Final = (
     ("b", field("b", digits=0)),
     ("attack", field("variant")),
     ("attackers", field("attackers", digits=0)),
-    ("the counter attacked", _of("contested")),
-    ("counters of their own", _of("own")),
-    ("PostMark's actions", _of("files")),
+    ("the counter attacked", _workload_cell("contested")),
+    ("counters of their own", _workload_cell("own")),
+    ("PostMark's actions", _workload_cell("files")),
 )

@@ -40,7 +40,7 @@ ALL_LEVELS: Final = Numbers(range(6))
 assert ALL_LEVELS[-1] <= FAULTS_MAX
 ALL_FAULTS: Final = "healthy,dead,lying"
 _NOT_IN_THE_PAPER: Final = ("faulty", "contents", "cluster")
-_FOR_THE_TABLE: Final = 0.55
+_TABLE_TIME_SHARE: Final = 0.55
 """Fraction of the time budget for the table of fault levels.  No round starts if it would exceed this budget.
 
 The paper's benchmarks get the rest.
@@ -122,17 +122,19 @@ def compare(
         plan = replace(plan, postmark=(plan.postmark[0], transactions))
     make_directory(out)
     with interruptible(), sink(json_to, plot_to) as target, View() as view:
-        if lack := turns.why_no_postmark():
-            say(f"PostMark is left out: {lack}")
-        systems = [existing_system(one, client, place, view.step, to_mount=not lack) for one in cluster or ()] or [
+        if why_not := turns.why_no_postmark():
+            say(f"PostMark is left out: {why_not}")
+        systems = [existing_system(one, client, place, view.step, to_mount=not why_not) for one in cluster or ()] or [
             temporary_replicas(b, "sync", place, view.of(b), contents=contents.value, t=t)
             for b in faults
             for t in faulty_of(b, faulty)
         ]
         until = time.monotonic() + plan.seconds_per_level * len(systems)
-        levels = _levels(systems, names, plan, quick, lack, out, view)
-        others = [] if unlike_the_paper else _of_the_paper(faults, quick, until, lack, durability, place, out, view)
-        _present([levels, *others], out, plot_to or out, view)
+        levels = _levels(systems, names, plan, quick, why_not, out, view)
+        others = (
+            [] if unlike_the_paper else _paper_benchmarks(faults, quick, until, why_not, durability, place, out, view)
+        )
+        _write_reports([levels, *others], out, plot_to or out, view)
         every = [one for made in others or [levels] for one in made["results"]]
         about = {name: levels[name] for name in ("quick", "without_postmark", "loads", "missed", "turns")}
         target.only_json(document("compare", every, **about, levels=levels["results"]))
@@ -145,7 +147,7 @@ def _levels(
     faults: list[str],
     plan: "Plan",
     quick: bool,
-    lack: str | None,
+    why_not: str | None,
     out: Path,
     view: View,
 ) -> dict[str, Any]:
@@ -155,8 +157,8 @@ def _levels(
     from qunfs.bench.levels import short_turns, turns
     from qunfs.bench.levels.faults import Faults
 
-    until = time.monotonic() + _FOR_THE_TABLE * plan.seconds_per_level * len(systems)
-    trials = turns.trials_of(plan, view.progress, with_postmark=not lack)
+    until = time.monotonic() + _TABLE_TIME_SHARE * plan.seconds_per_level * len(systems)
+    trials = turns.trials_of(plan, view.progress, with_postmark=not why_not)
     missed: list[str] = []
 
     def on_miss(turn: str) -> None:
@@ -167,11 +169,11 @@ def _levels(
         levels = [Faults(one, stack.enter_context(observed(one))) for one in map(stack.enter_context, systems)]
         short = None
         if HEALTHY in faults:
-            files, seconds = None if lack else plan.postmark[0], plan.short_turns_s * len(levels)
+            files, seconds = None if why_not else plan.postmark[0], plan.short_turns_s * len(levels)
             short = short_turns.compare(levels, plan.clients, files, seconds, view.step)
         for records in turns.rounds(levels, faults, trials, plan.timing, view.step, until, on_miss, by_level=True):
             made = document(
-                "levels", records, quick=quick, without_postmark=lack, loads=plan.clients, missed=missed, turns=short
+                "levels", records, quick=quick, without_postmark=why_not, loads=plan.clients, missed=missed, turns=short
             )
             save(made, out / "levels.json")
     if not records:
@@ -179,11 +181,11 @@ def _levels(
     return made
 
 
-def _of_the_paper(
+def _paper_benchmarks(
     faults: Numbers,
     quick: bool,
     until: float,
-    lack: str | None,
+    why_not: str | None,
     durability: Durability,
     place: Path | None,
     out: Path,
@@ -195,7 +197,7 @@ def _of_the_paper(
 
     plan = replace(QUICK if quick else FULL, skip_after_s=until - time.monotonic())
     tell = Progress(view.step, view.progress, lambda one: view.progress(in_a_line(one)))
-    comparison = Comparison(replace(plan, through_fuse=None) if lack else plan, durability.value, place, tell)
+    comparison = Comparison(replace(plan, through_fuse=None) if why_not else plan, durability.value, place, tell)
     documents = []
     for b in faults:
         comparison.level(b)
@@ -208,7 +210,7 @@ def _of_the_paper(
     return documents
 
 
-def _present(documents: list[dict[str, Any]], out: Path, plots_in: Path, view: View) -> None:
+def _write_reports(documents: list[dict[str, Any]], out: Path, plots_in: Path, view: View) -> None:
     """Draw the plots, and write levels.md and report.html."""
     from qunfs.bench.harness.drawing import why_no_plots
     from qunfs.bench.report import level_plot
@@ -217,8 +219,8 @@ def _present(documents: list[dict[str, Any]], out: Path, plots_in: Path, view: V
     from qunfs.bench.report.plots import plot
 
     paths = []
-    if lack := why_no_plots():
-        view.done(f"left out: {lack}")
+    if why_not := why_no_plots():
+        view.done(f"left out: {why_not}")
     else:
         view.step("drawing")
         paths = plot(documents, plots_in)

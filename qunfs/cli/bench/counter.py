@@ -98,7 +98,7 @@ def counter(
         raise typer.BadParameter("--details has variants of its own: leave out --counters and --pbft")
     if (details or pbft) and (faulty or under):
         raise typer.BadParameter("--details and --pbft compare healthy servers with t=b: leave out -t and --under")
-    struck = faults_of(faults, faulty, under)
+    fault_names = faults_of(faults, faulty, under)
     if pbft and 0 in faults:
         raise typer.BadParameter("PBFT needs a fault to tolerate: give --faults from 1")
     if counters > max(clients):
@@ -123,7 +123,9 @@ def counter(
                 )
             elif faulty or under:
                 for t in faulty_of(b, faulty):
-                    records += _under(b, t, struck or ["healthy"], loads, durability, timing, place, view)
+                    records += _level_under_faults(
+                        b, t, fault_names or ["healthy"], loads, durability, timing, place, view
+                    )
             else:
                 records += _level(b, loads, pbft, durability, timing, place, view, cluster, client)
         columns: tuple[Column, ...] = (COLUMNS[0], ("variant", field("variant")), *COLUMNS[1:]) if details else COLUMNS
@@ -173,7 +175,7 @@ def _level(
     return [one for records in turns for one in records]
 
 
-def _under(
+def _level_under_faults(
     b: int,
     t: int,
     faults: list[str],

@@ -50,7 +50,7 @@ def nfs(
         out.finish(document("nfs", records), COLUMNS, view, plot_to, by_part(records))
 
 
-def _of_the_paper(one: Figures) -> str:
+def _paper_latency(one: Figures) -> str:
     from qunfs.bench.report.paper import NFS_US
 
     return number(NFS_US.get(one["operation"]) if one["b"] == 1 else None)
@@ -64,7 +64,7 @@ COLUMNS: Final = (
     ("p50 us", field("latency_us", "p50", digits=0)),
     ("mean", field("latency_us", "mean", digits=0)),
     ("p99", field("latency_us", "p99", digits=0)),
-    ("paper, mean", _of_the_paper),
+    ("paper, mean", _paper_latency),
     ("server us/request", field("server_cpu_us_per_request", "median")),
     ("client us", field("client_cpu_us_per_op", digits=0)),
     ("KB", kilobytes("wire_bytes_per_op")),

@@ -25,13 +25,13 @@ if TYPE_CHECKING:
 
 DELAY_MS_MAX: Final = 1000
 OF_ASYNC: Final = ("of async durability", field("share_of_async", digits=2))
-_LIKES: Final = {
+_BASELINE_TITLES: Final = {
     "async": OF_ASYNC[0],
     "local": "of local contents",
     "least_delay": "of least delay",
     "healthy": "of healthy",
 }
-_TAKEN: Final = (*_LIKES, "passthrough", "directory", "fuse", "direct", "this")
+_RESERVED_NAMES: Final = (*_BASELINE_TITLES, "passthrough", "directory", "fuse", "direct", "this")
 """Names that a rival may not have, because variants or ``share_of_*`` fields already use them."""
 
 ContentsOption = Annotated[
@@ -131,7 +131,7 @@ def rivals_of(texts: Sequence[str] | None) -> dict[str, Path]:
         name, _, directory = text.partition("=")
         if not directory or not re.fullmatch(r"\w[\w.-]*", name):
             raise typer.BadParameter(f"--rival {text}: give a word and a directory, such as nfs=/mnt/nfs")
-        if name in (*_TAKEN, *found):
+        if name in (*_RESERVED_NAMES, *found):
             raise typer.BadParameter(f"--rival {text}: the name {name} is taken; choose another")
         found[name] = Path(directory)
     return found
@@ -171,7 +171,7 @@ def rivals(directories: Mapping[str, Path], pids: Mapping[str, Sequence[int]] | 
 
 def share_columns(records: Sequence[Figures]) -> list[Column]:
     """Return the columns for speed relative to each rival and to each baseline cluster, then the fault columns."""
-    titles = {one["variant"]: f"of {one['variant']}" for one in records if one.get("rival")} | _LIKES
+    titles = {one["variant"]: f"of {one['variant']}" for one in records if one.get("rival")} | _BASELINE_TITLES
     return [
         (title, field(f"share_of_{name}", digits=2))
         for name, title in titles.items()

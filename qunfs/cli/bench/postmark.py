@@ -104,8 +104,8 @@ def postmark(
     """
     _refuse_contradictions(context, plain, direct)
     refuse_beside_cluster(context)
-    struck = faults_of(faults, faulty, under)
-    clusters = places.Clusters([durability], contents, delay, cluster, client, place, faulty, struck)
+    fault_names = faults_of(faults, faulty, under)
+    clusters = places.Clusters([durability], contents, delay, cluster, client, place, faulty, fault_names)
     others = places.rivals_of(rival)
     if also and not floor:
         raise typer.BadParameter("--also adds a mount to those of --floor: give that too")

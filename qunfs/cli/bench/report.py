@@ -11,7 +11,7 @@ from qunfs.cli.bench.output import Figures
 from qunfs.cli.output import console, say
 from qunfs.protocol.model.errors import LocalError
 
-_OF_ODD_VALUES: Final = (TypeError, ValueError, LookupError, AttributeError, ArithmeticError)
+_MALFORMED_VALUE_ERRORS: Final = (TypeError, ValueError, LookupError, AttributeError, ArithmeticError)
 
 
 def report(
@@ -55,10 +55,10 @@ def report(
     with interruptible():  # Make sure that an interrupt removes the temporary directory of the plots.
         try:
             documents, text = made(read)
-        except _OF_ODD_VALUES:
-            documents, text = made(_tried)
-        if lack := why_no_plots():
-            say(f"left out: {lack}")
+        except _MALFORMED_VALUE_ERRORS:
+            documents, text = made(_read_validated)
+        if why_not := why_no_plots():
+            say(f"left out: {why_not}")
         write(directory / "report.html" if out is None else out, text)
     # Skip the table if --out is a device or pipe, which may be standard output.
     if out is None or not out.exists() or out.is_file():
@@ -67,7 +67,7 @@ def report(
         say(line)
 
 
-def _tried(path: Path) -> dict[str, Any]:
+def _read_validated(path: Path) -> dict[str, Any]:
     """Read a result document, and validate it by rendering it.  Raises LocalError if it is malformed.
 
     Rendering is the only full check, because only a workload's plots know which fields they need.
@@ -78,7 +78,7 @@ def _tried(path: Path) -> dict[str, Any]:
     made = read(path)
     try:
         page_of([made])
-    except _OF_ODD_VALUES as error:
+    except _MALFORMED_VALUE_ERRORS as error:
         raise LocalError(f"{path}: it has a value that makes no sense; measure again, or take the file away") from error
     return made
 

@@ -67,8 +67,8 @@ def soak(
         with sink(json_to, plot_to) as out, View() as view:
             made = temporary_replicas(faults, durability.value, place, view.step, contents=contents.value, times=chosen)
             with made as system, observed(system) as servers:
-                if (hindrance := start_upkeep(system.cluster)) is not None:
-                    raise LocalError(hindrance)
+                if (why_not := start_upkeep(system.cluster)) is not None:
+                    raise LocalError(why_not)
                 mount(system, options)
                 run = Soak(system, servers, options, files, view.step, view.progress)
                 try:

@@ -124,8 +124,8 @@ def work(
     if "postmark" not in names and (flags := given_of(context, ["files", "transactions"])):
         raise typer.BadParameter(f"{flags[0]} is for the step postmark: name it in --steps")
     refuse_beside_cluster(context)
-    struck = faults_of(faults, faulty, under)
-    clusters = places.Clusters(durability, contents, delay, cluster, client, place, faulty, struck)
+    fault_names = faults_of(faults, faulty, under)
+    clusters = places.Clusters(durability, contents, delay, cluster, client, place, faulty, fault_names)
     variants = variants_of(also or (), f"attr_timeout={timeout},entry_timeout={timeout}")
     places.check_options(variants)
     if reading and delay:

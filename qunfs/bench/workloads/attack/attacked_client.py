@@ -90,12 +90,12 @@ async def run(fields: dict[str, Any]) -> None:
 async def _transactions(bench: Bench) -> Operation:
     """Create PostMark's initial files, and return a function that runs the next transaction."""
     # Prefer the lowest-numbered servers, because those are the ones that turn Byzantine.
-    box = Mailbox(bench, await bench.new_directory("mail", first_server=0))
-    left = postmark_trace.endless(FILES)
+    directory = Mailbox(bench, await bench.new_directory("mail", first_server=0))
+    batches = postmark_trace.endless(FILES)
 
     async def transaction() -> None:
-        for action in next(left):
-            await box.do(action)
+        for action in next(batches):
+            await directory.do(action)
 
     await transaction()  # The first batch of actions creates all initial files.
     return transaction

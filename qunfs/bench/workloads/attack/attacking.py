@@ -119,12 +119,12 @@ class Battles:
     """A benchmark that measures the correct clients of one cluster under one attack after another."""
 
     def __init__(self, system: System, servers: Servers, correct: int, timing: Timing, tell: Tell) -> None:
-        self._system, self._servers, self._timing, self._tell = system, servers, timing, tell
+        self._system, self._servers, self._timing, self._on_progress = system, servers, timing, tell
         self._correct = correct
         self._runs = 0
         self._lying = False
         """True while the first replicas run Byzantine code instead of the normal server."""
-        self._without: dict[Work, Figures] = {}
+        self._baselines: dict[Work, Figures] = {}
 
     def measure(self, attack: Attack | None, attackers: int) -> list[Figures]:
         """Measure each workload under an attack, and return one record per workload.
@@ -136,14 +136,14 @@ class Battles:
         runs: dict[Work, list[Figures]] = {work: [] for work in Work}
         name = NONE if attack is None else attack.name
         for _ in range(repeat + (attack is None)):
-            with self._battle(attack, attackers) as (clients, pids):
+            with self._under_attack(attack, attackers) as (clients, pids):
                 for work in Work:
                     clients.tell({"work": work})
                     runs[work].append(self._run(clients, pids, f"b={self._system.cluster.b}, {name}, {work}"))
         return [self._record(name, attackers, work, same[-repeat:]) for work, same in runs.items()]
 
     def _run(self, clients: Clients, attackers: Sequence[int], what: str) -> Figures:
-        on_progress = progress_of(what, self._timing, self._tell)
+        on_progress = progress_of(what, self._timing, self._on_progress)
         figures, together = loops(self._servers, clients, self._timing, on_progress, attackers)
         waits = [*together.latencies_ns, *(late for each in together.overdue_ns for late in each)]
         return {**figures, "latency_us": summary(waits)}
@@ -155,17 +155,17 @@ class Battles:
             self._system, "attack", operation=operation, variant=name, clients=count, processes=count
         )  # fmt: skip
         one = record(made, runs, work=str(work), attackers=attackers)
-        return {**one, **shares(one, self._without.setdefault(work, one))}
+        return {**one, **shares(one, self._baselines.setdefault(work, one))}
 
     # ---- Starting the correct clients and the attackers
 
     @contextlib.contextmanager
-    def _battle(self, attack: Attack | None, attackers: int) -> Iterator[tuple[Clients, Sequence[int]]]:
+    def _under_attack(self, attack: Attack | None, attackers: int) -> Iterator[tuple[Clients, Sequence[int]]]:
         """Warm up new correct clients, then start the attack.  Yield the clients and the attacker processes' pids."""
         self._runs += 1
         if attack is not None and attack.by_servers:
             begun = self._system.scratch / f"begun-{self._runs}"
-            self._let_lie(attack, begun, attackers)
+            self._start_byzantine_servers(attack, begun, attackers)
             with self._correct_clients() as clients:
                 begun.touch()
                 yield clients, ()
@@ -177,17 +177,17 @@ class Battles:
             if attack is None:
                 yield clients, ()
                 return
-            names = self._keys_of(attack, attackers)
-            with malevolent_clients(self._system, attack, names, self._contested, self._seconds_max) as pids:
+            names = self._attacker_names(attack, attackers)
+            with malevolent_clients(self._system, attack, names, self._target_counter, self._seconds_max) as pids:
                 yield clients, pids
 
-    def _keys_of(self, attack: Attack, attackers: int) -> list[str]:
+    def _attacker_names(self, attack: Attack, attackers: int) -> list[str]:
         """Return the names of the clients whose keys the attackers use."""
         names = [client.name for client in self._system.cluster.clients[self._correct :]]
         return names[len(names) // 2 * attack.by_readers :][:attackers]
 
     @property
-    def _contested(self) -> int:
+    def _target_counter(self) -> int:
         """The id of the counter that is attacked in the current run.
 
         Like every object that the correct clients use, its preferred quorum begins with the lowest-numbered servers,
@@ -202,14 +202,14 @@ class Battles:
         return len(Work) * (self._timing.warm_up_s + self._timing.seconds) + SLACK_S
 
     def _correct_clients(self) -> contextlib.AbstractContextManager[Clients]:
-        made, first = self._system.cluster, self._contested
+        made, first = self._system.cluster, self._target_counter
         tasks = [
             Task(str(made.directory), made.clients[i].name, first, first + (1 + i) * made.n, has_files=i == 0)
             for i in range(self._correct)
         ]
         return client_processes(MODULE, [asdict(task) for task in tasks], self._system.scratch)
 
-    def _let_lie(self, attack: Attack, begun: Path, count: int) -> None:
+    def _start_byzantine_servers(self, attack: Attack, begun: Path, count: int) -> None:
         """Restart the first ``count`` servers as Byzantine replicas.
 
         The kinds that support a delayed start behave correctly until the file ``begun`` exists.
@@ -278,7 +278,7 @@ def malevolent_clients(
                     )
                 )  # fmt: skip
         for one in started:
-            if _line(one, READY_S) is None:
+            if _first_line(one, READY_S) is None:
                 raise LocalError(f"an attacker does not begin: {tail_of(log)}; try fewer --attackers")
         yield [one.pid for one in started]
         if any(one.poll() is not None for one in started):
@@ -294,7 +294,7 @@ def malevolent_clients(
                 one.communicate()
 
 
-def _line(one: "subprocess.Popen[bytes]", seconds_max: float) -> bytes | None:
+def _first_line(one: "subprocess.Popen[bytes]", seconds_max: float) -> bytes | None:
     """Return a process's first line of output, or None if it prints nothing within the timeout."""
     assert one.stdout is not None
     ready, _, _ = select.select([one.stdout], [], [], seconds_max)

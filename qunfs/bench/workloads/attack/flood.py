@@ -50,12 +50,12 @@ class Flooder:
 
     def on_connected(self, connection: Connection) -> None:
         """Send the initial burst of queries on a new connection."""
-        self._ask(connection, UNDER_WAY[self._kind])
+        self._send_queries(connection, UNDER_WAY[self._kind])
 
     def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
         """Send one new query for each reply."""
         for connection, _ in batch:
-            self._ask(connection, 1)
+            self._send_queries(connection, 1)
 
     def on_closed(self, connection: Connection, reason: str) -> None:
         """Print a warning, because replicas are not expected to close the connection."""
@@ -65,7 +65,7 @@ class Flooder:
         """Print a warning about the failed connection attempt."""
         print(f"flood: {peer}: {reason}", file=sys.stderr)
 
-    def _ask(self, connection: Connection, times: int) -> None:
+    def _send_queries(self, connection: Connection, times: int) -> None:
         """Send ``times`` queries for nonexistent objects: one object each if "tiny", else the most that are allowed."""
         items, objects = (1, 1) if self._kind == "tiny" else (256, 8)
         for _ in range(times):
@@ -119,20 +119,20 @@ def main() -> None:
     parser.add_argument("--loops", type=int, default=1, help="of the honest client")
     parser.add_argument("--seconds", type=float, default=5.0)
     parser.add_argument("--durability", choices=["sync", "async"], default="async")
-    given = parser.parse_args()
-    with interruptible(), temporary_replicas(given.faults, given.durability) as system:
+    options = parser.parse_args()
+    with interruptible(), temporary_replicas(options.faults, options.durability) as system:
         made = system.cluster
-        arguments = (str(made.directory), made.clients[1].name, given.kind, given.connections)
+        arguments = (str(made.directory), made.clients[1].name, options.kind, options.connections)
         other = multiprocessing.get_context("spawn").Process(target=flood, args=arguments, daemon=True)
-        for beside in ("nobody", f"a flood ({given.kind})"):
+        for beside in ("nobody", f"a flood ({options.kind})"):
             if beside != "nobody":
                 other.start()
                 time.sleep(START_S)
-            latencies = trio.run(measure, made, given.loops, given.seconds)
+            latencies = trio.run(measure, made, options.loops, options.seconds)
             each = [latencies[int(len(latencies) * part)] * 1000 for part in (0.5, 0.99)] if latencies else [0.0, 0.0]
             memory = max(map(rss_bytes, running_pids(made))) / (1 << 20)
             print(
-                f"beside {beside}: {len(latencies) / given.seconds:,.0f} increments/s, p50 {each[0]:.1f} ms, "
+                f"beside {beside}: {len(latencies) / options.seconds:,.0f} increments/s, p50 {each[0]:.1f} ms, "
                 f"p99 {each[1]:.1f} ms; largest replica {memory:.0f} MiB",
                 flush=True,
             )

@@ -12,7 +12,7 @@ from typing import Final
 from qunfs.blocks.messages import SOCKET_BYTES
 from qunfs.protocol.model.errors import LocalError
 
-_SIGN: Final = b"."
+_SIGNAL: Final = b"."
 
 
 @contextlib.contextmanager
@@ -26,7 +26,7 @@ def copier(path: Path, size: int, durability: str) -> Iterator[socket.socket]:
         with subprocess.Popen(command, stdin=theirs.fileno(), start_new_session=True, cwd="/") as child:
             try:
                 theirs.close()
-                _receive(ours, len(_SIGN))
+                _receive(ours, len(_SIGNAL))
                 yield ours
             finally:
                 child.kill()
@@ -38,21 +38,21 @@ def store(copiers: Sequence[socket.socket], pieces: Sequence[bytes]) -> None:
         for one in copiers:
             one.sendall(piece)
     for one in copiers:
-        _receive(one, len(_SIGN))
+        _receive(one, len(_SIGNAL))
 
 
 def fetch(one: socket.socket, size: int) -> None:
     """Fetch the file from a copier, and discard the data."""
-    one.sendall(_SIGN)
+    one.sendall(_SIGNAL)
     _receive(one, size)
 
 
 def _receive(peer: socket.socket, size: int) -> None:
-    for _ in _arriving(peer, size):
+    for _ in _receive_chunks(peer, size):
         pass
 
 
-def _arriving(peer: socket.socket, size: int) -> Iterator[memoryview]:
+def _receive_chunks(peer: socket.socket, size: int) -> Iterator[memoryview]:
     buffer = memoryview(bytearray(min(size, SOCKET_BYTES)))
     while size:
         count = peer.recv_into(buffer, min(size, len(buffer)), socket.MSG_WAITALL)
@@ -65,13 +65,13 @@ def _arriving(peer: socket.socket, size: int) -> Iterator[memoryview]:
 def _serve(path: str, size: str, durability: str) -> None:
     buffer = memoryview(bytearray(SOCKET_BYTES))
     with socket.socket(fileno=0) as peer, open(path, "w+b") as file:
-        peer.sendall(_SIGN)
-        file.writelines(_arriving(peer, int(size)))
+        peer.sendall(_SIGNAL)
+        file.writelines(_receive_chunks(peer, int(size)))
         file.flush()
         if durability == "sync":
             os.fdatasync(file)
-        peer.sendall(_SIGN)
-        while peer.recv(len(_SIGN)):
+        peer.sendall(_SIGNAL)
+        while peer.recv(len(_SIGNAL)):
             file.seek(0)
             while count := file.readinto(buffer):
                 peer.sendall(buffer[:count])

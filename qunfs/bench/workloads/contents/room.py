@@ -46,15 +46,15 @@ def _measure(stage: Stage, operation: str, path: Path, offsets: Sequence[int], l
                 os.pwrite(file.fileno(), os.urandom(length), offset)
 
     stage.step(operation)
-    before = trio.run(_stored, stage.replicated.cluster)
+    before = trio.run(_stored_bytes, stage.replicated.cluster)
     run = stage.timed(len(offsets), write)
-    stored, written = trio.run(_stored, stage.replicated.cluster) - before, stage.plan.copies * length
+    stored, written = trio.run(_stored_bytes, stage.replicated.cluster) - before, stage.plan.copies * length
     ours = {**run, "figure": per(stored, len(offsets)), "ratio": per(stored, len(offsets) * written)}
     plain = {"figure": written, "disturbed": run["disturbed"]}
     return stage.records(operation, "bytes stored", {"all servers": ours, "copies of its bytes": plain})
 
 
-async def _stored(cluster: Cluster) -> int:
+async def _stored_bytes(cluster: Cluster) -> int:
     """Return the total number of bytes stored on all block servers."""
     blocks = BlockClient(cluster, cluster.clients[0].name)
     async with blocks.running():

@@ -50,10 +50,10 @@ def require_room(plan: Plan, parts: Collection[str], place: Path | None) -> str:
         free = shutil.disk_usage(place).free
     except OSError as error:
         raise LocalError(f"{place}: {error.strerror}; choose another place") from error
-    told = f"this takes up to {needed / 1e9:.1f} GB in {place}, where {free / 1e9:.1f} GB are free"
+    message = f"this takes up to {needed / 1e9:.1f} GB in {place}, where {free / 1e9:.1f} GB are free"
     if needed > free:
-        raise LocalError(f"{told}: lower --stream-mib or --file-mib, or choose another place with --in")
-    return told
+        raise LocalError(f"{message}: lower --stream-mib or --file-mib, or choose another place with --in")
+    return message
 
 
 def measure(

@@ -27,10 +27,12 @@ class _Servers(mounting.NoServers):
 def postmark(stage: Stage) -> list[Figures]:
     """Compare PostMark on replicated contents with PostMark on local contents."""
     systems = {"replicated": stage.replicated, "local": stage.local}
-    return stage.race("PostMark", "transactions/s", {name: partial(_on, stage, one) for name, one in systems.items()})
+    return stage.race(
+        "PostMark", "transactions/s", {name: partial(_postmark_on, stage, one) for name, one in systems.items()}
+    )
 
 
-def _on(stage: Stage, system: System) -> Figures:
+def _postmark_on(stage: Stage, system: System) -> Figures:
     servers = set(processes_of(system.directory)) - set(processes_of(system.directory, "mount"))
     one = mounted.on_mount(
         system,
@@ -41,17 +43,17 @@ def _on(stage: Stage, system: System) -> Figures:
         watch=lambda progress: stage.progress(f"PostMark: {progress.phase}, {progress.seconds:.0f} s"),
         tell=stage.progress,
     )
-    return _known(one)
+    return _basic_fields(one)
 
 
 def against(stage: Stage) -> list[Figures]:
     """Compare this qunfs with another qunfs executable.  Each runs its own ``bench postmark`` on local contents."""
     programs = {"this program": [*QUNFS], "other program": [str(stage.plan.against)]}
-    sides = {name: partial(_by, stage, program) for name, program in programs.items()}
+    sides = {name: partial(_postmark_by_program, stage, program) for name, program in programs.items()}
     return stage.race("PostMark, local contents", "transactions/s", sides)
 
 
-def _by(stage: Stage, program: list[str]) -> Figures:
+def _postmark_by_program(stage: Stage, program: list[str]) -> Figures:
     plan, result = stage.plan, stage.directory / "postmark.json"
     result.unlink(missing_ok=True)
     command = [*program, "bench", "postmark", f"--faults={plan.b}", f"--durability={plan.durability}", "--attempts=1"]
@@ -61,13 +63,13 @@ def _by(stage: Stage, program: list[str]) -> Figures:
         command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, start_new_session=True, cwd="/"
     )
     if done.returncode or not result.exists():
-        said = done.stderr.strip().rpartition("\n")[2] or "is it a qunfs program?"
-        raise LocalError(f"{program[0]} could not run PostMark: {said}")
+        last_line = done.stderr.strip().rpartition("\n")[2] or "is it a qunfs program?"
+        raise LocalError(f"{program[0]} could not run PostMark: {last_line}")
     made = read(result)
-    return _known(made["results"][0]) | {name: made["versions"].get(name) for name in ("commit", "compiled")}
+    return _basic_fields(made["results"][0]) | {name: made["versions"].get(name) for name in ("commit", "compiled")}
 
 
-def _known(one: Figures) -> Figures:
+def _basic_fields(one: Figures) -> Figures:
     """Return the fields of a record that do not depend on the servers' statistics."""
     names = ("seconds", "operations", "ops_per_s", "client_cpu_us_per_op", "server_cpu_us_per_op")
     return {name: one[name] for name in (*names, "foreign_cpu", "stolen_cpu", "disturbed")}

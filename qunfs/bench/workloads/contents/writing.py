@@ -25,13 +25,13 @@ def latency(stage: Stage) -> list[Figures]:
     """Measure a second client's uncached getattr latency during a large write, compared with an idle cluster."""
     pieces = list(files.noise(stage.plan.file_mib))
     write = partial(files.write, stage.replicated.mountpoint / "load", pieces)
-    rest = partial(time.sleep, len(pieces) * _IDLE_S_PER_MIB)
+    stay_idle = partial(time.sleep, len(pieces) * _IDLE_S_PER_MIB)
     with stage.other_mount("attr_timeout=0") as top, (top / "watched").open("wb") as file:
         for _ in range(_WARM_UP):
             os.fstat(file.fileno())
         sides = {
             "beside a writer": partial(_getattrs, stage, file.fileno(), len(pieces), write),
-            "idle": partial(_getattrs, stage, file.fileno(), 0, rest),
+            "idle": partial(_getattrs, stage, file.fileno(), 0, stay_idle),
         }
         runs = stage.in_turns("getattr", sides)
     busy, idle = runs.values()
@@ -54,8 +54,8 @@ def _getattrs(stage: Stage, fd: int, mib: int, meanwhile: Callable[[], None]) ->
             work.result()
 
     run = stage.timed(mib, watch)
-    seen = summary(latencies_ns)
-    return {**run, "latency_us": seen, "figure": seen["p50"]}
+    percentiles = summary(latencies_ns)
+    return {**run, "latency_us": percentiles, "figure": percentiles["p50"]}
 
 
 def memory(stage: Stage) -> list[Figures]:

@@ -51,14 +51,14 @@ def measure(
     runs: list[Figures] = []
     cells: dict[int, list[Figures]] = {contending: [] for contending in numbers}
     for _ in range(timing.repeat):
-        parts, every = [], []
+        parts, all_latencies = [], []
         for contending in numbers:
             tell(f"{operation}: {contending} contending, run {len(runs) + 1} of {timing.repeat}")
             part, latencies = _cell(system, servers, operation, contending, timing, tell)
             cells[contending].append(part)
             parts.append(part)
-            every += latencies
-        runs.append(combined(parts, every, servers.n, servers.q))
+            all_latencies += latencies
+        runs.append(combined(parts, all_latencies, servers.n, servers.q))
     made = configuration(system, "contention", operation=operation, clients=CLIENTS, processes=CLIENTS)
     return record(made, runs, parts=[_medians_of_cell(same) for same in cells.values()])
 
@@ -77,10 +77,10 @@ def _cell(
         first, *others = [done + late for done, late in zip(together.each_ns, together.overdue_ns, strict=True)]
         latencies = together.latencies_ns
         groups = {"shared": [first], "contending": others[:contending], "isolated": others[contending:]}
-        told = {
+        group_latencies = {
             name: summary([one for each in some for one in each]) if some else None for name, some in groups.items()
         }
-        return {"contending_clients": contending, **figures, **told}
+        return {"contending_clients": contending, **figures, **group_latencies}
 
     return undisturbed(once, timing.attempts, tell), latencies
 

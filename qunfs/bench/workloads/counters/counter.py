@@ -143,7 +143,7 @@ def measure(
                 return checked(servers, load, counters, lambda: loops(servers, clients, timing, on_progress))
             check = checked if load.shared else _verified
             return check(
-                servers, load, counters, lambda: _stalled(*loops(servers, clients, timing, on_progress, (), strike))
+                servers, load, counters, lambda: _with_stall(*loops(servers, clients, timing, on_progress, (), strike))
             )
 
         runs = repeated(once, timing.repeat, timing.attempts, tell)
@@ -154,7 +154,7 @@ def measure(
     return record(made, runs)
 
 
-def _stalled(figures: Figures, ended: Together) -> tuple[Figures, Together]:
+def _with_stall(figures: Figures, ended: Together) -> tuple[Figures, Together]:
     """Add ``stall_ms`` to the results: the longest latency, including operations still pending when the run ended."""
     longest_ns = max(chain(ended.latencies_ns, *ended.overdue_ns), default=0)
     return figures | {"stall_ms": significant(longest_ns / 1e6)}, ended

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 import trio
 
-from qunfs import cluster
 from qunfs.bench.harness import closed_loop
+from qunfs.cluster import load as load_cluster
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
@@ -46,8 +46,8 @@ class Task:
 async def run(fields: dict[str, Any]) -> None:
     """Initialize the counters, report readiness, and then run the schedules that the parent sends."""
     task = Task(**fields)
-    loaded = cluster.load(Path(task.cluster))
-    async with open_client(loaded, task.client, REGISTRY) as core:
+    cluster = load_cluster(Path(task.cluster))
+    async with open_client(cluster, task.client, REGISTRY) as core:
         loops = [loop_of(core, counter, task.operation, task.spread, task.uncached) for counter in task.counters]
         await _prepare(core, task)  # This also reveals setup errors before the measurement starts.
         await closed_loop.serve_through(core, loops)
@@ -55,10 +55,10 @@ async def run(fields: dict[str, Any]) -> None:
 
 async def _prepare(core: QuClient, task: Task) -> None:
     """Increment every counter ``1 + task.lead`` times, working on several counters concurrently."""
-    left = iter([counter + i for counter in task.counters for i in range(task.spread)])
+    remaining = iter([counter + i for counter in task.counters for i in range(task.spread)])
 
     async def work() -> None:
-        for counter in left:
+        for counter in remaining:
             for _ in range(1 + task.lead):
                 await core.update(_call("increment", counter))
 
@@ -90,16 +90,16 @@ def loop_of(
     if operation == "fetch":
         return lambda: core.query(call)
     if spread > 1:
-        turn = cycle([_call(operation, counter + i) for i in range(spread)])
-        return lambda: core.update(next(turn))
+        calls = cycle([_call(operation, counter + i) for i in range(spread)])
+        return lambda: core.update(next(calls))
     if not uncached:
         return lambda: core.update(call)
 
-    async def afresh() -> None:
+    async def update_uncached() -> None:
         forget(core, counter)
         await core.update(call)
 
-    return afresh
+    return update_uncached
 
 
 def forget(core: QuClient, obj: int) -> None:

@@ -23,7 +23,7 @@ def _free_authenticators(mac_bytes: int) -> None:
     """
     from qunfs.protocol.model import authenticator
 
-    class Free:
+    class StubAuthenticator:
         """An authenticator stub that accepts every history."""
 
         def __init__(self, _server: int, pair_keys: Mapping[int, bytes]) -> None:
@@ -42,7 +42,7 @@ def _free_authenticators(mac_bytes: int) -> None:
 
     replaced: Any = authenticator
     replaced.MAC_BYTES = mac_bytes
-    replaced.Authenticator = Free
+    replaced.Authenticator = StubAuthenticator
 
 
 class _RandomOrder:
@@ -104,17 +104,17 @@ def assume(kind: str) -> None:
 def _replica(given: argparse.Namespace) -> int:
     import logging
 
-    from qunfs import cluster
+    from qunfs.cluster import load as load_cluster
     from qunfs.host import processes
 
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     assume(given.assume)
-    loaded = cluster.load(given.directory)
-    loaded.data_directory(given.server)
-    with processes.registered(loaded, given.server):
+    cluster = load_cluster(given.directory)
+    cluster.data_directory(given.server)
+    with processes.registered(cluster, given.server):
         from qunfs.server import service
 
-        return service.run(loaded, given.server, durability=given.durability)
+        return service.run(cluster, given.server, durability=given.durability)
 
 
 def _client(given: argparse.Namespace) -> int:

@@ -6,8 +6,8 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs import cluster
 from qunfs.bench.harness import closed_loop
+from qunfs.cluster import load as load_cluster
 from qunfs.driver.registers import Registers, open_registers
 from qunfs.registers.variants import Variant, all_variants
 
@@ -41,8 +41,8 @@ def measured_variants(f: int) -> dict[str, Variant]:
 async def run(fields: dict[str, Any]) -> None:
     """Write each register once, report readiness, and then run the schedules that the parent sends."""
     task = Task(**fields)
-    loaded = cluster.load(Path(task.cluster))
-    async with open_registers(loaded, measured_variants(loaded.b)[task.variant], task.client) as registers:
+    cluster = load_cluster(Path(task.cluster))
+    async with open_registers(cluster, measured_variants(cluster.b)[task.variant], task.client) as registers:
         names = [b"%d" % number for number in task.registers]
         for name in names:
             await registers.write(name, bytes(VALUE_BYTES))

@@ -19,7 +19,7 @@ from qunfs.protocol.model.errors import LocalError
 
 _TRIES: Final = 100
 """Maximum number of id ranges to try.  A benchmark that is killed leaves its range nonzero for ever."""
-_PATIENCE_S: Final = 30.0
+_RESET_TIMEOUT_S: Final = 30.0
 
 
 @contextlib.contextmanager
@@ -50,7 +50,7 @@ def _value(servers: Replicas, counter: int) -> int:
 
 def _add(servers: Replicas, counter: int, step: int) -> None:
     async def add(core: QuClient) -> None:
-        with trio.move_on_after(_PATIENCE_S):
+        with trio.move_on_after(_RESET_TIMEOUT_S):
             await core.update(increment_of(counter, step))
             return
         raise LocalError(f"counter {counter} is not set back to zero: the servers do not answer")

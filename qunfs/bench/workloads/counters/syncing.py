@@ -35,14 +35,14 @@ def measure(system: System, variant: str, count: int, timing: Timing, tell: Tell
     """
     if system.cluster.b == 0:
         raise LocalError("with b=0 no replica may be down: choose --faults 1 or more")
-    spoil = {"object sync": _fall_behind, "inline repair": _leave_partial}[variant]
+    prepare = {"object sync": _fall_behind, "inline repair": _leave_partial}[variant]
     runs: list[Figures] = []
     for number in range(timing.repeat):
         n = system.cluster.n
         first = (FIRST_COUNTER // n + 1 + number * count) * n
         counters = tuple(first + i * n for i in range(count))
         tell(f"{variant}, run {number + 1} of {timing.repeat}")
-        spoil(system, counters, tell)
+        prepare(system, counters, tell)
         task = _task(system, "measure", counters)
         runs.append(dict(single_run(MODULE, asdict(task), system.scratch, tell)))
     parts = medians_of_parts([run.pop("parts") for run in runs])
@@ -71,13 +71,13 @@ def _leave_partial(system: System, counters: tuple[int, ...], tell: Tell) -> Non
     task: Any = asdict(_task(system, "partial", counters, running))
     with client_processes(MODULE, [task], system.scratch, wait=False) as clients:
 
-        def on_step(said: str) -> None:
+        def on_step(message: str) -> None:
             nonlocal task
-            if said == CUT_OFF and task is not None:
+            if message == CUT_OFF and task is not None:
                 processes.stop(system.cluster, stopped)
                 clients.tell({})
                 task = None
-            tell(said or "increments that stay partial")
+            tell(message or "increments that stay partial")
 
         clients.result(on_step)
     processes.start_and_wait(system.cluster, stopped, system.arguments)

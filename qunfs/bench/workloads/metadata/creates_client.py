@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from qunfs import cluster
 from qunfs.bench.harness import closed_loop
 from qunfs.bench.harness.metered_service import sound
+from qunfs.cluster import load as load_cluster
 from qunfs.driver.client import open_client
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
@@ -52,10 +52,10 @@ async def _through_a_mount(task: Task) -> None:
 
 
 async def _at_the_service(task: Task) -> None:
-    loaded = cluster.load(Path(task.cluster))
+    cluster = load_cluster(Path(task.cluster))
     who, numbers = Credentials(os.getuid(), os.getgid()), itertools.count()
-    async with open_client(loaded, loaded.clients[-1].name, REGISTRY) as core:
-        service = MetadataService(core, loaded.n, secrets.randbits)
+    async with open_client(cluster, cluster.clients[-1].name, REGISTRY) as core:
+        service = MetadataService(core, cluster.n, secrets.randbits)
         home = await service.mkdir(who, ROOT, task.directory.encode(), sattr3(mode=0o755))
         sound(home.status, "MKDIR")
 

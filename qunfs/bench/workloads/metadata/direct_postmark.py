@@ -25,7 +25,7 @@ class Mailbox:
     """A directory in which PostMark's actions are replayed as MetadataService calls."""
 
     def __init__(self, bench: Bench, directory: nfs_fh3) -> None:
-        self._service, self._who, self._directory = bench.service, bench.credentials, directory
+        self._service, self._credentials, self._directory = bench.service, bench.credentials, directory
         self._files: dict[str, nfs_fh3] = {}
         self.done = dict.fromkeys(Kind, 0)
 
@@ -38,15 +38,17 @@ class Mailbox:
         self.done[action.kind] += 1
         name = action.name.encode()
         if action.kind is Kind.CREATE:
-            made = await self._service.create(self._who, self._directory, name, createmode3.GUARDED, sattr3(mode=0o644))
+            made = await self._service.create(
+                self._credentials, self._directory, name, createmode3.GUARDED, sattr3(mode=0o644)
+            )
             sound(made.status, "CREATE")
             self._files[action.name] = made.obj
             await self._wrote(action)
         elif action.kind is Kind.DELETE:
             file = self._files.pop(action.name)
-            sound((await self._service.remove(self._who, self._directory, name, file)).status, "REMOVE")
+            sound((await self._service.remove(self._credentials, self._directory, name, file)).status, "REMOVE")
         else:
-            opened = await self._service.getattr(self._who, self._files[action.name])
+            opened = await self._service.getattr(self._credentials, self._files[action.name])
             sound(opened.status, "GETATTR")
             if action.kind is Kind.APPEND:
                 await self._wrote(action)
@@ -55,7 +57,7 @@ class Mailbox:
 
     async def _wrote(self, action: Action) -> None:
         wrote = sattr3(size=action.size, wrote=True, store=_STORE)
-        sound((await self._service.setattr(self._who, self._files[action.name], wrote)).status, "SETATTR")
+        sound((await self._service.setattr(self._credentials, self._files[action.name], wrote)).status, "SETATTR")
 
 
 async def run_postmark(bench: Bench) -> Figures:
@@ -64,32 +66,32 @@ async def run_postmark(bench: Bench) -> Figures:
     name = f"mail-{secrets.token_hex(6)}".encode()
     made = await bench.service.mkdir(bench.credentials, ROOT, name, sattr3(mode=0o755))
     sound(made.status, "MKDIR")
-    box = Mailbox(bench, made.obj)
+    mailbox = Mailbox(bench, made.obj)
     figures: Figures = {}
     times = dict.fromkeys((Phase.CREATION, Phase.TRANSACTIONS, Phase.DELETION), 0.0)
     for phase, actions in groupby(postmark_trace.actions(task.files, task.transactions), lambda action: action.phase):
         step(f"PostMark, direct: {phase}")
         began = time.monotonic()
         if phase is Phase.TRANSACTIONS:
-            figures = await _transactions(bench, box, actions)
+            figures = await _transactions(bench, mailbox, actions)
         else:
             for action in actions:
-                await box.do(action)
+                await mailbox.do(action)
         times[phase] = time.monotonic() - began
     sound((await bench.service.rmdir(bench.credentials, ROOT, name)).status, "RMDIR")
-    counts = box.counts()
+    counts = mailbox.counts()
     return {**figures, **{f"{phase}_s": round(seconds, 3) for phase, seconds in times.items()}, **asdict(counts)}
 
 
-async def _transactions(bench: Bench, box: Mailbox, actions: Iterable[Action]) -> Figures:
+async def _transactions(bench: Bench, mailbox: Mailbox, actions: Iterable[Action]) -> Figures:
     """Run and time the transactions, each of which is one or two actions."""
     latencies: array[int] = array("Q")
     clock = time.monotonic_ns
     start = await bench.begin()
-    for number, together in groupby(actions, lambda action: action.transaction):
+    for number, of_transaction in groupby(actions, lambda action: action.transaction):
         began = clock()
-        for action in together:
-            await box.do(action)
+        for action in of_transaction:
+            await mailbox.do(action)
         latencies.append(clock() - began)
         if number is not None and number % STEP_EVERY == 0:
             step(f"PostMark, direct: {number} of {bench.task.transactions} transactions")

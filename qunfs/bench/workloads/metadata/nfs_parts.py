@@ -92,12 +92,12 @@ async def make_places(caller: Caller) -> Places:
 
 def parts(caller: Caller, places: Places) -> Iterator[Part]:
     """Yield the procedures, ordered so that earlier ones create the files that later ones need."""
-    yield from _making(caller, places)
-    yield from _asking(caller, places)
-    yield from _changing(caller, places)
+    yield from _creating_procedures(caller, places)
+    yield from _query_procedures(caller, places)
+    yield from _modifying_procedures(caller, places)
 
 
-def _making(caller: Caller, places: Places) -> Iterator[Part]:
+def _creating_procedures(caller: Caller, places: Places) -> Iterator[Part]:
     service, who, work = caller.service, caller.credentials, places.work
 
     async def create(i: int) -> Result:
@@ -124,7 +124,7 @@ def _making(caller: Caller, places: Places) -> Iterator[Part]:
     )  # fmt: skip
 
 
-def _asking(caller: Caller, places: Places) -> Iterator[Part]:
+def _query_procedures(caller: Caller, places: Places) -> Iterator[Part]:
     service, who, files, listed = caller.service, caller.credentials, places.files, places.listed
     yield Part("getattr", "query", "attribute", lambda i: service.getattr(who, files[i]))
     yield Part("access", "query", "attribute", lambda i: service.access(who, files[i], ACCESS3_READ))
@@ -140,7 +140,7 @@ def _asking(caller: Caller, places: Places) -> Iterator[Part]:
     yield Part("pathconf", "query", "directory", lambda _: service.pathconf(who, listed))
 
 
-def _changing(caller: Caller, places: Places) -> Iterator[Part]:
+def _modifying_procedures(caller: Caller, places: Places) -> Iterator[Part]:
     service, who, files, work, other = caller.service, caller.credentials, places.files, places.work, places.other
     yield Part("setattr", "update", "attribute", lambda i: service.setattr(who, files[i], sattr3(mode=0o600)))
     yield Part("link", "update", "attr. & dir.", lambda i: service.link(who, files[i], work, b"l%d" % i))

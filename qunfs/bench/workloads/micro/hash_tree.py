@@ -77,7 +77,7 @@ class TreeAuthenticator:
         self._awaited = struct.Struct(first * server + second * (n - server))
         self._own: dict[bytes, bytes] = {}
         """Map from leaf to the MACs expected from replicas that built the same tree."""
-        self._proven: list[set[bytes]] = [set() for _ in range(n)]
+        self._verified: list[set[bytes]] = [set() for _ in range(n)]
 
     def issue(self, leaves: list[bytes]) -> tuple[bytes, list[Siblings]]:
         """Build a tree over 2**i leaves, and return its root's MAC vector and each leaf's path."""
@@ -98,17 +98,17 @@ class TreeAuthenticator:
 
     def valid(self, issuer: int, leaf: bytes, path: Siblings, mac: bytes) -> bool:
         """Return whether ``issuer`` issued ``leaf`` in any tree.  Hashing stops at the first already verified node."""
-        proven, node = self._proven[issuer], leaf
-        met: list[bytes] = []
+        verified, node = self._verified[issuer], leaf
+        visited: list[bytes] = []
         for sibling in path:
-            if node in proven:
+            if node in verified:
                 break
-            met += (node, sibling)
+            visited += (node, sibling)
             node = _hash(_NODE, node + sibling if node < sibling else sibling + node)
         else:
             if not compare_digest(column(_hash(self._keyed[issuer], node), issuer >= self._server), mac):
                 return False
-        proven.update(met)
+        verified.update(visited)
         return True
 
 
@@ -136,7 +136,7 @@ def today(n: int, q: int, k: int) -> Cost:
 def tree(n: int, q: int, k: int, *, same: bool) -> Cost:
     """Measure the cost of the hash tree scheme.  With ``k == 1``, all replicas necessarily have the same trees."""
     ours, batches, same = TreeAuthenticator(0, n), _batches(k), same or k == 1
-    shown = _shown(n, q, k, same)
+    shown = _proofs(n, q, k, same)
     alike = q if same else 1
     requests = [(b"".join(mac for *_, mac in proofs[:alike]), proofs[alike:]) for proofs in shown]
     accepted = True
@@ -155,7 +155,7 @@ def tree(n: int, q: int, k: int, *, same: bool) -> Cost:
     return Cost(spent_s * 1e6 / len(shown), reply + request)
 
 
-def _shown(n: int, q: int, k: int, same: bool) -> list[list[tuple[int, Siblings, bytes]]]:
+def _proofs(n: int, q: int, k: int, same: bool) -> list[list[tuple[int, Siblings, bytes]]]:
     """Return, for each object, the (issuer, path, MAC) proofs of a quorum that a client would present to server 0."""
     objects = [obj for batch in _batches(k) for obj in batch]
     shown: list[list[tuple[int, Siblings, bytes]]] = [[] for _ in objects]

@@ -51,9 +51,9 @@ class InProcess:
     """
 
     def __init__(self, directory: Path, b: int, stack: ExitStack, t: int | None = None) -> None:
-        quorums, chance = threshold(b, t), Random(1)  # noqa: S311 - benchmark keys need not be secret
+        quorums, rng = threshold(b, t), Random(1)  # noqa: S311 - benchmark keys need not be secret
         n = quorums.n
-        keys = {(i, j): chance.randbytes(32) for i in range(n) for j in range(i, n)}
+        keys = {(i, j): rng.randbytes(32) for i in range(n) for j in range(i, n)}
         genesis = genesis_rows(0, 0, 0o755, time.time_ns())
         self._stores = [open_store(directory / str(i), genesis, "async") for i in range(n)]
         self._replicas: list[Replica] = []
@@ -61,7 +61,7 @@ class InProcess:
             stack.callback(store.close)
             authenticator = Authenticator(i, {j: keys[min(i, j), max(i, j)] for j in range(n)})
             self._replicas.append(Replica(i, quorums, authenticator, REGISTRY, store, {CLIENT: EVERYBODY}))
-        self._client = Client(Identity(CLIENT, bytes(16)), quorums, REGISTRY, chance.random)
+        self._client = Client(Identity(CLIENT, bytes(16)), quorums, REGISTRY, rng.random)
         for server in range(n):
             self._client.connected(server, time.monotonic())
         self.spent_ns: list[int] = []
@@ -148,17 +148,17 @@ def _counter(name: str) -> Call:
 async def run(core: InProcess, n: int, count: int, tell: Callable[[str], None]) -> None:
     """Measure increment, fetch and the NFS procedures, and pass a Markdown table row for each to ``tell``."""
 
-    def is_sound(result: Result) -> None:
+    def require_ok(result: Result) -> None:
         sound(result.status, "a procedure")
 
-    async def tell_of(
-        name: str, call: Callable[[int], Awaitable[Any]], check: Callable[[Any], object] = is_sound
+    async def report_row(
+        name: str, call: Callable[[int], Awaitable[Any]], check: Callable[[Any], object] = require_ok
     ) -> None:
         at_replica, at_client = await measure(core, call, count, check)
         tell(f"| {name} | {at_replica:.0f} | {at_client:.0f} |")
 
-    await tell_of("increment", lambda _: core.update(_counter("increment")), len)
-    await tell_of("fetch", lambda _: core.query(_counter("fetch")), len)
+    await report_row("increment", lambda _: core.update(_counter("increment")), len)
+    await report_row("fetch", lambda _: core.query(_counter("fetch")), len)
     caller = Root(core, n)
     places = await make_places(caller)
     for part in parts(caller, places):
@@ -167,7 +167,7 @@ async def run(core: InProcess, n: int, count: int, tell: Callable[[str], None]) 
                 await make_target(caller, places, i)
         # READDIRPLUS is skipped because it takes two queries, one of which covers all entries.
         if part.name != "readdirplus":
-            await tell_of(part.name.upper(), part.call)
+            await report_row(part.name.upper(), part.call)
 
 
 def main(argv: Sequence[str]) -> int:
@@ -175,11 +175,13 @@ def main(argv: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m qunfs.bench.workloads.micro.in_process", description=__doc__)
     parser.add_argument("-b", type=int, default=1, metavar="N", help="malevolent replicas to tolerate (default 1)")
     parser.add_argument("--count", type=int, default=2000, metavar="N", help="operations of each kind (default 2000)")
-    asked = parser.parse_args(argv)
-    print(f"b={asked.b}, medians of {asked.count} operations, us; {'compiled' if native.active() else 'pure Python'}\n")
+    args = parser.parse_args(argv)
+    print(
+        f"b={args.b}, medians of {args.count} operations, us; {'compiled' if native.active() else 'pure Python'}\n"
+    )
     print("| | a request at a replica | an operation at the client |\n| --- | --- | --- |")
-    with in_process(asked.b) as core:
-        trio.run(run, core, threshold(asked.b).n, asked.count, print)
+    with in_process(args.b) as core:
+        trio.run(run, core, threshold(args.b).n, args.count, print)
     warn_if_uncompiled()
     return 0
 

@@ -72,9 +72,9 @@ class Serving(NamedTuple):
 @contextlib.contextmanager
 def nfs(system: System) -> Iterator[Serving]:
     """Run ``qunfs nfs`` with its default settings during the block."""
-    words = ["qunfs.cli.main", "nfs", str(system.cluster.directory), "--listen", "127.0.0.1:0"]
+    arguments = ["qunfs.cli.main", "nfs", str(system.cluster.directory), "--listen", "127.0.0.1:0"]
     log = system.scratch / "nfs.log"
-    child = _start(words, log)
+    child = _start(arguments, log)
     try:
         port = int(_await_line("qunfs nfs", child, log, r"serving nfs://\S+:(\d+) ")[1])
         yield Serving(Address(port, port), "/", [child.pid])
@@ -134,8 +134,8 @@ def _plugins() -> Path | None:
     return None
 
 
-def _start(words: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
-    command = [sys.executable, "-m", *words]
+def _start(arguments: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
+    command = [sys.executable, "-m", *arguments]
     with log.open("wb") as output:
         return subprocess.Popen(
             command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True, cwd="/"

@@ -36,7 +36,7 @@ def socket_beside(pid: int) -> socket.socket:
             libc.call("setns", ours.fileno(), _CLONE_NEWNET)
 
 
-def _run_apart(kept: Path, command: Sequence[str]) -> NoReturn:
+def _run_isolated(kept: Path, command: Sequence[str]) -> NoReturn:
     libc.call("unshare", _CLONE_NEWNS | _CLONE_NEWNET)
     libc.call("mount", None, b"/", None, ctypes.c_ulong(_MS_REC | _MS_PRIVATE), None)
     for point in mounts.mounted_below(Path("/")):
@@ -52,4 +52,4 @@ def _run_apart(kept: Path, command: Sequence[str]) -> NoReturn:
 
 
 if __name__ == "__main__":
-    _run_apart(Path(sys.argv[1]), sys.argv[2:])
+    _run_isolated(Path(sys.argv[1]), sys.argv[2:])

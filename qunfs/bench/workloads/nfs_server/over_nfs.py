@@ -92,17 +92,17 @@ class OverNfs:
         self._server = _Connection(address.network, address.port, _NFS_V3)
         self._handles: dict[str, bytes] = {}
 
-    def _place(self, name: str) -> bytes:
+    def _diropargs(self, name: str) -> bytes:
         return self._directory + opaque(name.encode())
 
     def mkdir(self, name: str) -> None:
-        self._server.call(_Nfs.MKDIR, self._place(name), _only_mode(0o755))
+        self._server.call(_Nfs.MKDIR, self._diropargs(name), _only_mode(0o755))
 
     def enter(self, name: str) -> None:
-        self._directory = opaque(read_handle(self._server.call(_Nfs.LOOKUP, self._place(name))))
+        self._directory = opaque(read_handle(self._server.call(_Nfs.LOOKUP, self._diropargs(name))))
 
     def create(self, name: str, data: bytes) -> None:
-        reply = self._server.call(_Nfs.CREATE, self._place(name), uint(createmode3.GUARDED), _only_mode(0o644))
+        reply = self._server.call(_Nfs.CREATE, self._diropargs(name), uint(createmode3.GUARDED), _only_mode(0o644))
         if not reply.boolean():
             raise LocalError("CREATE was answered without a handle")
         self._handles[name] = opaque(read_handle(reply))
@@ -132,7 +132,7 @@ class OverNfs:
             raise LocalError("a WRITE was cut short or not made stable")
 
     def remove(self, name: str) -> None:
-        self._server.call(_Nfs.REMOVE, self._place(name))
+        self._server.call(_Nfs.REMOVE, self._diropargs(name))
         del self._handles[name]
 
     def close(self) -> None:

@@ -56,8 +56,8 @@ class Worker:
         self._create(name, size)
         while True:
             yield
-            if (told := self._directory.size(name)) != size:
-                raise LocalError(f"file {name} has {size} bytes and is said to have {told}")
+            if (reported := self._directory.size(name)) != size:
+                raise LocalError(f"file {name} has {size} bytes and is said to have {reported}")
 
     def _creates(self) -> Iterator[None]:
         for count in itertools.count():

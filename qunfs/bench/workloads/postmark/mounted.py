@@ -31,28 +31,28 @@ class _Meter:
     def __init__(self, servers: Servers, clients: Sequence[int], watch: Watch, strike: Strike) -> None:
         self._servers, self._clients, self._watch = servers, clients, watch
         self._strike, self.transactions = strike, contextlib.ExitStack()
-        self._looks: list[Look] = []
+        self._samples: list[Look] = []
         self._cpu_s: list[float] = []
 
     def __call__(self, progress: Progress) -> None:
         wanted = {Phase.START: 0, Phase.CREATION: 0, Phase.TRANSACTIONS: 1}.get(progress.phase, 2)
-        while len(self._looks) < wanted:
-            self._look()
+        while len(self._samples) < wanted:
+            self._sample()
         self._watch(progress)
 
-    def _look(self) -> None:
+    def _sample(self) -> None:
         self.transactions.close()
-        told = self._servers.ask()
-        self._looks.append(look(self._servers.pids(), told, [*self._clients, *_postmarks()]))
+        statuses = self._servers.ask()
+        self._samples.append(look(self._servers.pids(), statuses, [*self._clients, *_postmark_pids()]))
         self._cpu_s.append(sum(map(cpu_s, self._clients)))
-        if len(self._looks) == 1:
+        if len(self._samples) == 1:
             self.transactions.enter_context(self._strike())
 
     def figures(self, result: Result, latencies_ns: Sequence[int]) -> Figures:
         """Return the measurements of the transaction phase."""
-        while len(self._looks) < 2:
-            self._look()
-        before, after = self._looks
+        while len(self._samples) < 2:
+            self._sample()
+        before, after = self._samples
         client_s = self._cpu_s[1] - self._cpu_s[0]
         memory = max(map(rss_bytes, self._clients), default=0) / 1e6
         done, seconds = result.transactions, result.transactions_s
@@ -66,7 +66,7 @@ class _Meter:
         return {**figures, "latency_us": latency, **NOT_COUNTED}
 
 
-def _postmarks() -> list[int]:
+def _postmark_pids() -> list[int]:
     """Return the pids of this process's children that run PostMark."""
     children = map(int, Path(f"/proc/self/task/{os.getpid()}/children").read_text().split())
     return [pid for pid in children if any(Path(word).name == "postmark" for word in arguments_of(pid)[:1])]

@@ -39,17 +39,17 @@ def changes_of(directory: Path) -> Iterator[list[int]]:
         if events < 0 or libc.inotify_add_watch(events, os.fsencode(directory), _CREATED_OR_DELETED) < 0:
             why = os.strerror(ctypes.get_errno())
             raise LocalError(f"{directory} cannot be watched ({why}); raise the limits in /proc/sys/fs/inotify")
-        over = os.eventfd(0)
-        stack.callback(os.close, over)
-        thread = threading.Thread(target=_note, args=(events, over, times), name="pace", daemon=True)
+        stop = os.eventfd(0)
+        stack.callback(os.close, stop)
+        thread = threading.Thread(target=_record_events, args=(events, stop, times), name="pace", daemon=True)
         thread.start()
         stack.callback(thread.join)
-        stack.callback(os.eventfd_write, over, 1)
+        stack.callback(os.eventfd_write, stop, 1)
         yield times
 
 
-def _note(events: int, over: int, times: list[int]) -> None:
-    while events in select.select([events, over], [], [])[0]:
+def _record_events(events: int, stop: int, times: list[int]) -> None:
+    while events in select.select([events, stop], [], [])[0]:
         now, data, at = time.monotonic_ns(), os.read(events, 1 << 16), 0
         while at < len(data):
             _, mask, _, name_bytes = _EVENT.unpack_from(data, at)

@@ -149,8 +149,8 @@ class Transcript:
         found = {name: re.search(rf"^\s*(\d+) {name}\b", self.text, re.MULTILINE) for name in Counts.__slots__}
         numbers = {name: int(match[1]) for name, match in found.items() if match}
         if len(numbers) < len(found):
-            said = (self.errors or [line for line in self.text.splitlines() if line.strip()] or ["nothing"])[-1]
-            raise LocalError(f"PostMark broke off during its {self.phase} phase; its last words: {said.strip()}")
+            last_line = (self.errors or [line for line in self.text.splitlines() if line.strip()] or ["nothing"])[-1]
+            raise LocalError(f"PostMark broke off during its {self.phase} phase; its last words: {last_line.strip()}")
         return Counts(**numbers)
 
     def seconds(self, phase: Phase, following: Phase) -> float:

@@ -108,16 +108,16 @@ class _Files:
             if self._sizes[entry]:
                 return entry
 
-    def look(self, entry: int) -> tuple[str, int]:
+    def name_and_size(self, entry: int) -> tuple[str, int]:
         """Return the name and size of the file in a slot."""
         return self._names[entry], self._sizes[entry]
 
     def append(self, entry: int) -> bool:
         """Grow a file by a random amount.  Return False if it already has the maximum size."""
-        room = BYTES_MAX - self._sizes[entry]
-        if room > 0:
-            self._sizes[entry] += self.below(room) + 1
-        return room > 0
+        growth_max = BYTES_MAX - self._sizes[entry]
+        if growth_max > 0:
+            self._sizes[entry] += self.below(growth_max) + 1
+        return growth_max > 0
 
     def delete(self, entry: int) -> str:
         """Remove the file in a slot, and return its name."""
@@ -125,7 +125,7 @@ class _Files:
         self.live -= 1
         return self._names[entry]
 
-    def left(self) -> list[int]:
+    def used_entries(self) -> list[int]:
         """Return the indexes of all slots that hold a file."""
         return [entry for entry, size in enumerate(self._sizes) if size]
 
@@ -141,7 +141,7 @@ def actions(files: int, transactions: int, seed: int = SEED) -> Iterator[Action]
         if not table.live:  # PostMark stops its transactions here with "out of files!".
             break
         yield from _transaction(table, number)
-    for entry in table.left():
+    for entry in table.used_entries():
         yield Action(Phase.DELETION, Kind.DELETE, table.delete(entry), 0)
 
 
@@ -158,7 +158,7 @@ def _transaction(table: _Files, number: int) -> Iterator[Action]:
     entry = table.used_entry()
     if is_read or table.append(entry):
         kind = Kind.READ if is_read else Kind.APPEND
-        yield Action(Phase.TRANSACTIONS, kind, *table.look(entry), number)
+        yield Action(Phase.TRANSACTIONS, kind, *table.name_and_size(entry), number)
     if table.below(10) < _BIAS:
         made = table.create()
         if made is not None:

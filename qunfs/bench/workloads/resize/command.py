@@ -26,7 +26,7 @@ class Command:
 
     def __init__(self, system: System, b: int, step: Tell) -> None:
         self._directory, self._step = system.directory, step
-        self._said: list[str] = []
+        self._output: list[str] = []
         self._figures: Figures = {}
         self._before, self._children_s = self._moment(), children_cpu_s(os.getpid())
         self.began = self.ended = time.monotonic()
@@ -57,28 +57,28 @@ class Command:
         if self._child.returncode is None:
             self._figures |= wait_for(self._child)._asdict()
         if self._child.returncode:
-            raise LocalError(f"qunfs resize ended with {self._child.returncode}: {'; '.join(self._said[-3:])}")
+            raise LocalError(f"qunfs resize ended with {self._child.returncode}: {'; '.join(self._output[-3:])}")
         return False
 
     def figures(self) -> Figures:
         """Return the duration, reported pause and resource usage of the finished command."""
-        paused = _PAUSED.search("\n".join(self._said))
+        paused = _PAUSED.search("\n".join(self._output))
         return {"seconds": self.ended - self.began, "servers_pause_s": paused and float(paused[1]), **self._figures}
 
     def _read(self) -> None:
         assert self._child.stdout is not None
         with self._child.stdout as lines:
             for line in map(str.strip, lines):
-                self._said.append(line)
+                self._output.append(line)
                 if line.startswith(_SEALING):
                     self.sealed = time.monotonic()
                     self._step(line)
-                    self._note_others()
+                    self._record_foreign_cpu()
                 elif _PROGRESS.match(line):
                     self._step(line)
         self.ended = time.monotonic()
 
-    def _note_others(self) -> None:
+    def _record_foreign_cpu(self) -> None:
         """Record how much CPU unrelated programs used during the copy.
 
         This must happen when the copy ends, the last moment at which both the old and the new servers run.

@@ -9,7 +9,7 @@ from typing import Final
 from qunfs.bench.workloads.postmark.repeating import Span
 from qunfs.protocol.model.errors import LocalError
 
-_REST_S: Final = 0.05
+_PAUSE_S: Final = 0.05
 _WAIT_MAX_S: Final = 600.0
 
 
@@ -17,10 +17,10 @@ class Probe:
     """A context manager whose thread repeatedly times utime() on a new file, a call that no cache can serve."""
 
     def __init__(self, path: Path) -> None:
-        self._path, self._ends = path, threading.Event()
+        self._path, self._stopping = path, threading.Event()
         self._error: OSError | None = None
         self._thread = threading.Thread(target=self._run, name="probe", daemon=True)
-        self._asked_at = time.monotonic()
+        self._started_at = time.monotonic()
         self.waits: list[Span] = []
 
     def __enter__(self) -> "Probe":
@@ -30,28 +30,28 @@ class Probe:
 
     def __exit__(self, *_: object) -> None:
         """Signal the thread to stop, but do not join it: sealed servers may block it until the mount ends."""
-        self._ends.set()
+        self._stopping.set()
 
     def check(self) -> None:
         """Raise LocalError if an operation has failed or has been blocked for too long."""
         if self._error is not None:
             raise LocalError(f"the probe on the mount got an error: {self._error.strerror}")
-        if time.monotonic() - self._asked_at > _WAIT_MAX_S:
+        if time.monotonic() - self._started_at > _WAIT_MAX_S:
             raise LocalError(f"the probe on the mount has had no answer for {_WAIT_MAX_S:.0f} s")
 
     def finish(self) -> None:
         """Stop the probe, and wait for its last operation.  Raises LocalError as :meth:`check` does."""
-        self._ends.set()
+        self._stopping.set()
         while self._thread.is_alive():
             self.check()
-            self._thread.join(_REST_S)
+            self._thread.join(_PAUSE_S)
         self.check()
 
     def _run(self) -> None:
         try:
-            while not self._ends.wait(_REST_S):
-                self._asked_at = time.monotonic()
+            while not self._stopping.wait(_PAUSE_S):
+                self._started_at = time.monotonic()
                 os.utime(self._path)
-                self.waits.append(Span(self._asked_at, time.monotonic()))
+                self.waits.append(Span(self._started_at, time.monotonic()))
         except OSError as error:
             self._error = error

@@ -37,15 +37,15 @@ Contents = Callable[[int], tuple[bytes, int]]
 
 def tree(files: int, entries: int, contents: Contents | None = None) -> Iterator[Line]:
     """Yield the dump lines of a synthetic tree, without header and end line.  Without ``contents``, files are local."""
-    chance, count = Random(files), -(-files // entries)  # noqa: S311 - the same tree each time
-    directories = sorted({new_id(number % _N, _N, True, chance.getrandbits) for number in range(count)})
+    rng, count = Random(files), -(-files // entries)  # noqa: S311 - the same tree each time
+    directories = sorted({new_id(number % _N, _N, True, rng.getrandbits) for number in range(count)})
     for place, obj in enumerate(directories):
         of_these = min(entries, files - place * entries)
         yield _directory(obj, of_these)
         for number in range(of_these):
             root, size = contents(place * entries + number) if contents else (b"", number)
             item = Item(_attributes(ftype3.NF3REG, size, REPLICATED if contents else bytes(range(16))), root)
-            file = new_id(obj % _N, _N, False, chance.getrandbits)
+            file = new_id(obj % _N, _N, False, rng.getrandbits)
             yield Name(obj, NAMES[1] % number, number + 3, file, ftype3.NF3REG, item)
     yield _directory(ROOT, count)
     for place, obj in enumerate(directories):
@@ -108,14 +108,14 @@ def main() -> None:
     print("| --- | --- | --- | --- | --- | --- | --- | --- |")
     for entries in map(int, given.entries.split(",")):
         with temporary_cluster(given.b) as made:
-            folder = made.directory.parent
-            write(folder / "made up", given.files, entries)
+            scratch = made.directory.parent
+            write(scratch / "made up", given.files, entries)
             for name, words in (
-                ("load", (folder / "made up", made.directory)),
-                ("dump", (made.directory, folder / "dumped")),
+                ("load", (scratch / "made up", made.directory)),
+                ("dump", (made.directory, scratch / "dumped")),
             ):
                 print(f"| {given.files} | {entries} | {name} | {run(made, name, *words)} |", flush=True)
-            if not same(folder / "made up", folder / "dumped"):
+            if not same(scratch / "made up", scratch / "dumped"):
                 raise SystemExit("the dump is of another tree than was loaded")
 
 

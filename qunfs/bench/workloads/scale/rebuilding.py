@@ -38,7 +38,7 @@ WINDOW_S: Final = 20.0
 """Duration of the baseline measurements before and after the rebuild."""
 SERVER: Final = 3
 _STORE: Final = bytes(range(16))
-_WHO: Final = Credentials(0, 0)
+_CREDENTIALS: Final = Credentials(0, 0)
 
 
 class Load:
@@ -47,16 +47,18 @@ class Load:
     def __init__(self, service: MetadataService) -> None:
         self._service = service
         self._ended: array[float] = array("d")
-        self._took: array[float] = array("d")
+        self._latencies_s: array[float] = array("d")
 
     async def work(self, directory: nfs_fh3, task: int) -> None:
         """Create, extend, look up and remove one file in a loop until cancelled."""
         service, name = self._service, b"task %d" % task
         while True:
-            made = await self._timed(service.create(_WHO, directory, name, createmode3.GUARDED, sattr3(mode=0o644)))
-            await self._timed(service.setattr(_WHO, made.obj, sattr3(size=10_000, wrote=True, store=_STORE)))
-            await self._timed(service.lookup(_WHO, directory, name))
-            await self._timed(service.remove(_WHO, directory, name, made.obj))
+            made = await self._timed(
+                service.create(_CREDENTIALS, directory, name, createmode3.GUARDED, sattr3(mode=0o644))
+            )
+            await self._timed(service.setattr(_CREDENTIALS, made.obj, sattr3(size=10_000, wrote=True, store=_STORE)))
+            await self._timed(service.lookup(_CREDENTIALS, directory, name))
+            await self._timed(service.remove(_CREDENTIALS, directory, name, made.obj))
 
     async def _timed(self, operation: Awaitable[Any]) -> Any:
         began = time.monotonic()
@@ -64,12 +66,12 @@ class Load:
         if result.status:
             raise SystemExit(f"an operation failed: {result.status}")
         self._ended.append(time.monotonic())
-        self._took.append(self._ended[-1] - began)
+        self._latencies_s.append(self._ended[-1] - began)
         return result
 
     def during(self, began: float, ended: float) -> str:
         """Return the throughput and latencies of the operations that ended in an interval, as Markdown table cells."""
-        took = [seconds for at, seconds in zip(self._ended, self._took, strict=True) if began <= at < ended]
+        took = [seconds for at, seconds in zip(self._ended, self._latencies_s, strict=True) if began <= at < ended]
         slow = quantiles(took, n=100)[98]
         return f"{len(took) / (ended - began):.0f} | {1000 * median(took):.1f} | {1000 * slow:.1f} | {max(took):.2f}"
 
@@ -90,7 +92,7 @@ async def measure(made: Cluster) -> None:
     async with open_client(made, "client-2", REGISTRY) as core, trio.open_nursery() as nursery:
         service = MetadataService(core, made.n, random.SystemRandom().getrandbits)
         load = Load(service)
-        directory = (await service.mkdir(_WHO, ROOT, b"load", sattr3(mode=0o755))).obj
+        directory = (await service.mkdir(_CREDENTIALS, ROOT, b"load", sattr3(mode=0o755))).obj
         for task in range(TASKS):
             nursery.start_soon(load.work, directory, task)
         await trio.sleep(2.0)

@@ -54,7 +54,9 @@ class Rounds:
         if with_postmark:
             self._system.mountpoint.mkdir(exist_ok=True)
             mount(self._system, client="client-2")
-            figures["PostMark meanwhile, against alone"] = median(self._share(n + 1, repeat) for n in range(repeat))
+            figures["PostMark meanwhile, against alone"] = median(
+                self._postmark_speed(n + 1, repeat) for n in range(repeat)
+            )
         made = configuration(self._system, "snapshot", operation="snapshot", clients=1, processes=1)
         rows = [{"what": what, "figure": significant(figure)} for what, figure in figures.items()]
         return record(dict.fromkeys(MEASURED) | made, runs, size=files, files=files, snapshot=rows)
@@ -64,7 +66,7 @@ class Rounds:
         self._step(what)
         cluster = self._system.cluster
         servers = [*running_pids(cluster), *filter(None, (block_pid(cluster, one) for one in range(cluster.n)))]
-        before, began, taker = self._stored(), moment(servers), self._start(keep)
+        before, began, taker = self._stored_bytes(), moment(servers), self._start(keep)
         spent, ended = wait_for(taker), moment(servers)
         others = foreign(began, ended, spent.processor_s).share
         self._check(taker)
@@ -73,7 +75,7 @@ class Rounds:
             "foreign_cpu": others,
             "disturbed": others > FOREIGN_MAX,
             **spent._asdict(),
-            "stored_bytes": (self._stored() - before) / placing.copies(self._system.cluster.quorums),
+            "stored_bytes": (self._stored_bytes() - before) / placing.copies(self._system.cluster.quorums),
         }
 
     def _longest_wait(self, numbers: range) -> float:
@@ -84,7 +86,7 @@ class Rounds:
         self._check(taker)
         return wait_s
 
-    def _share(self, number: int, repeat: int) -> float:
+    def _postmark_speed(self, number: int, repeat: int) -> float:
         """Return PostMark's speed during a snapshot, relative to two runs before and two runs after it."""
         self._step(f"PostMark {number} of {repeat}")
         alone, taker = repeated(self._system, lambda runs: runs < 2), self._start()
@@ -101,10 +103,10 @@ class Rounds:
 
     def _check(self, taker: subprocess.Popen[bytes]) -> None:
         if taker.returncode:
-            said = (self._system.scratch / "taker.log").read_text().splitlines()[-3:]
-            raise LocalError(f"qunfs snapshot take ended with {taker.returncode}: {'; '.join(said)}")
+            last_lines = (self._system.scratch / "taker.log").read_text().splitlines()[-3:]
+            raise LocalError(f"qunfs snapshot take ended with {taker.returncode}: {'; '.join(last_lines)}")
 
-    def _stored(self) -> int:
+    def _stored_bytes(self) -> int:
         async def ask() -> int:
             async with (blocks := BlockClient(self._system.cluster)).running():
                 return sum([(await blocks.usage(server)).bytes for server in range(self._system.cluster.n)])

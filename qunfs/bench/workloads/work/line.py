@@ -50,8 +50,8 @@ def delay_line(round_trip_ms: float) -> Iterator[int]:
         start_new_session=True,
     ) as child:
         assert child.stdout is not None
-        if (said := child.stdout.readline().strip()) != _READY:
-            raise LocalError(f"cannot set up the delay, which needs /dev/net/tun and iproute2: {said}")
+        if (first_line := child.stdout.readline().strip()) != _READY:
+            raise LocalError(f"cannot set up the delay, which needs /dev/net/tun and iproute2: {first_line}")
         yield child.pid
 
 
@@ -85,16 +85,16 @@ def _connect() -> tuple[int, int]:
 
 def forward(near: int, far: int, one_way_s: float, stop: int) -> None:
     """Forward packets in order between two descriptors, each delayed by ``one_way_s``, until ``stop`` is readable."""
-    under_way: deque[tuple[float, int, bytes]] = deque()
+    in_flight: deque[tuple[float, int, bytes]] = deque()
     while True:
-        wait_s = max(0.0, under_way[0][0] - time.monotonic()) if under_way else None
+        wait_s = max(0.0, in_flight[0][0] - time.monotonic()) if in_flight else None
         # Use select, because poll would round the timeout to milliseconds.
         for source in select.select([near, far, stop], [], [], wait_s)[0]:
             if source == stop:
                 return
-            under_way.append((time.monotonic() + one_way_s, far if source == near else near, os.read(source, _MTU)))
-        while under_way and under_way[0][0] <= time.monotonic():
-            os.write(*under_way.popleft()[1:])
+            in_flight.append((time.monotonic() + one_way_s, far if source == near else near, os.read(source, _MTU)))
+        while in_flight and in_flight[0][0] <= time.monotonic():
+            os.write(*in_flight.popleft()[1:])
 
 
 def main(round_trip_ms: str) -> None:

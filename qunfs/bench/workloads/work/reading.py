@@ -116,7 +116,7 @@ class Reader:
 
         Raises LocalError.
         """
-        with temporary_directory(scratch) as own, tempfile.TemporaryFile("w+", errors="replace") as said:
+        with temporary_directory(scratch) as own, tempfile.TemporaryFile("w+", errors="replace") as output:
             (mountpoint := own / "mnt").mkdir()
             # Force TCP, because Unix sockets would bypass the delay line.
             prefix = [] if self.line is None else [*behind(self.line), "env", f"{TCP_ONLY}=1"]
@@ -126,16 +126,18 @@ class Reader:
                     [*prefix, "/bin/sh", "-c", self.command, mountpoint],
                     env={**os.environ, "MOUNTPOINT": str(mountpoint)},
                     stdin=subprocess.DEVNULL,
-                    stdout=said,
-                    stderr=said,
+                    stdout=output,
+                    stderr=output,
                     start_new_session=True,
                     timeout=_MOUNT_SECONDS_MAX,
                 )
             except subprocess.TimeoutExpired:
                 raise LocalError("the mount command did not return; it must not stay in the foreground") from None
             if code != 0:
-                said.seek(0)
-                raise LocalError(f"the mount command failed: {(said.read().splitlines() or [f'exit code {code}'])[-1]}")
+                output.seek(0)
+                raise LocalError(
+                    f"the mount command failed: {(output.read().splitlines() or [f'exit code {code}'])[-1]}"
+                )
             top = mountpoint / self.place.root.name
             if mounts.filesystem_at(mountpoint) is None or not top.is_dir():
                 raise LocalError(f"the mount command must mount {self.place.root.parent} again, at $MOUNTPOINT")

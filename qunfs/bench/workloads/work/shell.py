@@ -46,6 +46,6 @@ def run(command: str, directory: Path, source: Path) -> list[str]:
             child.communicate(timeout=END_SECONDS_MAX)
         raise
     if child.returncode != 0:
-        said = errors.strip().splitlines() or [f"exit code {child.returncode}"]
-        raise LocalError(f"`{command}` failed: {said[0]}")
+        error_lines = errors.strip().splitlines() or [f"exit code {child.returncode}"]
+        raise LocalError(f"`{command}` failed: {error_lines[0]}")
     return sorted(output.splitlines())

@@ -128,16 +128,16 @@ class Job:
         try:
             self._make_input()
             (source / "postmark.conf").write_text("set number {}\nset transactions {}\nrun\nquit\n".format(*postmark))
-            model = source / "model"
-            model.mkdir()
+            reference = source / "model"
+            reference.mkdir()
             self._outputs = {}
             for step in self.steps:
-                self.run(step.before, model)
-                self._outputs[step.name] = self.run(step.command, model)
+                self.run(step.before, reference)
+                self._outputs[step.name] = self.run(step.command, reference)
             removed = {step.removes for step in self.steps}
             left = [step for step in self.steps if step.result and step.result.partition("/")[0] not in removed]
-            self._results = {step: tree.contents(model / step.result) for step in left}
-            shutil.rmtree(model)
+            self._results = {step: tree.contents(reference / step.result) for step in left}
+            shutil.rmtree(reference)
         except OSError as error:
             raise LocalError(f"{source}: {error.strerror}; choose another place") from error
 
@@ -162,15 +162,17 @@ class Job:
         """Raise LocalError unless a step's output matches its output in an ordinary directory."""
         expected = self._outputs[step.name]
         if lines != expected:
-            odd = min(set(lines) ^ set(expected), default="a repeated line")
-            raise LocalError(f"the output of {step.name} differs from that in an ordinary directory: {odd}")
+            differing = min(set(lines) ^ set(expected), default="a repeated line")
+            raise LocalError(f"the output of {step.name} differs from that in an ordinary directory: {differing}")
 
     def check_results(self, top: Path) -> None:
         """Raise LocalError unless the files under ``top`` match those that the steps left in an ordinary directory."""
         for step, expected in self._results.items():
-            odd = [path for path, _ in tree.contents(top / step.result).items() ^ expected.items()]
-            if odd:
-                raise LocalError(f"after {step.name}, {step.result}/{min(odd)} is not as in an ordinary directory")
+            differing = [path for path, _ in tree.contents(top / step.result).items() ^ expected.items()]
+            if differing:
+                raise LocalError(
+                    f"after {step.name}, {step.result}/{min(differing)} is not as in an ordinary directory"
+                )
 
 
 def _makefile(files: Sequence[str]) -> str:

@@ -21,35 +21,35 @@ _LINES: Final = 4096
 
 def generate(top: Path, entries: int, seed: int) -> list[str]:
     """Create ``top/lib`` with ``entries`` files and directories.  Return the sorted file paths, relative to ``top``."""
-    chance = Random(seed)  # noqa: S311 - it must be repeatable
+    rng = Random(seed)  # noqa: S311 - it must be repeatable
     directories = [Path("lib")]
     for number in range(entries // ENTRIES_PER_DIRECTORY):
-        parent = chance.choice(directories)
-        if len(parent.parts) >= DEPTH_MAX or chance.random() < TOP_LEVEL_SHARE:
+        parent = rng.choice(directories)
+        if len(parent.parts) >= DEPTH_MAX or rng.random() < TOP_LEVEL_SHARE:
             parent = directories[0]
         directories.append(parent / f"package_{number}")
     files = [directory / "__init__.py" for directory in directories]
-    popularity = [chance.expovariate(1) for _ in directories]
-    homes = chance.choices(directories, popularity, k=entries - 2 * len(directories))
-    files += [home / f"module_{number}.py" for number, home in enumerate(homes)]
+    popularity = [rng.expovariate(1) for _ in directories]
+    homes = rng.choices(directories, popularity, k=entries - 2 * len(directories))
+    files += [parent_directory / f"module_{number}.py" for number, parent_directory in enumerate(homes)]
 
     for directory in directories:
         (top / directory).mkdir(parents=True)
-    weights = [chance.lognormvariate(0, SIZE_SIGMA) for _ in files]
-    scale, lines = entries * ENTRY_BYTES / sum(weights), _lines(chance)
+    weights = [rng.lognormvariate(0, SIZE_SIGMA) for _ in files]
+    scale, lines = entries * ENTRY_BYTES / sum(weights), _lines(rng)
     shortest = min(map(len, lines))
     for file, weight in zip(files, weights, strict=True):
         size = round(weight * scale)
-        (top / file).write_bytes(b"".join(chance.choices(lines, k=size // shortest + 1))[:size])
+        (top / file).write_bytes(b"".join(rng.choices(lines, k=size // shortest + 1))[:size])
     for path in (*files, *directories):
         os.utime(top / path, (MODIFIED_S, MODIFIED_S))
     return sorted(map(str, files))
 
 
-def _lines(chance: Random) -> list[bytes]:
+def _lines(rng: Random) -> list[bytes]:
     """Return random lines with a small vocabulary, so that files compress like source code."""
     words = [*keyword.kwlist, *(f"name_{number}" for number in range(200))]
-    return [f"{'    ' * chance.randrange(4)}{' '.join(chance.choices(words, k=6))}\n".encode() for _ in range(_LINES)]
+    return [f"{'    ' * rng.randrange(4)}{' '.join(rng.choices(words, k=6))}\n".encode() for _ in range(_LINES)]
 
 
 def contents(top: Path) -> dict[Path, bytes | None]:

@@ -105,7 +105,7 @@ def measure(
 
     ``serving`` are the pids of the mount's processes, and ``others`` the pids of the benchmark's other processes.
     """
-    servers, is_yardstick = place.servers, place.configuration["b"] is None and "rival" not in place.configuration
+    servers, is_local_baseline = place.servers, place.configuration["b"] is None and "rival" not in place.configuration
     os.sync()  # Flush earlier writes, so that their disk I/O does not fall into this step.
     # Do not flush the setup's files: freeing their disk blocks would dominate the time of rm on any file system.
     job.run(step.before, top)
@@ -118,7 +118,7 @@ def measure(
         began = time.monotonic()
         output = job.run(step.command, top)
         # Skip the sync on the local baselines.  It would wait for the local disk, which a qunfs mount does not.
-        if job.writes and not is_yardstick:
+        if job.writes and not is_local_baseline:
             sync_directory(top, names_only=True)
         seconds = time.monotonic() - began
     programs_s, mount_s = _children_cpu_s() - programs_s, sum(map(cpu_s, serving)) - mount_s
