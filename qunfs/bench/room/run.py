@@ -86,7 +86,7 @@ class Room:
             statuses = self._statuses()
             if not _maximum(statuses, "dead_objects"):
                 return statuses
-        raise LocalError(f"{_maximum(statuses, 'dead_objects'):.0f} removed objects are not buried by qunfs compact")
+        raise LocalError(f"{_maximum(statuses, 'dead_objects'):.0f} removed objects remain after qunfs compact")
 
     def _restart(self) -> None:
         """Restart the replicas to reset their longest stall, which they report since startup."""

@@ -43,7 +43,7 @@ def kinds(text: str) -> Kinds:
     found = Kinds(dict.fromkeys(part.strip() for part in str(text).split(",")))
     for name in found:
         if name not in ATTACKS:
-            raise typer.BadParameter(f"{name!r} is no attack; choose from: {', '.join(ATTACKS)}")
+            raise typer.BadParameter(f"{name!r} is not an attack; choose from: {', '.join(ATTACKS)}")
     return found
 
 
@@ -53,11 +53,11 @@ def attack(
     ] = USUAL_FAULTS,
     attackers: Annotated[
         Numbers,
-        typer.Option(parser=attacker_counts, metavar="K", help="Malevolent clients at a time; of replicas all B lie."),
+        typer.Option(parser=attacker_counts, metavar="K", help="Malevolent clients per attack; server attacks use B."),
     ] = USUAL_ATTACKERS,
     kinds: Annotated[
         Kinds | None,
-        typer.Option(parser=kinds, metavar="NAMES", help="Attacks, with commas; by default all that never relent."),
+        typer.Option(parser=kinds, metavar="NAMES", help="Attacks, with commas; by default all continuous ones."),
     ] = None,
     clients: Annotated[int, typer.Option(min=1, max=8, metavar="K", help="Correct clients.")] = 2,
     seconds: Annotated[
@@ -67,7 +67,7 @@ def attack(
     quick: Annotated[bool, typer.Option("--quick", help=f"A few minutes: runs of {QUICK_SECONDS:g} s.")] = False,
     repeat: RepeatOption = 1,
     durability: DurabilityOption = Durability.ASYNC,
-    list_kinds: Annotated[bool, typer.Option("--list", help="Say what each attack does, and measure nothing.")] = False,
+    list_kinds: Annotated[bool, typer.Option("--list", help="Describe each attack, and measure nothing.")] = False,
     place: PlaceOption = None,
     json_to: JsonOption = None,
     plot_to: PlotOption = None,

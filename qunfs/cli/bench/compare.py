@@ -54,16 +54,16 @@ def compare(
         bool, typer.Option("--quick", help="Up to a minute for each level instead of fifteen: short runs.")
     ] = False,
     durability: Annotated[
-        Durability, typer.Option(help="Of the replicas in the paper's benchmarks; the table is always with fsync.")
+        Durability, typer.Option(help="Durability in the paper's benchmarks; the table always uses sync.")
     ] = Durability.ASYNC,
     out: Annotated[Path, typer.Option("--out", metavar="DIR", help="Where results, plots and the report go.")] = OUT,
     place: PlaceOption = None,
     json_to: Annotated[
         str | None,
-        typer.Option("--json", metavar="FILE", help="All results as one document too; - is standard output."),
+        typer.Option("--json", metavar="FILE", help="Also write all results to one file; - is standard output."),
     ] = None,
     plot_to: Annotated[
-        Path | None, typer.Option("--plot", metavar="DIR", help="Where the plots go, if not there too.")
+        Path | None, typer.Option("--plot", metavar="DIR", help="Directory for the plots; --out by default.")
     ] = None,
     faulty: FaultyOption = None,
     under: UnderOption = ALL_FAULTS,
@@ -81,13 +81,11 @@ def compare(
     client: ClientOption = None,
     repeat: Annotated[
         int | None,
-        typer.Option(
-            min=1, max=100, metavar="R", help="Rounds with faults, however long they take; otherwise up to 3."
-        ),
+        typer.Option(min=1, max=100, metavar="R", help="Rounds with faults, with no time limit; by default up to 3."),
     ] = None,
     transactions: Annotated[
         int | None,
-        typer.Option(min=10, max=FILES_MAX, metavar="N", help="Of its PostMark: 2,000, or 150 with --quick."),
+        typer.Option(min=10, max=FILES_MAX, metavar="N", help="PostMark transactions: 2,000, or 150 with --quick."),
     ] = None,
 ) -> None:
     """Compare the performance of fault levels.
@@ -177,7 +175,7 @@ def _levels(
             )
             save(made, out / "levels.json")
     if not records:
-        raise LocalError("no fault has shown in any run; leave out --quick")
+        raise LocalError("no fault had any effect in any run; leave out --quick")
     return made
 
 

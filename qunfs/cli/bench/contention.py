@@ -23,7 +23,7 @@ def contention(
     faults: OneLevelOption = 1,
     operations: Annotated[
         list[CounterOperation] | None,
-        typer.Option("--operation", help="What the four others do; both by default, one after the other."),
+        typer.Option("--operation", help="Operation of the four other clients; by default both, in turn."),
     ] = None,
     seconds: SecondsOption = 5.0,
     warm_up: WarmUpOption = 1.0,

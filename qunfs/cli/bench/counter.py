@@ -39,16 +39,16 @@ def counter(
     seconds: SecondsOption = 5.0,
     warm_up: WarmUpOption = 1.0,
     repeat: RepeatOption = 1,
-    operation: Annotated[CounterOperation, typer.Option(help="An update or a query.")] = CounterOperation.INCREMENT,
+    operation: Annotated[
+        CounterOperation, typer.Option(help="Increment is an update, fetch a query.")
+    ] = CounterOperation.INCREMENT,
     durability: DurabilityOption = Durability.ASYNC,
     processes: Annotated[
         int, typer.Option(min=0, max=64, metavar="P", help="Client processes; 0: one for every 32 loops.")
     ] = 0,
     details: Annotated[
         bool,
-        typer.Option(
-            "--details", help="Figure 5: without authenticators, uncached histories, random quorums; pure Python."
-        ),
+        typer.Option("--details", help="Compare protocol variants in pure Python, as in the paper's Figure 5."),
     ] = False,
     attempts: AttemptsOption = 3,
     place: PlaceOption = None,
@@ -58,9 +58,7 @@ def counter(
         int,
         typer.Option(min=0, metavar="N", help="Counters that the loops share; 0: each loop has its own."),
     ] = 0,
-    pbft: Annotated[
-        bool, typer.Option("--pbft", help="Take turns with the PBFT baseline under the same load.")
-    ] = False,
+    pbft: Annotated[bool, typer.Option("--pbft", help="Alternate with the PBFT baseline under the same load.")] = False,
     cluster: ClusterOption = None,
     client: ClientOption = None,
     faulty: FaultyOption = None,

@@ -14,7 +14,7 @@ FaultyOption = Annotated[
         "-t",
         parser=faults,
         metavar="T",
-        help="Faulty servers to tolerate, lying ones included: 2, 1-3; B if not.",
+        help="Faulty servers to tolerate, lying ones included: 2, 1-3; B by default.",
     ),
 ]
 UnderOption = Annotated[

@@ -25,7 +25,7 @@ def nfs_server(
     faults: OneLevelOption = 1,
     clients: ClientsOption = ONE_AND_MANY,
     files: Annotated[
-        int, typer.Option(min=1, max=50_000, metavar="N", help="Files that PostMark begins with, of all clients.")
+        int, typer.Option(min=1, max=50_000, metavar="N", help="PostMark's initial files, over all clients.")
     ] = 500,
     seconds: SecondsOption = 2.0,
     warm_up: WarmUpOption = 0.2,

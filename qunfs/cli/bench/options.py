@@ -99,7 +99,7 @@ OneLevelOption = Annotated[
 ]
 ClientsOption = Annotated[
     Numbers,
-    typer.Option("--clients", parser=client_counts, metavar="K", help="Closed loops: 1, or several such as 1,4,16."),
+    typer.Option("--clients", parser=client_counts, metavar="K", help="Concurrent clients: 1, or a list like 1,4,16."),
 ]
 CountOption = Annotated[int, typer.Option(min=10, max=100_000, metavar="N", help="Calls of each procedure.")]
 FilesOption = Annotated[int, typer.Option(min=1, max=FILES_MAX, metavar="N", help="Files that PostMark starts with.")]
@@ -107,13 +107,14 @@ SecondsOption = Annotated[
     float, duration_option(min=0.2, max=3600.0, metavar="S", help="Length of each measured run, without its warm-up.")
 ]
 WarmUpOption = Annotated[
-    float, duration_option("--warm-up", min=0.0, max=600.0, metavar="S", help="What is cut off before each run.")
+    float,
+    duration_option("--warm-up", min=0.0, max=600.0, metavar="S", help="Unmeasured warm-up time before each run."),
 ]
-RepeatOption = Annotated[int, typer.Option(min=1, max=100, metavar="R", help="Runs; medians of them are told.")]
+RepeatOption = Annotated[int, typer.Option(min=1, max=100, metavar="R", help="Number of runs; medians are reported.")]
 AttemptsOption = Annotated[
     int,
     typer.Option(
-        min=1, max=20, metavar="N", help="How often a run is made at most when others use over 5 % of the processors."
+        min=1, max=20, metavar="N", help="Maximum attempts per run if other programs use over 5 % of the CPUs."
     ),
 ]
 AlsoOption = Annotated[
@@ -122,7 +123,7 @@ AlsoOption = Annotated[
 ]
 TimeoutOption = Annotated[
     float,
-    duration_option(min=0.0, max=86400.0, metavar="S", help="How long the kernel may believe attributes and names."),
+    duration_option(min=0.0, max=86400.0, metavar="S", help="How long the kernel may cache attributes and names."),
 ]
 PlaceOption = Annotated[
     Path | None, typer.Option("--in", metavar="PATH", help="Where the temporary cluster goes; /tmp by default.")
@@ -139,7 +140,7 @@ ClusterOption = Annotated[
 ]
 ClientOption = Annotated[
     str | None,
-    typer.Option("--client", metavar="NAME", help="Its client to act as; by default the first here that is free."),
+    typer.Option("--client", metavar="NAME", help="Client to use with --cluster; by default the first free one."),
 ]
 JsonOption = Annotated[
     str | None, typer.Option("--json", metavar="FILE", help="Write the result as JSON; - is standard output.")

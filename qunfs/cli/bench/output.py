@@ -208,7 +208,9 @@ def remarks(records: Sequence[Figures], columns: Sequence[Column]) -> list[str]:
     lines = []
     # The soak table needs no footnote, because it has a row for other programs' CPU use.
     if any(one["disturbed"] for one in records if one["workload"] != "soak"):
-        lines.append("* others used more than 5 % of the processors at each attempt: foreign_cpu in the JSON")
+        lines.append(
+            "* other programs used more than 5 % of the processors at each attempt: see foreign_cpu in the JSON"
+        )
     if any(name.startswith("projected") for name, _ in columns):
         lines.append(
             "projected: not measured; (n/q) / the busiest server's CPU per request and round trip, were each server a "

@@ -50,7 +50,7 @@ DelayOption = Annotated[
 RivalOption = Annotated[
     list[str] | None,
     typer.Option(
-        "--rival", metavar="NAME=DIR", help="Take turns with another file system, in a scratch directory in DIR."
+        "--rival", metavar="NAME=DIR", help="Also measure another file system, in a scratch directory in DIR."
     ),
 ]
 
@@ -130,7 +130,7 @@ def rivals_of(texts: Sequence[str] | None) -> dict[str, Path]:
     for text in texts or ():
         name, _, directory = text.partition("=")
         if not directory or not re.fullmatch(r"\w[\w.-]*", name):
-            raise typer.BadParameter(f"--rival {text}: give a word and a directory, such as nfs=/mnt/nfs")
+            raise typer.BadParameter(f"--rival {text}: give a name and a directory, such as nfs=/mnt/nfs")
         if name in (*_RESERVED_NAMES, *found):
             raise typer.BadParameter(f"--rival {text}: the name {name} is taken; choose another")
         found[name] = Path(directory)

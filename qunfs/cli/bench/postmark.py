@@ -54,19 +54,20 @@ def postmark(
     faults: FaultsOption = ONE_FAULT,
     durability: DurabilityOption = Durability.ASYNC,
     files: FilesOption = FILES,
-    transactions: Annotated[int, typer.Option(min=10, metavar="N", help="Transactions on them.")] = TRANSACTIONS,
+    transactions: Annotated[int, typer.Option(min=10, metavar="N", help="Number of transactions.")] = TRANSACTIONS,
     direct: Annotated[
-        bool, typer.Option("--direct", help="The same actions straight at MetadataService, without FUSE and PostMark.")
+        bool, typer.Option("--direct", help="Replay PostMark's operations on MetadataService, without FUSE.")
     ] = False,
     floor: Annotated[
         bool,
         typer.Option(
-            "--floor", help="Also with --nocto (or each --also), on a plain pyfuse3 passthrough, and on the directory."
+            "--floor",
+            help="Also run with --nocto (or each --also), on a FUSE passthrough and on its backing directory.",
         ),
     ] = False,
     timeout: TimeoutOption = TIMEOUT_S,
     nocto: Annotated[
-        bool, typer.Option("--nocto", help="Mount with -o nocto: an open believes attributes as the kernel does.")
+        bool, typer.Option("--nocto", help="Mount with -o nocto: an open may use cached attributes.")
     ] = False,
     repeat: RepeatOption = 1,
     attempts: AttemptsOption = 3,

@@ -14,7 +14,9 @@ from qunfs.cli.options import Durability, DurabilityOption
 def resize(
     files: Annotated[int, typer.Option(min=1, max=FILES_MAX, metavar="N", help="Files in the tree.")] = 100_000,
     faults: OneLevelOption = 1,
-    to: Annotated[int, typer.Option(min=0, max=FAULTS_MAX, metavar="B", help="The same after the resize.")] = 2,
+    to: Annotated[
+        int, typer.Option(min=0, max=FAULTS_MAX, metavar="B", help="Value of --faults after the resize.")
+    ] = 2,
     contents: Annotated[Contents, typer.Option(help="Where the bytes of files are kept.")] = Contents.LOCAL,
     transactions: Annotated[
         int, typer.Option(min=60, max=1_000_000, metavar="N", help="Transactions in each run of PostMark.")

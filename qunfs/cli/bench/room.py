@@ -16,7 +16,12 @@ def room(
     files: Annotated[int, typer.Option(min=1, max=FILES_MAX, metavar="N", help="Live files.")] = 100_000,
     removed: Annotated[
         int | None,
-        typer.Option(min=1, max=FILES_MAX, metavar="N", help="Files that come and go first; as many, up to 50,000."),
+        typer.Option(
+            min=1,
+            max=FILES_MAX,
+            metavar="N",
+            help="Files to create and remove first; by default --files, at most 50,000.",
+        ),
     ] = None,
     seconds: SecondsOption = 30.0,
     faults: OneLevelOption = 0,

@@ -41,11 +41,11 @@ def _sizes(text: str) -> Numbers:
 def scale(
     what: Annotated[
         list[What] | None,
-        typer.Option("--what", help="What grows; all of them by default, one after the other."),
+        typer.Option("--what", help="Quantity to scale; by default all, in turn."),
     ] = None,
     sizes: Annotated[
         Numbers,
-        typer.Option(parser=_sizes, metavar="N,...", show_default=False, help="How far, such as 10,1000 (one --what)."),
+        typer.Option(parser=_sizes, metavar="N,...", show_default=False, help="Sizes for one --what, such as 10,1000."),
     ] = OWN_SIZES,
     faults: OneLevelOption = 1,
     count: CountOption = 300,
@@ -78,7 +78,7 @@ def scale(
 
     chosen = what or list(What)
     if sizes and len(chosen) > 1:
-        raise typer.BadParameter("--sizes: say with --what whose sizes they are")
+        raise typer.BadParameter("--sizes applies to one quantity: choose it with --what")
     timing = Timing(seconds, warm_up, repeat, attempts)
     with interruptible(), sink(json_to, plot_to) as out, View() as view:
         records: list[dict[str, Any]] = []

@@ -22,16 +22,16 @@ def _minutes(value: float) -> float:
 
 def soak(
     minutes: Annotated[
-        float, duration_option(unit="m", callback=_minutes, metavar="N", help="How long files come and go.")
+        float, duration_option(unit="m", callback=_minutes, metavar="N", help="Duration of the load.")
     ] = 10.0,
     files: Annotated[int, typer.Option(min=1, max=1_000_000, metavar="N", help="Live files.")] = 1000,
     rate: Annotated[
-        int | None, typer.Option(min=1, max=1_000_000, metavar="N", help="At most so many operations a second.")
+        int | None, typer.Option(min=1, max=1_000_000, metavar="N", help="Maximum operations per second.")
     ] = None,
     contents: Annotated[Contents, typer.Option(help="Where the bytes of files are kept.")] = Contents.LOCAL,
     times: Annotated[
         str | None,
-        typer.Option(metavar="NAME=TIME,...", help="As for init. Without it they shrink to fit the run."),
+        typer.Option(metavar="NAME=TIME,...", help="Timers, as for init; by default shortened to fit the run."),
     ] = None,
     options: Annotated[str, typer.Option("--options", "-o", metavar="OPTS", help="Mount options.")] = "",
     faults: OneLevelOption = 1,
@@ -81,7 +81,7 @@ def soak(
             assert one is not None
             out.finish(document("soak", [one]), COLUMNS, view, plot_to, one["drift"])
             if not one["drift"]:
-                say("the run was too short to have sixths")
+                say("the run was too short to measure drift")
         if cut_short is not None:
             raise cut_short
 

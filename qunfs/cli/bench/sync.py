@@ -21,7 +21,7 @@ def sync(
     faults: Annotated[
         int, typer.Option("--faults", "-b", min=1, max=FAULTS_MAX, metavar="B", help="Lying servers to tolerate.")
     ] = 1,
-    count: Annotated[int, typer.Option(min=1, max=2000, metavar="N", help="Counters that are worked on.")] = 200,
+    count: Annotated[int, typer.Option(min=1, max=2000, metavar="N", help="Number of counters.")] = 200,
     repeat: RepeatOption = 1,
     durability: DurabilityOption = Durability.ASYNC,
     place: PlaceOption = None,

@@ -40,7 +40,7 @@ def work(
     context: typer.Context,
     faults: FaultsOption = ONE_FAULT,
     durability: Annotated[
-        list[Durability] | None, typer.Option(help="Of the replicas, async by default; give it twice to compare both.")
+        list[Durability] | None, typer.Option(help="Replica durability, async by default; give it twice to compare.")
     ] = None,
     also: AlsoOption = None,
     steps: Annotated[str | None, typer.Option(metavar="NAMES", help="Only these steps, such as untar,rm.")] = None,
@@ -55,7 +55,9 @@ def work(
     json_to: JsonOption = None,
     plot_to: PlotOption = None,
     files: FilesOption = 1000,
-    transactions: Annotated[int, typer.Option(min=10, max=FILES_MAX, metavar="N", help="Of PostMark.")] = 3000,
+    transactions: Annotated[
+        int, typer.Option(min=10, max=FILES_MAX, metavar="N", help="PostMark transactions.")
+    ] = 3000,
     contents: places.ContentsOption = None,
     delay: places.DelayOption = None,
     rival: places.RivalOption = None,
@@ -76,7 +78,7 @@ def work(
         list[str] | None,
         typer.Option(
             metavar="NAME=PIDS",
-            help="That rival's processes, such as 71,85. They and their descendants disturb no run.",
+            help="That rival's processes, such as 71,85. They and their children do not count as interference.",
         ),
     ] = None,
 ) -> None:

@@ -279,10 +279,10 @@ def malevolent_clients(
                 )  # fmt: skip
         for one in started:
             if _first_line(one, READY_S) is None:
-                raise LocalError(f"an attacker does not begin: {tail_of(log)}; try fewer --attackers")
+                raise LocalError(f"an attacker failed to start: {tail_of(log)}; try fewer --attackers")
         yield [one.pid for one in started]
         if any(one.poll() is not None for one in started):
-            raise LocalError(f"an attacker ended before its time: {tail_of(log)}; try shorter --seconds")
+            raise LocalError(f"an attacker exited early: {tail_of(log)}; try shorter --seconds")
     finally:
         for one in started:
             one.terminate()

@@ -59,7 +59,7 @@ class Flooder:
 
     def on_closed(self, connection: Connection, reason: str) -> None:
         """Print a warning, because replicas are not expected to close the connection."""
-        print(f"flood: {connection.peer} hung up: {reason}", file=sys.stderr)
+        print(f"flood: {connection.peer} closed the connection: {reason}", file=sys.stderr)
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
         """Print a warning about the failed connection attempt."""
@@ -115,8 +115,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--kind", choices=["tiny", "long", "updates"], default="tiny")
     parser.add_argument("--faults", type=int, default=1)
-    parser.add_argument("--connections", type=int, default=16, help="of the flood, to each replica")
-    parser.add_argument("--loops", type=int, default=1, help="of the honest client")
+    parser.add_argument("--connections", type=int, default=16, help="flooding connections to each replica")
+    parser.add_argument("--loops", type=int, default=1, help="concurrent loops of the correct client")
     parser.add_argument("--seconds", type=float, default=5.0)
     parser.add_argument("--durability", choices=["sync", "async"], default="async")
     options = parser.parse_args()

@@ -57,7 +57,7 @@ def _receive_chunks(peer: socket.socket, size: int) -> Iterator[memoryview]:
     while size:
         count = peer.recv_into(buffer, min(size, len(buffer)), socket.MSG_WAITALL)
         if not count:
-            raise LocalError("a plain copy broke off: see whether the disk is full")
+            raise LocalError("a baseline file copy ended early: check whether the disk is full")
         size -= count
         yield buffer[:count]
 

@@ -60,4 +60,4 @@ async def _stored_bytes(cluster: Cluster) -> int:
     async with blocks.running():
         with trio.move_on_after(_ANSWER_S_MAX):
             return sum([(await blocks.usage(server)).bytes for server in range(cluster.n)])
-    raise TimeoutError("a block server does not say how much it stores")
+    raise TimeoutError("a block server did not report its disk usage in time")

@@ -50,7 +50,7 @@ def require_room(plan: Plan, parts: Collection[str], place: Path | None) -> str:
         free = shutil.disk_usage(place).free
     except OSError as error:
         raise LocalError(f"{place}: {error.strerror}; choose another place") from error
-    message = f"this takes up to {needed / 1e9:.1f} GB in {place}, where {free / 1e9:.1f} GB are free"
+    message = f"the benchmark takes up to {needed / 1e9:.1f} GB in {place}, where {free / 1e9:.1f} GB are free"
     if needed > free:
         raise LocalError(f"{message}: lower --stream-mib or --file-mib, or choose another place with --in")
     return message

@@ -97,7 +97,7 @@ ASSUMPTIONS: Final[Mapping[str, Callable[[], None]]] = {
 def assume(kind: str) -> None:
     """Apply the patch ``kind`` to this process.  Raises LocalError if unpatchable compiled code is in use."""
     if native.active():
-        raise LocalError("what-if code runs as pure Python only: set QUNFS_PURE=1")
+        raise LocalError("protocol variants run as pure Python only: set QUNFS_PURE=1")
     ASSUMPTIONS[kind]()
 
 
@@ -128,19 +128,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run a replica until SIGTERM, or run a client process.  Return the exit code."""
     parser = argparse.ArgumentParser(
         prog="python -m qunfs.bench.workloads.counters.hypothetical",
-        description="Run a replica or a client as if something cost nothing.",
+        description="Run a replica or a client with one protocol feature patched out.",
         epilog="Example: QUNFS_PURE=1 python -m qunfs.bench.workloads.counters.hypothetical replica c --server 0 "
         "--assume no-authenticators",
     )
     roles = parser.add_subparsers(dest="role", required=True)
-    replica = roles.add_parser("replica", help="be a replica")
+    replica = roles.add_parser("replica", help="run a replica")
     replica.add_argument("directory", type=Path, metavar="DIR", help="the cluster's directory")
     replica.add_argument("--server", type=int, required=True, metavar="I", help="the replica's number")
     replica.add_argument("--durability", choices=("sync", "async"), default="async")
-    replica.add_argument("--assume", choices=ASSUMPTIONS, default="nothing", help="what is different")
-    client = roles.add_parser("client", help="be a client process of the counter benchmark")
-    client.add_argument("assume", choices=ASSUMPTIONS, help="what is different")
-    client.add_argument("directory", type=Path, metavar="DIR", help="where its log is")
+    replica.add_argument("--assume", choices=ASSUMPTIONS, default="nothing", help="the protocol change to apply")
+    client = roles.add_parser("client", help="run a client process of the counter benchmark")
+    client.add_argument("assume", choices=ASSUMPTIONS, help="the protocol change to apply")
+    client.add_argument("directory", type=Path, metavar="DIR", help="the directory of its log")
     given = parser.parse_args(arguments)
     try:
         return _replica(given) if given.role == "replica" else _client(given)

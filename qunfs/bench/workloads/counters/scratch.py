@@ -53,6 +53,6 @@ def _add(servers: Replicas, counter: int, step: int) -> None:
         with trio.move_on_after(_RESET_TIMEOUT_S):
             await core.update(increment_of(counter, step))
             return
-        raise LocalError(f"counter {counter} is not set back to zero: the servers do not answer")
+        raise LocalError(f"counter {counter} could not be reset to zero: the servers do not reply")
 
     servers.run(add)

@@ -77,7 +77,7 @@ def _leave_partial(system: System, counters: tuple[int, ...], tell: Tell) -> Non
                 processes.stop(system.cluster, stopped)
                 clients.tell({})
                 task = None
-            tell(message or "increments that stay partial")
+            tell(message or "leaving incomplete increments")
 
         clients.result(on_step)
     processes.start_and_wait(system.cluster, stopped, system.arguments)

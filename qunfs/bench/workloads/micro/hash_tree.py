@@ -201,9 +201,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         epilog="Example: python -m qunfs.bench.workloads.micro.hash_tree --faults 1 5 --batch-max 256",
     )
     parser.add_argument(
-        "--faults", type=int, nargs="+", choices=range(21), default=[1, 3, 5], metavar="B", help="levels"
+        "--faults", type=int, nargs="+", choices=range(21), default=[1, 3, 5], metavar="B", help="fault levels"
     )
-    parser.add_argument("--batch-max", type=int, default=64, metavar="K", help="k doubles from 1 up to this")
+    parser.add_argument(
+        "--batch-max", type=int, default=64, metavar="K", help="largest batch size; sizes double from 1"
+    )
     parser.add_argument("--repeat", type=int, default=5, metavar="R", help="runs; the fastest counts")
     given = parser.parse_args(arguments)
     if not 2 <= given.batch_max <= BATCH_MAX or given.repeat < 1:

@@ -176,9 +176,7 @@ def main(argv: Sequence[str]) -> int:
     parser.add_argument("-b", type=int, default=1, metavar="N", help="malevolent replicas to tolerate (default 1)")
     parser.add_argument("--count", type=int, default=2000, metavar="N", help="operations of each kind (default 2000)")
     args = parser.parse_args(argv)
-    print(
-        f"b={args.b}, medians of {args.count} operations, us; {'compiled' if native.active() else 'pure Python'}\n"
-    )
+    print(f"b={args.b}, medians of {args.count} operations, us; {'compiled' if native.active() else 'pure Python'}\n")
     print("| | a request at a replica | an operation at the client |\n| --- | --- | --- |")
     with in_process(args.b) as core:
         trio.run(run, core, threshold(args.b).n, args.count, print)

@@ -57,7 +57,7 @@ class Worker:
         while True:
             yield
             if (reported := self._directory.size(name)) != size:
-                raise LocalError(f"file {name} has {size} bytes and is said to have {reported}")
+                raise LocalError(f"file {name} has {size} bytes, but the server reports {reported}")
 
     def _creates(self) -> Iterator[None]:
         for count in itertools.count():

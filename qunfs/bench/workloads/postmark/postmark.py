@@ -150,7 +150,7 @@ class Transcript:
         numbers = {name: int(match[1]) for name, match in found.items() if match}
         if len(numbers) < len(found):
             last_line = (self.errors or [line for line in self.text.splitlines() if line.strip()] or ["nothing"])[-1]
-            raise LocalError(f"PostMark broke off during its {self.phase} phase; its last words: {last_line.strip()}")
+            raise LocalError(f"PostMark stopped during its {self.phase} phase; last output: {last_line.strip()}")
         return Counts(**numbers)
 
     def seconds(self, phase: Phase, following: Phase) -> float:

@@ -37,7 +37,7 @@ class Probe:
         if self._error is not None:
             raise LocalError(f"the probe on the mount got an error: {self._error.strerror}")
         if time.monotonic() - self._started_at > _WAIT_MAX_S:
-            raise LocalError(f"the probe on the mount has had no answer for {_WAIT_MAX_S:.0f} s")
+            raise LocalError(f"the probe on the mount has been blocked for {_WAIT_MAX_S:.0f} s")
 
     def finish(self) -> None:
         """Stop the probe, and wait for its last operation.  Raises LocalError as :meth:`check` does."""

@@ -48,7 +48,7 @@ def one_round(system: System, files: int, to: int, transactions: int, step: Tell
         repeated(system, lambda runs: not runs, probe.check, transactions)
         probe.finish()
     if command.sealed is None:
-        raise LocalError("qunfs resize has not said when it sealed the old servers")
+        raise LocalError("qunfs resize did not report when it sealed the old servers")
     run = command.figures()
     run |= felt(Span(command.began, command.ended), command.sealed, probe.waits, before, beside)
     return run | {"processor_ms_per_file": run["processor_s"] * 1000 / files}

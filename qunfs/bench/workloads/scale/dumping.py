@@ -100,7 +100,7 @@ def main() -> None:
     """Measure load and dump for each directory size, and print the table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--files", type=int, default=100_000)
-    parser.add_argument("--entries", default="100,100000", help="files in a directory, by commas")
+    parser.add_argument("--entries", default="100,100000", help="files per directory; several values with commas")
     parser.add_argument("-b", type=int, default=1)
     given = parser.parse_args()
     warn_if_uncompiled()
@@ -116,7 +116,7 @@ def main() -> None:
             ):
                 print(f"| {given.files} | {entries} | {name} | {run(made, name, *words)} |", flush=True)
             if not same(scratch / "made up", scratch / "dumped"):
-                raise SystemExit("the dump is of another tree than was loaded")
+                raise SystemExit("the dumped tree differs from the loaded one")
 
 
 if __name__ == "__main__":

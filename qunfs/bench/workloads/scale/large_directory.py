@@ -143,7 +143,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m qunfs.bench.workloads.scale.large_directory", description=__doc__)
     parser.add_argument("--entries", type=int, nargs="+", default=[100, 100_000])
     parser.add_argument("-b", type=int, default=0, help="malevolent replicas to tolerate")
-    parser.add_argument("--batches", type=int, default=40, help=f"of {BATCH} operations of each kind")
+    parser.add_argument("--batches", type=int, default=40, help=f"batches of {BATCH} calls per procedure")
     given = parser.parse_args()
     with interruptible(), temporary_cluster(given.b) as made:
         print(trio.run(measure, made, given.entries, given.batches))

@@ -80,7 +80,7 @@ class Rounds:
 
     def _longest_wait(self, numbers: range) -> float:
         """Rewrite files continuously during a snapshot, and return the seconds that the slowest rewrite took."""
-        self._step("a snapshot beside a writer that never rests")
+        self._step("a snapshot during continuous writes")
         with self._start() as taker:
             wait_s = trio.run(rewrite, self._system.cluster, takewhile(lambda _: taker.poll() is None, cycle(numbers)))
         self._check(taker)

@@ -86,7 +86,7 @@ def _all_steps(job: Job, place: Place, others: Sequence[int], tell: Tell, strike
                     job.run(step.before, top)
                     job.check_output(step, job.run(step.command, top))
             if steps is mounts[-1]:
-                tell(f"{what}: checking and clearing up")
+                tell(f"{what}: checking and cleaning up")
                 job.check_results(top)
                 job.run(f"rm -rf {top.name}", place.root)
     return whole(parts, place.servers)
