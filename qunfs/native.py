@@ -30,12 +30,12 @@ _MODULES: Final = (
     "qunfs/net/tls.py",
     "qunfs/server/checkpoints.py",
     "qunfs/server/disk_rows.py",
+    "qunfs/server/fair_scheduler.py",
     "qunfs/server/journal.py",
     "qunfs/server/registers.py",
     "qunfs/server/service.py",
     "qunfs/server/store.py",
-    "qunfs/server/sweep.py",
-    "qunfs/server/turns.py",
+    "qunfs/server/version_pruner.py",
 )
 _PACKAGES: Final = (
     "qunfs/protocol",

@@ -220,22 +220,22 @@ def _controlled_time(request: pytest.FixtureRequest) -> None:
 @pytest.fixture
 def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """Raise the timeouts of in-process clients, so they wait for a slow server.  For tests with no faulty server."""
-    from qunfs.blocks import lanes
+    from qunfs.blocks import request_queue
     from qunfs.driver.base import Driver
     from tests.support.programs import PATIENCE_S
 
     for timeout in (
         "blocks.client.SILENT_S",
         "blocks.dispatcher._DIRECT_S",
-        "blocks.lanes.SILENT_S",
-        "health.asking._STATUS_SECONDS",
-        "health.dial.TIMEOUT_S",
+        "blocks.request_queue.SILENT_S",
+        "health.status_queries._STATUS_SECONDS",
+        "health.direct_queries.TIMEOUT_S",
         "scan.histories._AFTER_QUORUM_S",
         "upkeep.shortage.SILENT_S",
     ):
         monkeypatch.setattr(f"qunfs.{timeout}", PATIENCE_S)
-    for kind in lanes.PATIENCE_S:
-        monkeypatch.setitem(lanes.PATIENCE_S, kind, PATIENCE_S)
+    for kind in request_queue.PATIENCE_S:
+        monkeypatch.setitem(request_queue.PATIENCE_S, kind, PATIENCE_S)
     first_connections = Driver.first_connections
     monkeypatch.setattr(Driver, "first_connections", lambda driver, _: first_connections(driver, PATIENCE_S))
 

@@ -163,7 +163,7 @@ def test_bad_arguments(tmp_path: Path, arguments: dict[str, object], complaint: 
         (r'^mac_public = "..', 'mac_public = "zz', "server[0].mac_public must be 64 hex digits"),
         (r'^certificate = """\n-----', 'certificate = """\n----', "server[0].certificate must be a PEM certificate"),
         (r"^MII.{20}", "MIIAAAAAAAAAAAAAAAAAAAA", "server[0].certificate must be a PEM certificate"),
-        (r'^name = "bob"', 'name = "alice"', "client[1].name must be unlike every other client's"),
+        (r'^name = "bob"', 'name = "alice"', "client[1].name must be unique among the clients"),
         (r'^name = "bob"', 'name = ".."', "client[1].name must be 1 to 64 letters"),
         (r'^rights = "rw"', 'rights = "all"', 'client[0].rights must be one of "rw", "ro"'),
         (r'^squash = "none"', "squash = 0", "client[0].squash must be one of"),

@@ -69,7 +69,7 @@ def test_a_client_is_added(copy: Cluster) -> None:
     assert own.stat().st_mode & 0o777 == 0o700
     assert {path.stat().st_mode & 0o777 for path in own.iterdir()} == {0o600}
     usable(changed)
-    with pytest.raises(LocalError, match="carol is there already; choose another name"):
+    with pytest.raises(LocalError, match="carol already exists; choose another name"):
         changing.add_client(copy.directory, "carol")
     with pytest.raises(LocalError, match="use 1 to 64 letters"):
         changing.add_client(copy.directory, "../carol")

@@ -5,12 +5,12 @@ from dataclasses import fields, replace
 
 import pytest
 
-from qunfs.base.words import moment_text
+from qunfs.base.formatting import moment_text
 from qunfs.cli.reload import reload
-from qunfs.cluster import FILE_NAME, changing, create, load, resizing, taken
+from qunfs.cluster import FILE_NAME, changing, create, fork_check, load, resizing
 from qunfs.cluster.comparing import changes
 from qunfs.cluster.file import text_of
-from qunfs.cluster.snapshots import Drop, Rule, Snapshots
+from qunfs.cluster.snapshots import DropOrder, ScheduleRule, Snapshots
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import threshold
 
@@ -32,7 +32,7 @@ def variants(value):
         case tuple():
             yield from ((*value[:-1], last) for last in variants(value[-1]))
         case Snapshots():
-            yield from (Snapshots(schedule=(Rule(60, 600),)), Snapshots(drops=(Drop(2, 0),)))
+            yield from (Snapshots(schedule=(ScheduleRule(60, 600),)), Snapshots(drops=(DropOrder(2, 0),)))
         case _:
             others = {"directory", "stamp", "moves", "version", "history", "quorums", "resize"}
             for name in {field.name for field in fields(value)} - others:
@@ -57,9 +57,9 @@ def test_a_resize_is_listed_with_its_servers(made):
 
 
 def test_reload_lists_dropped_snapshots_first_and_omits_nothing(made, capsys):
-    taken.remember(made)
+    fork_check.remember(made)
     clients = tuple(replace(client, quota_bytes=5) for client in made.clients)
-    new = replace(made, version=2, clients=clients, snapshots=Snapshots(drops=(Drop(2, 10**9),)))
+    new = replace(made, version=2, clients=clients, snapshots=Snapshots(drops=(DropOrder(2, 10**9),)))
     (made.directory / FILE_NAME).write_text(text_of(new))
     with pytest.raises(LocalError, match="no replica runs"):
         reload(made.directory)

@@ -11,7 +11,7 @@ import pytest
 
 from qunfs.admin import members
 from qunfs.cli.main import run
-from qunfs.cluster import Cluster, bundling, changing, create, load, taken
+from qunfs.cluster import Cluster, bundling, changing, create, fork_check, load
 from qunfs.cluster.file import text_of
 from qunfs.cluster.history import link_of
 from qunfs.cluster.successor import successor
@@ -68,8 +68,8 @@ def test_a_fork_is_refused_however_far_it_has_gone(forked: tuple[Path, Path], th
         edit(second, "", "", step=5)
     said = "it lets in client lost, lets in client new. Put the newest file back .* --force"
     with pytest.raises(LocalError, match=said):
-        taken.take(bring(second, first))
-    (first / taken.TAKEN).unlink()
+        fork_check.take(bring(second, first))
+    (first / fork_check.TAKEN).unlink()
     with pytest.raises(LocalError, match=said):
         successor(running)
 
@@ -86,21 +86,21 @@ def test_nothing_is_built_on_a_fork_or_packed_with_it(forked: tuple[Path, Path])
 
 def test_a_server_remembers_by_itself(forked: tuple[Path, Path]) -> None:
     first, second = forked
-    taken.take(load(first), 0)
-    (first / taken.TAKEN).unlink()
+    fork_check.take(load(first), 0)
+    (first / fork_check.TAKEN).unlink()
     with pytest.raises(LocalError, match=r"a copy is .*/servers/0/cluster\.toml\.taken"):
-        taken.take(bring(second, first), 0)
+        fork_check.take(bring(second, first), 0)
 
 
 def test_an_older_file_is_refused_unless_a_newer_one_has_just_come(machine: Callable[[str], Path]) -> None:
     here = machine("here")
     slow = load(here)
     changing.remove_client(here, "lost")
-    assert taken.take(slow).version == 2
-    taken.remember(slow)
+    assert fork_check.take(slow).version == 2
+    fork_check.remember(slow)
     shutil.copy(here / "cluster.toml.old", here / "cluster.toml")
     with pytest.raises(LocalError, match=r"version 1 is older than version 2 .*: it lets in client lost"):
-        taken.take(load(here))
+        fork_check.take(load(here))
 
 
 def test_a_machine_may_have_any_version_and_skip_the_rest(machine: Callable[[str], Path]) -> None:
@@ -116,7 +116,7 @@ def test_a_machine_may_have_any_version_and_skip_the_rest(machine: Callable[[str
     ]
     for place, old in enumerate(versions):
         for new in versions[place:]:
-            (other / taken.TAKEN).write_text(text_of(old))
+            (other / fork_check.TAKEN).write_text(text_of(old))
             (other / "cluster.toml").write_text(text_of(new))
             assert successor(replace(old, directory=other)).version == new.version
 
@@ -127,30 +127,30 @@ def test_what_a_running_process_has_taken_over_counts_for_later_ones(machine: Ca
     edit(here, 'rights = "rw"', 'rights = "ro"', step=2)
     successor(running)
     with pytest.raises(LocalError, match="version 2 is older than version 3"):
-        taken.take(edit(here, 'rights = "ro"', 'rights = "rw"', step=-1))
+        fork_check.take(edit(here, 'rights = "ro"', 'rights = "rw"', step=-1))
 
 
 def test_edits_by_hand_fork_too(machine: Callable[[str], Path]) -> None:
     first, second = machine("first"), machine("second")
-    taken.take(edit(first, 'rights = "rw"', 'rights = "ro"'))
+    fork_check.take(edit(first, 'rights = "rw"', 'rights = "ro"'))
     edit(second, 'squash = "none"', 'squash = "root"')
     said = "gives client ann rights rw instead of ro, gives client ann squash root instead of none"
     with pytest.raises(LocalError, match=said):
-        taken.take(bring(second, first))
+        fork_check.take(bring(second, first))
     changing.add_client(second, "new")
     with pytest.raises(LocalError, match="version 3 was not made from the version 2"):
-        taken.take(bring(second, first))
+        fork_check.take(bring(second, first))
 
 
 def test_an_edit_needs_a_new_version_but_in_the_first(machine: Callable[[str], Path]) -> None:
     here = machine("here")
-    running = taken.take(load(here), 0)
-    taken.take(edit(here, 'rights = "rw"', 'rights = "ro"', step=0))
+    running = fork_check.take(load(here), 0)
+    fork_check.take(edit(here, 'rights = "rw"', 'rights = "ro"', step=0))
     changing.add_client(here, "new")
     assert successor(running).version == 2
     with pytest.raises(LocalError, match="If you have edited it, increment its version"):
-        taken.take(edit(here, 'rights = "ro"', 'rights = "rw"', step=0))
-    assert taken.take(edit(here, "", "")).version == 3
+        fork_check.take(edit(here, 'rights = "ro"', 'rights = "rw"', step=0))
+    assert fork_check.take(edit(here, "", "")).version == 3
 
 
 def test_a_file_that_is_half_copied_is_not_taken_for_its_version(machine: Callable[[str], Path]) -> None:
@@ -204,7 +204,7 @@ def test_a_file_that_replicas_refuse_does_not_bar_the_way_back(
     here = machine("here")
     running = changing.add_client(here, "new")
     edit(here, "mode = 0o755", "mode = 0o777")
-    monkeypatch.setattr("qunfs.cli.members.take_over", lambda _: [successor(running).version])
+    monkeypatch.setattr("qunfs.cli.config_changes.take_over", lambda _: [successor(running).version])
     with pytest.raises(LocalError, match="genesis cannot change; restore the file"):
         command("reload", here)
     (here / "cluster.toml").write_text(text_of(running))
@@ -214,7 +214,7 @@ def test_a_file_that_replicas_refuse_does_not_bar_the_way_back(
 def test_force_undoes_an_edit_that_only_a_client_has_taken(machine: Callable[[str], Path]) -> None:
     here = machine("here")
     good = changing.add_client(here, "new")
-    taken.take(edit(here, "mode = 0o755", "mode = 0o777"))
+    fork_check.take(edit(here, "mode = 0o755", "mode = 0o777"))
     (here / "cluster.toml").write_text(text_of(good))
     command("reload", here, "--force")
     assert successor(good).version == 4
@@ -242,7 +242,7 @@ def test_no_client_is_added_past_the_last_index(machine: Callable[[str], Path]) 
 
 def test_a_stored_file_names_a_retired_index(tmp_path: Path) -> None:
     shutil.copy(HERE / "cluster-with-retired-index.toml", tmp_path / "cluster.toml")
-    stored = taken.take(load(tmp_path))
+    stored = fork_check.take(load(tmp_path))
     assert (stored.highest_index, [client.index for client in stored.clients]) == (2, [1])
 
 
@@ -258,7 +258,7 @@ def test_replicas_of_another_line_are_named_and_stop_a_change(forked: tuple[Path
 
 def test_the_hashes_of_a_written_file_stay_what_they_are(tmp_path: Path) -> None:
     shutil.copy(HERE / "cluster-4934f9b.toml", tmp_path / "cluster.toml")
-    released = taken.take(load(tmp_path))
+    released = fork_check.take(load(tmp_path))
     shutil.copy(HERE / "cluster-with-history.toml", tmp_path / "cluster.toml")
     chained = successor(released)
     assert chained.history == (link_of(released), link_of(chained))

@@ -44,7 +44,7 @@ def test_one_level_is_a_threshold(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("levels", "complaint"),
     [
-        ("levels = [[0, 1], [0, 1]]\nb = 1", "b must be left out: levels say what is tolerated"),
+        ("levels = [[0, 1], [0, 1]]\nb = 1", "b must be left out when levels is given"),
         ("levels = 1", "levels must be 1 to 3 pairs [b, t]"),
         ("levels = []", "levels must be 1 to 3 pairs [b, t]"),
         ("levels = [[0, 1], [0]]", "levels must be 1 to 3 pairs [b, t]"),

@@ -74,8 +74,8 @@ def test_a_remark_called_times_stays_one(tmp_path, caplog) -> None:
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("", "is no time of a cluster"),
-        ("rest=1s", "'rest' is no time of a cluster; give NAME=TIME for rest_after, "),
+        ("", "is not a known setting"),
+        ("rest=1s", "'rest' is not a known setting; give NAME=TIME for rest_after, "),
         ("rest_after", "rest_after: '' is not a duration"),
         ("keep_max=6M", r"minutes \(6m\) or months \(6mo\)"),
         ("gc_every=1,5d", "a comma could mark"),

@@ -21,7 +21,7 @@ def old(tmp_path):
 
 def watching(use):
     log = Mock(logging.Logger)
-    return watcher.Watcher("server 0", log, use), log
+    return watcher.ConfigWatcher("server 0", log, use), log
 
 
 def test_a_changed_file_is_used(old):

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 import typer
 
+from qunfs.base.formatting import moment_text
 from qunfs.base.quantities import parse_duration, parse_period, parse_size
 from qunfs.base.time_parser import parse_time
-from qunfs.base.words import moment_text
 from qunfs.cli.program import program
 from qunfs.cluster.times import time_text
 from qunfs.daemons.mount_options import parse_options, typed_options

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from qunfs.cli.command_tree import outline
 from qunfs.cli.deploy import IMAGE
-from qunfs.cli.outline import outline
 
 ROOT = Path(__file__).parents[1]
 REFERENCE = ROOT / "docs/reference"

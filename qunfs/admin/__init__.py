@@ -5,7 +5,7 @@
   data.
 * ``members.py``, ``rebuild.py``, ``resize.py`` and ``upgrade.py`` change a running cluster.
 * ``compact.py`` and ``contents.py`` support maintenance of the replicas and the block servers.
-* ``inspect.py``, ``locks.py``, ``mounts.py`` and ``findings.py`` report on objects, locks, mounts and scan results.
+* ``inspect.py``, ``locks.py``, ``mounts.py`` and ``scan_reports.py`` report on objects, locks, mounts and scan results.
 
 :mod:`qunfs.health` decides whether a server can be spared.
 """

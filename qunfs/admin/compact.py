@@ -6,16 +6,16 @@ from typing import Any, Final
 
 import trio
 
-from qunfs.base.words import named
+from qunfs.base.formatting import named
 from qunfs.driver.client import QuClient
-from qunfs.fsck.ending import end_removed
-from qunfs.fsck.tidying import tidy
-from qunfs.health.asking import answers_of
+from qunfs.fsck.expired_sessions import tidy
+from qunfs.fsck.removed_objects import end_removed
 from qunfs.health.replicas import cause_of
+from qunfs.health.status_queries import answers_of
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.messages import Chore
 from qunfs.protocol.model.quorum import mask_of
-from qunfs.scan.census import list_namespace
+from qunfs.scan.object_lists import list_namespace
 from qunfs.scan.replica_status import HELD, ReplicaStatus
 
 BURIAL_PASSES: Final = 3
@@ -29,7 +29,7 @@ _TIMED_OUT: Final = "takes longer than --wait allows, and goes on by itself"
 
 async def compact_all(core: QuClient, wait_s: float, show: Callable[[str], None]) -> dict[str, Any]:
     """Compact all replicas, and return the report for ``qunfs compact --json``."""
-    chores = Chores(core, wait_s, show)
+    chores = MaintenanceRunner(core, wait_s, show)
     await chores.look()
     before = chores.usage()
     listing = await list_namespace(core, core.cluster.quorums, show)
@@ -65,7 +65,7 @@ class _Skipped(Exception):
     """Raised to skip a replica, with the reason as its message."""
 
 
-class Chores:
+class MaintenanceRunner:
     """A runner of maintenance tasks on the replicas.  A replica that fails one task is skipped for the rest."""
 
     def __init__(self, core: QuClient, wait_s: float, show: Callable[[str], None]) -> None:

@@ -9,10 +9,10 @@ from typing import Final
 import trio
 
 from qunfs.base.exception_groups import main_error
-from qunfs.base.words import ways_out
+from qunfs.base.formatting import ways_out
 from qunfs.blocks.client import BlockClient
-from qunfs.blocks.sealing import Seal
-from qunfs.cluster import Cluster, taken
+from qunfs.blocks.encryption import ContentsCipher
+from qunfs.cluster import Cluster, fork_check
 from qunfs.cluster.credentials import superuser_of
 from qunfs.driver.client import QuClient
 from qunfs.driver.registers import open_registers
@@ -21,11 +21,11 @@ from qunfs.health.replicas import as_suspect, of_blocks
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.evidence import Finding, Ground
 from qunfs.snapshots.catalog import Catalog
-from qunfs.upkeep import collecting, notices, records, scrubbing
-from qunfs.upkeep.holders import CONNECT_S, Holders
+from qunfs.upkeep import garbage_collection, job_records, notices, scrubbing
 from qunfs.upkeep.inventory import Inventory
 from qunfs.upkeep.presence import suspects_to_tell
-from qunfs.upkeep.survey import Survey
+from qunfs.upkeep.reference_scan import ReferenceScan
+from qunfs.upkeep.server_group import CONNECT_S, BlockServerGroup
 
 _BAR_WIDTH: Final = 24
 
@@ -44,8 +44,8 @@ def bar(what: str, done: int, total: int) -> str:
 @asynccontextmanager
 async def surveying(
     core: QuClient, client: str, show: Callable[[str], None], source: Cluster | None = None
-) -> AsyncIterator[Survey]:
-    """Connect to the block servers, and yield a :class:`Survey`, the scan of files and blocks for gc and scrub.
+) -> AsyncIterator[ReferenceScan]:
+    """Connect to the block servers, and yield a :class:`ReferenceScan`, the scan of files and blocks for gc and scrub.
 
     Missing blocks are fetched from the cluster ``source``, if one is given.  Raises LocalError.
     """
@@ -55,10 +55,13 @@ async def surveying(
             await stack.enter_async_context(blocks.running(connect_s=CONNECT_S))
             return blocks
 
-        others = None if source is None else Holders(await connected(BlockClient(source)))
-        holders = Holders(await connected(BlockClient(core.cluster, client)), others)
-        seal, inventory = Seal(core.cluster.contents_key(client)), stack.enter_context(Inventory(core.cluster.n))
-        yield Survey(core, holders, seal, inventory, lambda *state: show(bar(*state)))
+        others = None if source is None else BlockServerGroup(await connected(BlockClient(source)))
+        holders = BlockServerGroup(await connected(BlockClient(core.cluster, client)), others)
+        seal, inventory = (
+            ContentsCipher(core.cluster.contents_key(client)),
+            stack.enter_context(Inventory(core.cluster.n)),
+        )
+        yield ReferenceScan(core, holders, seal, inventory, lambda *state: show(bar(*state)))
 
 
 @asynccontextmanager
@@ -80,11 +83,11 @@ async def note_success(cluster: Cluster, client: str, job: str, began: float) ->
     """Record a manual gc or scrub as if upkeep had run it.  If this fails, the next run merely comes sooner."""
     with trio.move_on_after(_POST_S), suppress(QunfsError):
         async with open_registers(cluster, client=client) as registers:
-            await records.note_end(registers, job, client, began)
+            await job_records.note_end(registers, job, client, began)
 
 
 async def post_scrub(
-    blocks: BlockClient, client: str, done: scrubbing.Scrubbed, quick: bool, warn: Callable[[str], None]
+    blocks: BlockClient, client: str, done: scrubbing.ScrubResult, quick: bool, warn: Callable[[str], None]
 ) -> None:
     """Publish the result of a scrub in a register, where ``qunfs status`` reads it."""
     findings, now = blocks.findings(), time.time_ns()
@@ -101,11 +104,11 @@ async def post_scrub(
     warn("status will not show this scrub: its result could not be stored at the replicas")
 
 
-async def post_collected(cluster: Cluster, client: str, done: collecting.Collected) -> None:
+async def post_collected(cluster: Cluster, client: str, done: garbage_collection.GcResult) -> None:
     """Publish how many bytes only snapshots retain, in a register where ``qunfs status`` reads it."""
     with trio.move_on_after(_POST_S), suppress(QunfsError):
         async with open_registers(cluster, client=client) as registers:
-            await notices.post(registers, collecting.REGISTER, client, {"bytes": done.pinned_bytes(cluster.b)})
+            await notices.post(registers, garbage_collection.REGISTER, client, {"bytes": done.pinned_bytes(cluster.b)})
 
 
 async def check_copies(core: QuClient, client: str, repair: bool, show: Callable[[str], None], report: Report) -> None:
@@ -133,12 +136,12 @@ def snapshot_client(cluster: Cluster, name: str | None, changes: bool = False) -
     Raises LocalError unless that client may read all snapshots and, with ``changes``, take one.
     """
     require_replicated(cluster)
-    return superuser_of(taken.checked(cluster), name, changes).name
+    return superuser_of(fork_check.checked(cluster), name, changes).name
 
 
 def catalog_of(blocks: BlockClient, client: str) -> Catalog:
     """Return the snapshot catalog, accessed through a running block client."""
-    return Catalog(Holders(blocks), Seal(blocks.cluster.contents_key(client)))
+    return Catalog(BlockServerGroup(blocks), ContentsCipher(blocks.cluster.contents_key(client)))
 
 
 @asynccontextmanager

@@ -10,9 +10,9 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from qunfs.base.words import named
+from qunfs.base.formatting import named
 from qunfs.cluster import Cluster
-from qunfs.health.dial import status_of_others
+from qunfs.health.direct_queries import status_of_others
 from qunfs.health.replicas import ClusterStatus
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of

@@ -6,12 +6,12 @@ from typing import NamedTuple
 
 import trio
 
-from qunfs.base.words import plain, ways_out
+from qunfs.base.formatting import plain, ways_out
 from qunfs.cluster import Client
 from qunfs.cluster.credentials import credentials_of
 from qunfs.driver.client import QuClient
-from qunfs.health.asking import ANSWER_SECONDS_MAX
 from qunfs.health.replicas import cause_of
+from qunfs.health.status_queries import ANSWER_SECONDS_MAX
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.codes import NAME_MAX
@@ -24,7 +24,7 @@ from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.packing import pack
 
 
-class Sight(NamedTuple):
+class ObjectReport(NamedTuple):
     """The replicas' unverified reports on one object, by server."""
 
     obj: int
@@ -35,7 +35,7 @@ class Sight(NamedTuple):
     """The reason why each remaining replica returned no history."""
 
 
-async def look_at(core: QuClient, client: Client, target: int | bytes) -> Sight:
+async def look_at(core: QuClient, client: Client, target: int | bytes) -> ObjectReport:
     """Collect the replicas' reports on an object, given by id or by path.  Raises LocalError."""
     querier = _DirectQuerier(core, client)
     obj = target if isinstance(target, int) else await querier.resolve(target)
@@ -46,7 +46,7 @@ async def look_at(core: QuClient, client: Client, target: int | bytes) -> Sight:
     for server in results.keys() - histories.keys():
         is_buried = results[server].code is Code.GONE
         silent[server] = "has only a tombstone: it was removed long ago" if is_buried else "withholds its history"
-    return Sight(obj, histories, {server: results[server].answer for server in histories}, silent)
+    return ObjectReport(obj, histories, {server: results[server].answer for server in histories}, silent)
 
 
 class _DirectQuerier:

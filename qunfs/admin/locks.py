@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import trio
 
-from qunfs.locks.claims import Claim, Claims
+from qunfs.locks.claims import Claim, ClaimClient
 from qunfs.locks.ranges import END, Kind
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, ftype3, nfsstat3
@@ -25,11 +25,15 @@ _KINDS: Final = {Kind.RECORD: "fcntl", Kind.FLOCK: "flock"}
 Row = dict[str, Any]
 
 
-class Locks:
+class LockAdmin:
     """Administrative access to the file locks.  ``clients`` maps client indexes to names.  Methods raise LocalError."""
 
     def __init__(
-        self, service: MetadataService, claims: Claims, clients: Mapping[int, str], on_progress: Callable[[str], None]
+        self,
+        service: MetadataService,
+        claims: ClaimClient,
+        clients: Mapping[int, str],
+        on_progress: Callable[[str], None],
     ) -> None:
         self._service, self._claims, self._clients, self._on_progress = service, claims, clients, on_progress
         self._files = 0

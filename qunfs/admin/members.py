@@ -12,13 +12,13 @@ from typing import Final
 
 from qunfs.admin.empty_start import has_data
 from qunfs.admin.servers import running_here
-from qunfs.base.words import named
-from qunfs.cluster import Cluster, load, taken
+from qunfs.base.formatting import named
+from qunfs.cluster import Cluster, fork_check, load
 from qunfs.cluster.model import is_loopback
 from qunfs.health import guard
-from qunfs.health.asking import cluster_status
 from qunfs.health.collect import collect_servers
 from qunfs.health.replicas import ClusterStatus, forked, newest
+from qunfs.health.status_queries import cluster_status
 from qunfs.host import mounts, reloading
 from qunfs.host.mounts import MountRecord
 from qunfs.protocol.model.errors import LocalError
@@ -80,7 +80,7 @@ def require_newest(directory: Path) -> None:
 
     Replicas that cannot be queried now will refuse the fork when they receive it.
     """
-    cluster = taken.checked(load(directory))
+    cluster = fork_check.checked(load(directory))
     if len(running_here(cluster)) == cluster.n:
         return  # All replicas run here, so the local check above covers them.
     try:

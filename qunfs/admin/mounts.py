@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, unquote_to_bytes
 
+from qunfs.base.formatting import counted
 from qunfs.base.paths import absolute
-from qunfs.base.words import counted
 from qunfs.host import mounts, processes
 from qunfs.host.processes import followed
 from qunfs.protocol.model.errors import LocalError
@@ -97,7 +97,7 @@ def left_in(folder: Path) -> str | None:
     return f"{folder} holds {counted(count, 'unsent update')}: mount with it again before this machine restarts"
 
 
-def last_words(folder: Path) -> str | None:
+def unmount_warning(folder: Path) -> str | None:
     """Return a warning if the mount that has just ended left updates unsent, or if the replicas refused some."""
     from qunfs.vfs.write_errors import take_refused
 
@@ -120,8 +120,8 @@ def unsent_updates(
 
 def hand_over(folder: Path, cluster: "Cluster") -> Path:
     """Assign a contents folder to a cluster, and return the folder's real path.  Raises LocalError."""
-    from qunfs.vfs import belonging
-    from qunfs.vfs.folder import ContentStore, FolderInUse
+    from qunfs.vfs import store_ownership
+    from qunfs.vfs.content_store import ContentStore, FolderInUse
 
     is_link, folder = folder.is_symlink(), followed(folder)
     if is_link:  # cp -a copies only the link to a folder on another disk.
@@ -130,9 +130,9 @@ def hand_over(folder: Path, cluster: "Cluster") -> Path:
         raise LocalError(f"{folder} is not a contents folder: name one, such as OLD/clients/NAME/contents")
     try:
         with closing(ContentStore(folder)):
-            if not belonging.is_own(cluster, folder):
-                belonging.require_no_ties(folder)
-            belonging.assign(cluster, folder)
+            if not store_ownership.is_own(cluster, folder):
+                store_ownership.require_no_ties(folder)
+            store_ownership.assign(cluster, folder)
     except FolderInUse as error:
         raise LocalError(f"contents folder {folder} is in use: first end its mount or NFS server") from error
     return folder

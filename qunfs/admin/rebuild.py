@@ -13,11 +13,11 @@ from qunfs.driver.client import QuClient
 from qunfs.health import guard
 from qunfs.health.collect import collect_servers
 from qunfs.health.replicas import progress
-from qunfs.host import processes, units
+from qunfs.host import processes, systemd_units
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.scan.abandoned_records import AbandonedRecords
 from qunfs.scan.lagging import refresh
-from qunfs.scan.litter import Litter
 from qunfs.scan.replica_status import ReplicaStatus
 
 LOOK_S: Final = 0.3
@@ -37,7 +37,7 @@ def discard(cluster: Cluster, server: int, force: bool) -> Path | None:
         require_may_start_empty(cluster, [server])
     else:
         guard.require(collect_servers(cluster), guard.Action.REBUILD, server)
-    units.stop(cluster, [server])
+    systemd_units.stop(cluster, [server])
     return set_aside(cluster.data_directory(server)) if cluster.data_directory(server).exists() else None
 
 
@@ -49,7 +49,7 @@ async def await_ready(
     Return the number of objects rebuilt, and the number of abandoned objects for each client.
     """
     rebuilt, heard = 0, trio.current_time()
-    litter, others = Litter(core, quorums), [other for other in range(quorums.n) if other != server]
+    litter, others = AbandonedRecords(core, quorums), [other for other in range(quorums.n) if other != server]
     while True:
         if (answer := await core.server_status(server)) is None:
             if trio.current_time() - heard > SILENT_S_MAX:

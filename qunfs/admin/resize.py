@@ -22,10 +22,10 @@ from qunfs.admin.members import reload_replicas
 from qunfs.admin.servers import running_here, start
 from qunfs.admin.session import OBJECTS_KEPT
 from qunfs.base.exception_groups import main_error
+from qunfs.base.formatting import named
 from qunfs.base.paths import sync_directory
-from qunfs.base.words import named
 from qunfs.blocks.client import BlockClient
-from qunfs.blocks.sealing import Seal
+from qunfs.blocks.encryption import ContentsCipher
 from qunfs.cluster import FILE_NAME, Cluster, keys, load, resizing
 from qunfs.cluster.contents import any_key
 from qunfs.cluster.credentials import superuser_of
@@ -34,9 +34,9 @@ from qunfs.driver.client import QuClient
 from qunfs.health import guard
 from qunfs.health.collect import collect_servers, new_servers
 from qunfs.health.replicas import CLOSED, ClusterStatus, what_is_missing
-from qunfs.host import processes, units
-from qunfs.mirror.listener import SILENT_MAX_S
-from qunfs.mirror.notes import Notes
+from qunfs.host import processes, systemd_units
+from qunfs.mirror.change_feed import SILENT_MAX_S
+from qunfs.mirror.copy_progress import CopyProgress
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.passes import View
 from qunfs.protocol.model.errors import LocalError
@@ -44,10 +44,10 @@ from qunfs.protocol.model.quorum import mask_of
 from qunfs.resize.blocks import BlockMover
 from qunfs.resize.objects import ObjectMover
 from qunfs.snapshots.scrubbing import scrub_snapshots
-from qunfs.upkeep.holders import CONNECT_S, Holders, left_out_lines
 from qunfs.upkeep.inventory import Inventory
-from qunfs.upkeep.scrubbing import Scrubbed
-from qunfs.upkeep.survey import Survey
+from qunfs.upkeep.reference_scan import ReferenceScan
+from qunfs.upkeep.scrubbing import ScrubResult
+from qunfs.upkeep.server_group import CONNECT_S, BlockServerGroup, left_out_lines
 
 _SEALING: Final = "sealing"
 """Marker file written before sealing.  Once it exists, old servers may be sealed."""
@@ -69,7 +69,7 @@ _SETTLE_S: Final = 10.0
 """Time allowed for this machine's servers and clients to start, and to notice the new cluster.toml."""
 
 
-class Waiting(LocalError):
+class OperatorActionNeeded(LocalError):
     """Raised if the resize cannot continue until the operator takes some ``steps``, mostly on other machines."""
 
     def __init__(self, steps: Sequence[str]) -> None:
@@ -94,7 +94,7 @@ def require_no_registers(status: ClusterStatus) -> None:
 
 
 @contextmanager
-def in_charge(cluster: Cluster) -> Iterator[Cluster]:
+def lock_resize(cluster: Cluster) -> Iterator[Cluster]:
     """Lock the resize against other commands, and yield the reloaded cluster.  Raises LocalError."""
     try:
         folder = os.open(cluster.resize_directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -112,7 +112,7 @@ def in_charge(cluster: Cluster) -> Iterator[Cluster]:
         os.close(folder)
 
 
-class Resizing:
+class ResizeRun:
     """One run of ``qunfs resize``.  ``show`` displays progress, and ``say`` prints steps.  Methods raise QunfsError."""
 
     def __init__(self, cluster: Cluster, show: Callable[[str], None], say: Callable[[str], None]) -> None:
@@ -179,7 +179,7 @@ class Resizing:
 
     async def _move(self) -> None:
         """Copy all data to the new servers, unless an earlier run has done so, and then open them."""
-        with closing(Notes(str(self._old.resize_directory / "notes.db"))) as notes:
+        with closing(CopyProgress(str(self._old.resize_directory / "notes.db"))) as notes:
             async with _connected(self._new, "copy") as new:
                 objects = ObjectMover(self._old.quorums, new.core, notes, self._show, self._old.protocol)
                 if not await objects.has_all_arrived():
@@ -200,7 +200,7 @@ class Resizing:
         with ExitStack() as stack:
             blocks = None
             if new is not None:
-                blocks = stack.enter_context(closing(BlockMover(new, Seal(any_key(self._old)), self._show)))
+                blocks = stack.enter_context(closing(BlockMover(new, ContentsCipher(any_key(self._old)), self._show)))
             if not self._has_reached(_SEALING):
                 await self._copy_beside_mounts(objects, blocks)
                 self._say("sealing the old servers: operations wait from now on")
@@ -260,7 +260,7 @@ class Resizing:
         try:
             reload_replicas(stays, 0.0, self._show)
         finally:
-            units.retire(leaves)
+            systemd_units.retire(leaves)
 
     def _has_reached(self, step: str) -> bool:
         return (self._old.resize_directory / step).exists()
@@ -283,10 +283,10 @@ class Resizing:
             start(new, missing, options[-1] if options else (), lambda _: None, self._say)
 
     def _require_ready(self) -> None:
-        """Wait briefly until servers and clients are ready, or else raise :exc:`Waiting`."""
+        """Wait briefly until servers and clients are ready, or else raise :exc:`OperatorActionNeeded`."""
         until = time.monotonic() + _SETTLE_S
         while True:
-            now = Readiness(self._old)
+            now = ResizeReadiness(self._old)
             steps, older = list(now.steps()), now.older_clients()
             if names := [client.name for client in self._old.clients if client.index in older]:
                 steps.append(f"bring {self._old.directory / FILE_NAME} to the machines of {', '.join(names)}")
@@ -300,9 +300,9 @@ class Resizing:
         self._require(steps, not (what_is_missing(now.old) or what_is_missing(now.new)))
 
     def _require(self, steps: Sequence[str], may_be_forced: bool) -> None:
-        """Raise :exc:`Waiting` if any steps remain, unless ``force`` is set and may override them."""
+        """Raise :exc:`OperatorActionNeeded` if any steps remain, unless ``force`` is set and may override them."""
         if steps and not (self.force and may_be_forced):
-            raise Waiting(steps)
+            raise OperatorActionNeeded(steps)
         for step in steps:
             self._say(f"continuing although this is not done: {step}")
 
@@ -329,7 +329,7 @@ async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> As
         nursery.cancel_scope.cancel()
 
 
-class _OldBlockServers(Holders):
+class _OldBlockServers(BlockServerGroup):
     """The old block servers, used however few reply, so that one missing block does not leave the others unpinned."""
 
     def require_enough(self) -> None:
@@ -362,12 +362,14 @@ async def check_snapshots(
     return steps
 
 
-async def _scrub(new: Cluster, client: str, source: Holders, show: Callable[[str], None]) -> Scrubbed:
-    holders, core = Holders(BlockClient(new, client), source), QuClient(new, client, REGISTRY, OBJECTS_KEPT)
+async def _scrub(new: Cluster, client: str, source: BlockServerGroup, show: Callable[[str], None]) -> ScrubResult:
+    holders, core = BlockServerGroup(BlockClient(new, client), source), QuClient(new, client, REGISTRY, OBJECTS_KEPT)
     async with source.blocks.running(connect_s=CONNECT_S), holders.blocks.running(connect_s=CONNECT_S):
         with Inventory(new.n) as inventory:
-            seal = Seal(new.contents_key(client))
-            return await scrub_snapshots(Survey(core, holders, seal, inventory, lambda *state: show(bar(*state))))
+            seal = ContentsCipher(new.contents_key(client))
+            return await scrub_snapshots(
+                ReferenceScan(core, holders, seal, inventory, lambda *state: show(bar(*state)))
+            )
 
 
 def _has_switched(cluster: Cluster) -> bool | None:
@@ -390,7 +392,7 @@ def as_key(cluster: Cluster, name: str) -> Cluster:
     return replace(cluster, clients=tuple(key for key in cluster.resize.keys if key.name == name), stamp=None)
 
 
-class Readiness:
+class ResizeReadiness:
     """The health of the old and new servers before sealing, queried with the copy key."""
 
     def __init__(self, cluster: Cluster) -> None:

@@ -14,7 +14,7 @@ from typing import BinaryIO
 from qunfs.admin.empty_start import has_data, require_may_start_empty
 from qunfs.base.paths import give_to_owner, is_root_visiting, open_log
 from qunfs.cluster import Cluster
-from qunfs.host import processes, units
+from qunfs.host import processes, systemd_units
 from qunfs.metrics import address
 from qunfs.protocol.model.errors import LocalError
 from qunfs.upkeep.schedule import keeper_here
@@ -55,12 +55,12 @@ def start(
     """
 
     def launch(some: Sequence[int]) -> None:
-        if units.can_start(loaded):
+        if systemd_units.can_start(loaded):
             for server in some:
                 _give_folder_to_owner(loaded, server)
-            units.start(loaded, some, warn)
+            systemd_units.start(loaded, some, warn)
             return
-        if some and units.are_installed(loaded):
+        if some and systemd_units.are_installed(loaded):
             warn("warning: only root can give the new servers units, so they will not come back after a reboot")
         if some and is_root_visiting(loaded.directory):
             warn(f"warning: replicas run as root; the owner of {loaded.directory} will need a chown -R to run them")
@@ -113,12 +113,11 @@ def start_upkeep(cluster: Cluster, metrics: str | None = None) -> str | None:
     if client is None:
         return "gc and scrub need a client that may act for root; on a machine that has one: qunfs upkeep DIR"
     try:
-        if not units.are_installed(cluster):
+        if not systemd_units.are_installed(cluster):
             _spawn_upkeep(cluster, client, "" if metrics is None else _upkeep_metrics_address(cluster, metrics))
-        elif not units.control_upkeep(cluster, "start"):
-            return (
-                f"gc and scrub have no systemd unit; write it with: qunfs deploy systemd DIR -o {units.FOLDER} --force"
-            )
+        elif not systemd_units.control_upkeep(cluster, "start"):
+            command = f"qunfs deploy systemd DIR -o {systemd_units.FOLDER} --force"
+            return f"gc and scrub have no systemd unit; write it with: {command}"
     except (OSError, LocalError) as error:
         return f"gc and scrub will not run: {error}"
     return None
@@ -126,7 +125,7 @@ def start_upkeep(cluster: Cluster, metrics: str | None = None) -> str | None:
 
 def stop_upkeep(cluster: Cluster) -> None:
     """Stop upkeep, and wait until it has exited.  Raises LocalError."""
-    units.control_upkeep(cluster, "stop")
+    systemd_units.control_upkeep(cluster, "stop")
     if (pid := upkeep_pid(cluster)) is not None:
         # Kill its children too.  A job may safely be interrupted at any point.
         processes.send_signal(-pid, signal.SIGKILL)
@@ -135,8 +134,8 @@ def stop_upkeep(cluster: Cluster) -> None:
 
 def restart_upkeep(cluster: Cluster) -> None:
     """Restart upkeep with the same options, if it is running.  Raises LocalError."""
-    if units.are_installed(cluster):
-        units.control_upkeep(cluster, "try-restart")
+    if systemd_units.are_installed(cluster):
+        systemd_units.control_upkeep(cluster, "try-restart")
     elif words := processes.arguments_of(upkeep_pid(cluster) or 0):
         stop_upkeep(cluster)
         _spawn_upkeep(cluster, *words[-2:])

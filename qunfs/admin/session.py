@@ -7,8 +7,8 @@ from typing import Final, TypeVar
 
 import trio
 
-from qunfs.base.words import ways_out
-from qunfs.cluster import Cluster, taken
+from qunfs.base.formatting import ways_out
+from qunfs.cluster import Cluster, fork_check
 from qunfs.driver.client import QuClient, open_client
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
@@ -17,7 +17,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.passes import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
-from qunfs.scan.census import PATIENCE_S
+from qunfs.scan.object_lists import PATIENCE_S
 from qunfs.scan.walk import SUPERUSER
 
 OBJECTS_KEPT: Final = 16_384
@@ -53,7 +53,7 @@ def run_as(
             nursery.cancel_scope.cancel()
         return result
 
-    taken.checked(loaded)
+    fork_check.checked(loaded)
     return trio.run(run)
 
 

@@ -12,19 +12,19 @@ from typing import Any, Final, NamedTuple
 
 from qunfs.admin.members import require_newest_of
 from qunfs.admin.servers import of_this_machine, running_here, start
-from qunfs.base.words import named
+from qunfs.base.formatting import named
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import LISTEN, TCP_ONLY
 from qunfs.driver.base import REDIAL_MAX_S
 from qunfs.health import guard
 from qunfs.health.codes import Problem
 from qunfs.health.collect import collect_servers
-from qunfs.health.dial import keys_here, status_as
+from qunfs.health.direct_queries import keys_here, status_as
 from qunfs.health.replicas import OTHER_RELEASE, ClusterStatus, is_upgrading, protocol_of
 from qunfs.health.view import ClusterView
-from qunfs.host import log_file, processes, units
+from qunfs.host import log_file, processes, systemd_units
 from qunfs.native import PURE
-from qunfs.net.introductions import RELEASE
+from qunfs.net.version_negotiation import RELEASE
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
 from qunfs.protocol.model.quorum import mask_of
@@ -33,7 +33,7 @@ _POLL_S: Final = 0.3
 _VARIABLES_KEPT: Final = (LISTEN, TCP_ONLY, PURE, log_file.LIMIT_VARIABLE)
 
 
-class Program(NamedTuple):
+class ConnectedProgram(NamedTuple):
     """A connected mount, NFS server or command, which supports protocols up to ``newest_protocol``."""
 
     client: str
@@ -46,12 +46,12 @@ class Releases:
 
     def __init__(self, status: ClusterStatus) -> None:
         self.status, self.protocol = status, protocol_of(status)
-        reporters: dict[Program, list[int]] = {}
+        reporters: dict[ConnectedProgram, list[int]] = {}
         names = {client.index: client.name for client in status.cluster.clients}
         for server, one in status.replicas.items():
             for newest, release, client in set(one.client_releases):
                 if client in names:
-                    reporters.setdefault(Program(names[client], release, newest), []).append(server)
+                    reporters.setdefault(ConnectedProgram(names[client], release, newest), []).append(server)
         self.programs = sorted(one for one, servers in reporters.items() if status.is_believed(servers))
 
     def old_servers(self) -> list[int]:
@@ -62,7 +62,7 @@ class Releases:
         """Return the servers that speak a later protocol than this program."""
         return self.status.those(lambda one: one.newest_protocol > PROTOCOL)
 
-    def old_programs(self) -> list[Program]:
+    def old_programs(self) -> list[ConnectedProgram]:
         """Return the connected programs that do not speak this program's protocol."""
         return [one for one in self.programs if one.newest_protocol < PROTOCOL]
 
@@ -135,7 +135,7 @@ def next_step(releases: Releases, release: str, directory: str) -> str:
     return "none, since all servers run this release and its protocol"
 
 
-class Roll:
+class RollingRestart:
     """A rolling restart of this machine's servers.
 
     Each wait times out after ``seconds``.  ``show`` displays what is being waited for, and ``warn`` prints warnings.
@@ -186,14 +186,14 @@ class Roll:
                 os.environ[name] = value
         renew = f"qunfs deploy systemd {self._directory} -o /etc/systemd/system --force && systemctl daemon-reload"
         self._show(f"server {server} restarts")
-        units.stop(self._cluster, [server])
+        systemd_units.stop(self._cluster, [server])
         try:
             start(self._cluster, [server], options, lambda _: None, self._warn)
             release = self.await_back(server).status.replicas[server].release
         except LocalError as error:
             listen = ["--listen", os.environ[LISTEN]] if os.environ.get(LISTEN) else []
             again = f"qunfs up {self._directory} {shlex.join([*options, *listen])}".strip()
-            first = f"{renew}; then " if units.are_installed(self._cluster) else ""
+            first = f"{renew}; then " if systemd_units.are_installed(self._cluster) else ""
             raise LocalError(
                 f"{error}; no further server was stopped. Until --finish, you can go back with the old release: {first}"
                 f"--restart if the server runs, and otherwise: {again}"
@@ -205,7 +205,7 @@ class Roll:
 
     def _options(self, server: int) -> list[str]:
         """Return the options with which to restart a server.  ``--accept-loss`` is dropped: it applies to one start."""
-        if units.are_installed(self._cluster):
+        if systemd_units.are_installed(self._cluster):
             return []
         options = processes.options_of(processes.replica_pid(self._cluster, server) or 0)
         if options is None:

@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.block_server import process
-from qunfs.block_server.answering import Answer, Answerer
+from qunfs.block_server.request_handler import Answer, RequestHandler
 from qunfs.block_server.store import BlockStore
 from qunfs.block_server.supervisor import block_pid
-from qunfs.blocks.messages import GET, PUT, Left, Request, Status
+from qunfs.blocks.messages import GET, PUT, Request, SpaceNotice, Status
 from qunfs.cluster import Client, Cluster, load
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
@@ -38,7 +38,7 @@ _APPENDING: Final = os.O_WRONLY | os.O_APPEND
 """Flags for appending without O_CREAT, so that a cue file that was just removed is not recreated."""
 
 
-class Liar(Answerer):
+class Liar(RequestHandler):
     """A block server's request handler that misbehaves in one of the ways in KINDS."""
 
     def __init__(self, kind: str, store: BlockStore, quorums: QuorumSystem, cue: Path | None = None) -> None:
@@ -65,7 +65,7 @@ class Liar(Answerer):
         honest = super().answer(client, request)
         return self._served(honest) if honest is not None and request.kind == GET else honest
 
-    def left(self, client: Client, disk_bytes: int) -> Left:
+    def left(self, client: Client, disk_bytes: int) -> SpaceNotice:
         """Return the free space to report, as if the disk were full while lying as ``full``."""
         return super().left(client, 0 if self._kind == "full" and self._is_lying() else disk_bytes)
 

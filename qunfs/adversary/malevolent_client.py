@@ -18,7 +18,7 @@ from qunfs.adversary.attacks import KINDS, Attack
 from qunfs.cluster import Cluster, load
 from qunfs.net.connection import Connection, send_each
 from qunfs.net.reactor import Reactor
-from qunfs.net.stopping import Stopping
+from qunfs.net.stop_signals import Stopping
 from qunfs.net.tls import Peer
 from qunfs.objects.ids import FIRST_COUNTER
 from qunfs.protocol.model.errors import LocalError, QunfsError

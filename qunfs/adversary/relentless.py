@@ -107,7 +107,7 @@ class NewerBarriers(Relentless):
         return self.topped(reply, objects)
 
 
-class Frames(Relentless):
+class FalseAccuser(Relentless):
     """A replica that frames another server in each round, by corrupting the MACs for it or rejecting those from it."""
 
     def attack(self, reply: Reply, objects: Objects) -> Reply:
@@ -138,7 +138,7 @@ class Fickle(Relentless):
 
 KINDS: Final[Mapping[str, type[Relentless]]] = {
     "newer-barriers": NewerBarriers,
-    "frames": Frames,
+    "frames": FalseAccuser,
     "two-faced": TwoFaced,
     "withholds": Withholds,
     "fickle": Fickle,

@@ -11,14 +11,14 @@ from weakref import WeakValueDictionary
 import trio
 
 from qunfs.api.clusters import as_cluster
-from qunfs.cluster import Cluster, taken
+from qunfs.cluster import Cluster, fork_check
 from qunfs.cluster.credentials import credentials_of
 from qunfs.driver.client import QuClient, open_client
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
+from qunfs.own_types.execution import TOKEN_BYTES, CallArgument, CallOutcome, register
 from qunfs.own_types.ids import OWN_TYPE, id_of
 from qunfs.own_types.object_type import MethodError, OwnMethod
-from qunfs.own_types.running import TOKEN_BYTES, Argument, Outcome, register
 from qunfs.own_types.values import encoded, packed, unpacked
 from qunfs.protocol.model.errors import LocalError, OperationRefused, OutcomeUnknown, WrongType
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply
@@ -89,7 +89,7 @@ class Client:
         result: R = unpacked(outcome.result)
         return result
 
-    async def _outcome(self, method: OwnMethod[..., Any], name: str, arguments: bytes) -> Outcome:
+    async def _outcome(self, method: OwnMethod[..., Any], name: str, arguments: bytes) -> CallOutcome:
         """Run a method's trial (dry run), then send commits until one finds the state that it expects.
 
         If the returned outcome has an error, the call has changed nothing.
@@ -97,12 +97,12 @@ class Client:
         obj, token = id_of(method.of.name, name), secrets.token_bytes(TOKEN_BYTES)
 
         def call(called: str, expected: bytes = b"", since: int = 0) -> Call:
-            argument = pack(Argument(name, arguments, token, expected, since))
+            argument = pack(CallArgument(name, arguments, token, expected, since))
             return Call(called, ((obj, OWN_TYPE),), argument, self._credentials, obj, version=method.of._version)
 
         waiting = _PendingCall(call(method.trial), trio.current_time() + _CHECK_S)
         self._waiting.add(waiting)
-        tried: Outcome | None = None
+        tried: CallOutcome | None = None
         why = _NOT_DETERMINISTIC
         try:
             with waiting.scope:
@@ -120,21 +120,21 @@ class Client:
         finally:
             self._waiting.remove(waiting)
         if tried is None:
-            return Outcome(0, why)
-        raise _UpdateInDoubt(f"{method} of {name!r} may or may not take effect, so query before you repeat it: {why}")
+            return CallOutcome(0, why)
+        raise _UpdateInDoubt(f"{method} of {name!r} may or may not take effect, so query before you retry it: {why}")
 
-    async def _try(self, method: OwnMethod[..., Any], trial: Call) -> Outcome:
+    async def _try(self, method: OwnMethod[..., Any], trial: Call) -> CallOutcome:
         try:
             (answer,) = await self._core.query(trial)
         except WrongType:
             raise
         except OperationRefused as error:
             raise _unknown(method) from error
-        return Outcome(*unpacked(answer.value))
+        return CallOutcome(*unpacked(answer.value))
 
-    async def _commit(self, method: OwnMethod[..., Any], commit: Call) -> Outcome:
+    async def _commit(self, method: OwnMethod[..., Any], commit: Call) -> CallOutcome:
         try:
-            return Outcome(*unpacked(await self._core.update(commit)))
+            return CallOutcome(*unpacked(await self._core.update(commit)))
         except OutcomeUnknown as unknown:  # Resending is safe: the object detects duplicates by their token.
             with suppress(OperationRefused):
                 return await self._commit(method, commit)
@@ -196,7 +196,7 @@ async def connect(cluster: Cluster, client: str | None = None) -> AsyncIterator[
     cluster = as_cluster(cluster)
     raised: BaseException | None = None
     registry = REGISTRY.copy()  # A copy keeps this client's user-defined methods out of the global registry.
-    async with open_client(taken.checked(cluster), client, registry) as core, trio.open_nursery() as nursery:
+    async with open_client(fork_check.checked(cluster), client, registry) as core, trio.open_nursery() as nursery:
         made = Client(core, client, registry)
         nursery.start_soon(made._watch)
         try:

@@ -7,8 +7,8 @@ from typing import Literal
 
 from qunfs.admin.servers import has_lost_data, of_this_machine, start, start_upkeep, stop_upkeep
 from qunfs.block_server.supervisor import require_running
-from qunfs.cluster import Cluster, load, taken
-from qunfs.host import units
+from qunfs.cluster import Cluster, fork_check, load
+from qunfs.host import systemd_units
 from qunfs.own_types.installed import install
 from qunfs.own_types.object_type import ObjectType
 from qunfs.protocol.model.errors import LocalError
@@ -35,7 +35,7 @@ def start_cluster(
         raise LocalError(f"durability {durability!r}: choose sync or async")
     if not all(isinstance(kind, ObjectType) for kind in kinds):
         raise TypeError("types takes instances of qunfs.ObjectType")
-    loaded = taken.checked(load(as_cluster(cluster).directory))
+    loaded = fork_check.checked(load(as_cluster(cluster).directory))
     here, running = of_this_machine(loaded)
     missing = [server for server in here if server not in running]
     install(loaded, here, running, kinds)
@@ -52,6 +52,6 @@ def stop_cluster(cluster: Cluster) -> None:
     stop_upkeep(as_cluster(cluster))
     with suppress(LocalError):  # Reload, because a resize may have changed the servers.
         cluster = load(cluster.directory)
-    units.stop(cluster, range(cluster.n))
+    systemd_units.stop(cluster, range(cluster.n))
     for new in cluster.sets()[1:]:
-        units.stop(new, range(new.n))
+        systemd_units.stop(new, range(new.n))

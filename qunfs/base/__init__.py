@@ -2,9 +2,9 @@
 
 * ``paths.py``: atomic and durable file creation, and file ownership when running as root.
 * ``quantities.py``, ``time_parser.py``, ``calendar_names.py``: parsers for sizes, durations and times.
-* ``words.py``: formatting of counts, sizes, times and errors for messages.
+* ``formatting.py``: formatting of counts, sizes, times and errors for messages.
 * ``system_errors.py``, ``exception_groups.py``: choosing which error to report, and suggesting a remedy.
 * ``garbage_collection.py``: tuning of Python's cyclic garbage collector.
-* ``recent.py``: size-limited dictionaries.
+* ``bounded_dict.py``: size-limited dictionaries.
 * ``release.py``: the version of qunfs.
 """

@@ -45,7 +45,7 @@ _BUILT_IN: Final = (
 """Month and weekday names that work without an installed locale, since times are often pasted from other machines."""
 
 
-class Language(NamedTuple):
+class CalendarNames(NamedTuple):
     """One language's lower-case month and weekday names, starting with January and Monday.
 
     A slash separates alternative spellings of a name.
@@ -72,13 +72,13 @@ def _find(word: str, names: Sequence[str], letters_min: int) -> int | None:
 
 
 @cache
-def languages() -> list[Language]:
+def languages() -> list[CalendarNames]:
     """Return the language of the user's locale, if that is installed, and then the built-in ones."""
-    found = [Language(months.split(), weekdays.split()) for months, weekdays in _BUILT_IN]
+    found = [CalendarNames(months.split(), weekdays.split()) for months, weekdays in _BUILT_IN]
     before = locale.setlocale(locale.LC_TIME)
     with contextlib.suppress(locale.Error, UnicodeError):
         locale.setlocale(locale.LC_TIME, "")
-        found.insert(0, Language(_locale_names("MON", range(1, 13)), _locale_names("DAY", (2, 3, 4, 5, 6, 7, 1))))
+        found.insert(0, CalendarNames(_locale_names("MON", range(1, 13)), _locale_names("DAY", (2, 3, 4, 5, 6, 7, 1))))
     locale.setlocale(locale.LC_TIME, before)
     return found
 

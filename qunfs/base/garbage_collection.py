@@ -21,7 +21,7 @@ def collect_rarely() -> None:
     skip_at_exit()
 
 
-class Collector:
+class GcSchedule:
     """A garbage collection schedule for a process with a large cache, where a full collection takes about 0.25 s.
 
     Python triggers a collection by allocations minus deallocations.  A cache that only replaces its entries triggers

@@ -5,7 +5,7 @@
 * ``workloads``, ``soak`` (a long run) and ``room`` (disk space per file) are the individual benchmarks.
 * ``baselines`` implements PBFT, the protocol that qunfs is compared with.
 * ``levels`` measures the cost of each *fault level*, that is, of each number ``b`` of Byzantine servers tolerated.
-* ``comparing`` runs the Q/U paper's benchmarks and the PBFT baseline at each fault level.
+* ``paper_suite`` runs the Q/U paper's benchmarks and the PBFT baseline at each fault level.
 * ``distant`` simulates network latency.
 * ``report`` turns results into tables, plots and an HTML page.
 """

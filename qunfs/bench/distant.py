@@ -29,7 +29,7 @@ _SWITCH_S: Final = 0.0002
 """Thread switch interval, which bounds the sender thread's wait for the GIL.  The default 5 ms would add delay."""
 
 
-class LateSocket(socket.socket):
+class DelayedSocket(socket.socket):
     """A socket that accepts every send at once, and delivers the data and the final close in order after a delay."""
 
     def __init__(self, connected: socket.socket, delay_s: float) -> None:
@@ -82,7 +82,7 @@ def main(milliseconds: str, module: str, *arguments: str) -> None:
     def connection(
         owner: Owner, sock: socket.socket, channel: TlsChannel | None, decoder: FrameDecoder, peer: Peer
     ) -> Connection:
-        late = LateSocket(sock, float(milliseconds) / 1000) if peer.kind == "client" else sock
+        late = DelayedSocket(sock, float(milliseconds) / 1000) if peer.kind == "client" else sock
         return Connection(owner, late, channel, decoder, peer)
 
     class Supervisor(supervisor.Supervisor):

@@ -64,7 +64,7 @@ def _ignore_interruptions() -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Guest:
+class GuestAccess:
     """The client name and the subdirectory that a benchmark uses on a user's existing cluster."""
 
     client: str
@@ -85,7 +85,7 @@ class System:
     durability: str
     delay_ms: float = 0
     """Simulated network delay on the servers' replies to clients."""
-    guest: Guest | None = None
+    guest: GuestAccess | None = None
 
     @property
     def is_temporary(self) -> bool:

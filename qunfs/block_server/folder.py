@@ -17,7 +17,7 @@ _FIRST_SUFFIX: Final = ".log"
 FILE_NAME: Final = "format"
 
 
-class Folder:
+class DataDirectory:
     """A block server's data directory.  Methods may raise OSError.
 
     A new directory starts in format 1, which does not require the databases to exist.

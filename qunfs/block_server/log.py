@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from blake3 import blake3
 
 from qunfs.base.paths import sync_directory
-from qunfs.block_server.uncached import Uncached
+from qunfs.block_server.direct_io import DirectReader
 from qunfs.blocks.names import BLOCK_BYTES, SEALED_BYTES_MAX, name_of
 from qunfs.protocol.model.errors import StorageError
 
@@ -70,7 +70,7 @@ class Log:
         self._adopted: set[int] = set()
         self._has_new_file = True
         self._zeros_end = 0
-        self._uncached = Uncached(footprint(SEALED_BYTES_MAX))
+        self._uncached = DirectReader(footprint(SEALED_BYTES_MAX))
         self.end = 0
         """Log position just after the last record."""
 

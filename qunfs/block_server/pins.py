@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.block_server.index import is_damage, open_database
-from qunfs.blocks.messages import ROWS_MAX, Entered
+from qunfs.blocks.messages import ROWS_MAX, CatalogRow
 from qunfs.protocol.model.errors import StorageError
 
 FILE_NAME: Final = "pins.db"
@@ -93,7 +93,7 @@ class Pins:
             self._db.executemany("DELETE FROM pins WHERE name = ?", [(name,) for name in deleted])
             self._db.executemany("DELETE FROM retained WHERE name = ?", [(name,) for name in deleted])
 
-    def enter(self, row: Entered) -> bool:
+    def enter(self, row: CatalogRow) -> bool:
         """Add a catalog row, and return False if the client may not have another.
 
         A snapshot that is already in the catalog keeps its original time.
@@ -107,10 +107,10 @@ class Pins:
             self._db.execute(_ENTER, row)
         return True
 
-    def catalog(self, now_ns: int) -> list[Entered]:
+    def catalog(self, now_ns: int) -> list[CatalogRow]:
         """Return the catalog rows that have not expired."""
         with self._transaction():
-            return [Entered(*row) for row in self._db.execute("SELECT * FROM catalog WHERE until >= ?", (now_ns,))]
+            return [CatalogRow(*row) for row in self._db.execute("SELECT * FROM catalog WHERE until >= ?", (now_ns,))]
 
     def drop(self, since_ns: int, version: int, now_ns: int) -> None:
         """Remove the catalog rows entered since ``since_ns``, and end the pins that were first made since then."""

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from qunfs.base.system_errors import explained, process_remedy
 from qunfs.block_server import folder, index, priority
-from qunfs.block_server.answering import Answerer
+from qunfs.block_server.request_handler import RequestHandler
 from qunfs.block_server.service import BlockService
 from qunfs.block_server.store import BlockStore, log
 from qunfs.block_server.supervisor import pid_file
@@ -20,14 +20,14 @@ from qunfs.host import metrics_channel
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.quorum import QuorumSystem
 
-MakeAnswerer = Callable[[BlockStore, QuorumSystem], Answerer]
+MakeAnswerer = Callable[[BlockStore, QuorumSystem], RequestHandler]
 
 
 def run(
     cluster: Cluster,
     server: int,
     durable: bool,
-    make_answerer: MakeAnswerer = Answerer,
+    make_answerer: MakeAnswerer = RequestHandler,
     line: socket.socket | None = None,
 ) -> int:
     """Serve until killed, or return the exit code of a failure."""

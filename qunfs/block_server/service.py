@@ -3,9 +3,9 @@
 A connection is not read while it has queued requests, and those are not served until its last reply has been sent.  So
 a client can occupy little of the server's memory, whatever it sends.
 
-The replica's scheduler (server/turns.py) does not fit here.  It has one queue for all connections of a client, so a
-connection that reads no replies would stall the others.  It also counts CPU time, whereas the cost of a block is disk
-wait.
+The replica's scheduler (server/fair_scheduler.py) does not fit here.  It has one queue for all connections of a client,
+so a connection that reads no replies would stall the others.  It also counts CPU time, whereas the cost of a block is
+disk wait.
 """
 
 import contextlib
@@ -16,15 +16,15 @@ from collections import Counter, deque
 from collections.abc import Collection
 from typing import Any, Final
 
-from qunfs.block_server.answering import Answerer
-from qunfs.block_server.notices import Watch
+from qunfs.block_server.request_handler import RequestHandler
+from qunfs.block_server.space_notices import SpaceSubscription
 from qunfs.block_server.store import log
 from qunfs.blocks import messages
 from qunfs.blocks.messages import GET, MORE, PUT, QUESTION, WATCH, Status, Verb
 from qunfs.cluster import Client, Cluster
-from qunfs.cluster.gate import Gate
+from qunfs.cluster.resize_gate import ResizeGate
 from qunfs.cluster.successor import renewed_servers
-from qunfs.cluster.watcher import LOOK_S, Watcher
+from qunfs.cluster.watcher import LOOK_S, ConfigWatcher
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
@@ -44,7 +44,7 @@ _OTHER_SERVER: Final = Client(0, "a server", b"", rights="ro", squash="all")
 class BlockService:
     """The network service of one block server."""
 
-    def __init__(self, cluster: Cluster, server: int, answerer: Answerer) -> None:
+    def __init__(self, cluster: Cluster, server: int, answerer: RequestHandler) -> None:
         self._server, self._answerer = server, answerer
         tls = cluster.server_tls(server)
         self.reactor: Final = Reactor(self, tls, cluster.peers, messages.LIMITS, network=messages.NETWORK)
@@ -54,10 +54,10 @@ class BlockService:
         self._unsynced: list[tuple[Connection, Status]] = []
         self._sync_at = math.inf
         self._served: Counter[int] = Counter()
-        self._watches: dict[Connection, Watch] = {}
+        self._watches: dict[Connection, SpaceSubscription] = {}
         self._notify_at = 0.0
         self._check_segments_at = time.monotonic() + _SEGMENT_CHECK_S
-        self._watcher = Watcher(f"block server {server}", log, self._renew)
+        self._watcher = ConfigWatcher(f"block server {server}", log, self._renew)
         self._use(cluster)
 
     def listen(self) -> None:
@@ -172,7 +172,7 @@ class BlockService:
             self._sync_at = min(self._sync_at, now + _GROUP_S if request.detail == MORE else now)
             return
         if request.kind == QUESTION and (request.detail, request.time_ns, status) == (Verb.USAGE, WATCH, Status.OK):
-            self._watches[connection] = watch = Watch(connection)
+            self._watches[connection] = watch = SpaceSubscription(connection)
             self._notify([watch])
         connection.send_now(bytes((request.kind, status)), body)
 
@@ -190,7 +190,7 @@ class BlockService:
         self._notify_at = time.monotonic() + LOOK_S
         self._notify(self._watches.values())
 
-    def _notify(self, watches: Collection[Watch]) -> None:
+    def _notify(self, watches: Collection[SpaceSubscription]) -> None:
         """Send a free-space notice to each of these subscribers whose space has changed enough."""
         with contextlib.suppress(OSError):  # Disk errors are reported when a PUT fails.
             disk_bytes = self._answerer.store.free() // self._sharing if watches else 0
@@ -223,7 +223,7 @@ class BlockService:
 
     def _use(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._gate = Gate(cluster, self._server)
+        self._gate = ResizeGate(cluster, self._server)
         self.reactor.gate = self._gate.refusal
         self._hang_up_on_others()
         self._answerer.follow(cluster, self._server)

@@ -15,15 +15,25 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final, TypeVar
 
-from qunfs.base.words import counted
+from qunfs.base.formatting import counted
 from qunfs.block_server import index, pins
 from qunfs.block_server.folder import FORMAT as FORMAT
-from qunfs.block_server.folder import Folder
+from qunfs.block_server.folder import DataDirectory
 from qunfs.block_server.index import Entry, Index
 from qunfs.block_server.log import SEGMENT_BYTES, SUFFIX, Log, Record, footprint
 from qunfs.block_server.losses import Losses
 from qunfs.block_server.pins import Pins
-from qunfs.blocks.messages import PROMISE, Condition, Draw, Entered, Left, Listed, Promise, Status, Usage
+from qunfs.blocks.messages import (
+    PROMISE,
+    BlockMetadata,
+    CatalogRow,
+    Listed,
+    Overdraft,
+    SpaceNotice,
+    Status,
+    StoreHealth,
+    Usage,
+)
 from qunfs.blocks.names import NAME_BYTES, name_of
 from qunfs.protocol.model.errors import StorageError
 from qunfs.protocol.model.news import ChangeLog, News
@@ -34,7 +44,11 @@ RECENT_MAX: Final = 1024
 """Maximum number of new entries that are held in memory before they are written to the index."""
 BALLAST_BYTES: Final = 8 << 20
 """Size of the ballast file, which is deleted when the disk is full so that the index can still mark garbage."""
-OVERDRAFT_BYTES: Final[dict[int, int]] = {Draw.NOTHING: 0, Draw.ACCEPTED: 8 << 20, Draw.SHORTENING: 32 << 20}
+OVERDRAFT_BYTES: Final[dict[int, int]] = {
+    Overdraft.NOTHING: 0,
+    Overdraft.ACCEPTED: 8 << 20,
+    Overdraft.SHORTENING: 32 << 20,
+}
 """Bytes by which each class of PUT may exceed a quota or use the disk's reserve."""
 
 
@@ -83,7 +97,7 @@ class BlockStore:
         self.quotas: dict[int, int] = {}
         """Map from client number to this server's share of that client's quota."""
         self._directory, self._clock, self._opened_ns = directory, clock, clock()
-        self._folder = folder = Folder(directory, identity)
+        self._folder = folder = DataDirectory(directory, identity)
         missing = [name for name in _DATABASES if folder.lacks(name)]
         self._log = Log(directory, folder.secret, durable)
         self._index = self._retry_without_ballast(lambda: Index(directory))
@@ -117,7 +131,7 @@ class BlockStore:
         block: bytes | memoryview,
         owner: int,
         quota_bytes: int | None = None,
-        draw: int = Draw.NOTHING,
+        draw: int = Overdraft.NOTHING,
     ) -> Status:
         """Store a block, which is durable after the next :meth:`commit`.
 
@@ -170,23 +184,27 @@ class BlockStore:
         entry = self._find(name)
         return entry is not None and self._is_here(entry)
 
-    def condition(self) -> Condition:
+    def condition(self) -> StoreHealth:
         """Check for deleted or truncated files, and return the server's health report."""
         self._folder.require(*_DATABASES)
         self._catch_up()
         self._cut_to_segments()
-        return Condition(self._clock(), self.losses.count(), self._pins.dropped)
+        return StoreHealth(self._clock(), self.losses.count(), self._pins.dropped)
 
     def usage(self) -> Usage:
         """Return the space used, in total and by client, and the space left."""
         charged = {owner: self._charged(owner, self.quotas.get(owner, 0)) for owner in +self._bytes}
         return Usage(self._clock(), self._blocks, self._bytes.total(), *self._disk_space(), charged)
 
-    def left(self, owner: int, disk_bytes: int) -> Left:
+    def left(self, owner: int, disk_bytes: int) -> SpaceNotice:
         """Return how much more a client may store, given its quota and ``disk_bytes`` of available disk space."""
         quota = self.quotas.get(owner)
         quota_left = disk_bytes if quota is None else max(0, quota - self._charged(owner, quota))
-        return Left(Status.OVER_QUOTA, quota_left) if quota_left < disk_bytes else Left(Status.FULL, disk_bytes)
+        return (
+            SpaceNotice(Status.OVER_QUOTA, quota_left)
+            if quota_left < disk_bytes
+            else SpaceNotice(Status.FULL, disk_bytes)
+        )
 
     def free(self) -> int:
         """Return the free bytes on the disk, excluding the reserve."""
@@ -259,10 +277,10 @@ class BlockStore:
         if dropped != self._pins.dropped or not self._clock() <= until_ns <= self._pins.until(head):
             return False
         return self._retry_without_ballast(
-            lambda: self._pins.enter(Entered(head, client, is_copy, self._clock(), until_ns))
+            lambda: self._pins.enter(CatalogRow(head, client, is_copy, self._clock(), until_ns))
         )
 
-    def catalog(self) -> list[Entered]:
+    def catalog(self) -> list[CatalogRow]:
         """Return the catalog rows of the snapshots that have not expired."""
         return self._pins.catalog(self._clock())
 
@@ -286,7 +304,7 @@ class BlockStore:
 
         return self.change_log.news(cursor, self._clock(), listing, self._change_row)
 
-    def carry(self, promises: Mapping[bytes, Promise]) -> set[bytes]:
+    def carry(self, promises: Mapping[bytes, BlockMetadata]) -> set[bytes]:
         """Import blocks' owners, pins and garbage marks during a resize.  Return the names that are stored here.
 
         An owner of 0 leaves a block's owner unchanged.  A mark gets the current time, because it may have missed a PUT.
@@ -304,7 +322,7 @@ class BlockStore:
             self._retry_without_ballast(lambda: self._pins.carry(pinned))
         return set(here)
 
-    def carry_row(self, row: Entered) -> bool:
+    def carry_row(self, row: CatalogRow) -> bool:
         """Import a catalog row during a resize, keeping its client and times.  Return whether it was accepted."""
         return self._retry_without_ballast(lambda: self._pins.enter(row))
 
@@ -372,7 +390,7 @@ class BlockStore:
             return True
         if self._overdrawn + size > OVERDRAFT_BYTES[draw]:
             return False
-        if draw == Draw.SHORTENING and self._disk_space(BALLAST_BYTES // 2)[0] < size:
+        if draw == Overdraft.SHORTENING and self._disk_space(BALLAST_BYTES // 2)[0] < size:
             (self._directory / "ballast").unlink(missing_ok=True)
         if self._disk_space(BALLAST_BYTES // 2)[0] < size:
             return False

@@ -3,8 +3,8 @@
 See docs/internals/blocks.md, and read client.py first.  From the top layer down:
 
 * ``Draft`` (draft.py) is a file with its uncommitted writes.  It reads and builds hash trees (tree.py), and stores
-  small writes as delta blocks (pieces.py).
-* ``Vault`` (vault.py) encrypts and decrypts blocks (sealing.py), and caches them (cache.py).
+  small writes as delta blocks (deltas.py).
+* ``EncryptedStore`` (encrypted_store.py) encrypts and decrypts blocks (encryption.py), and caches them (cache.py).
 * ``BlockClient`` (client.py) does the network I/O.  Its ``Dispatcher`` (dispatcher.py) chooses the servers for each
   request, by the rules in placing.py.
 * messages.py and names.py define the wire format, which :mod:`qunfs.block_server` shares.

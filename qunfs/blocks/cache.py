@@ -14,7 +14,7 @@ from typing import IO, Final
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from qunfs.base.recent import remember
+from qunfs.base.bounded_dict import remember
 from qunfs.blocks.names import BLOCK_BYTES
 
 log = logging.getLogger(__name__)

@@ -11,10 +11,22 @@ import trio
 
 from qunfs.blocks import messages
 from qunfs.blocks.dispatcher import FEW, Dispatcher
-from qunfs.blocks.lanes import SILENT_S, Job
-from qunfs.blocks.messages import GET, NAMES_MAX, PUT, QUESTION, Condition, Draw, Entered, Listed, Promise, Usage, Verb
+from qunfs.blocks.messages import (
+    GET,
+    NAMES_MAX,
+    PUT,
+    QUESTION,
+    BlockMetadata,
+    CatalogRow,
+    Listed,
+    Overdraft,
+    StoreHealth,
+    Usage,
+    Verb,
+)
 from qunfs.blocks.names import NAME_BYTES, SEALED_BYTES_MAX
 from qunfs.blocks.placing import lack_of_space, preference, usable_room
+from qunfs.blocks.request_queue import SILENT_S, Job
 from qunfs.cluster import Cluster
 from qunfs.driver.base import Driver
 from qunfs.net.connection import Connection
@@ -43,7 +55,9 @@ class BlockClient(Driver[Dispatcher]):
         self._reactor.network = messages.CLIENT_NETWORK
         self._reactor.frame_bytes_max = messages.LIMITS.frame_bytes_max
 
-    async def put(self, blocks: Mapping[bytes, bytes], /, draw: Draw = Draw.NOTHING, *, priority: bool = False) -> None:
+    async def put(
+        self, blocks: Mapping[bytes, bytes], /, draw: Overdraft = Overdraft.NOTHING, *, priority: bool = False
+    ) -> None:
         """Store blocks, and return once t+b+1 servers have each on disk.  Raise OSError if the servers refuse."""
         await self._run_anywhere(
             lambda n: [
@@ -56,7 +70,7 @@ class BlockClient(Driver[Dispatcher]):
         """Fetch blocks and verify them against their names.  Raise OSError if one is certainly lost."""
         return await self._run_anywhere(lambda n: [Job(GET, name, b"", preference(name, n)) for name in names])
 
-    def wait_for_no_last_copy(self) -> None:
+    def fail_fast(self) -> None:
         """Make :meth:`get` fail as soon as n-t servers deny having a block, so that a liar cannot delay it."""
         self._client.has_patience = False
 
@@ -161,14 +175,14 @@ class BlockClient(Driver[Dispatcher]):
         verb = Verb.ENTER_COPY if is_copy else Verb.ENTER
         return (await self._ask_of_each(server, verb, [head, dropped.to_bytes(NAME_BYTES)], until_ns))[0]
 
-    async def catalog(self, server: int) -> list[Entered]:
+    async def catalog(self, server: int) -> list[CatalogRow]:
         """Return the snapshots in a server's catalog."""
-        rows: list[Entered] = await self._ask(server, Verb.CATALOG)
+        rows: list[CatalogRow] = await self._ask(server, Verb.CATALOG)
         return rows
 
-    async def condition(self, server: int) -> Condition:
+    async def condition(self, server: int) -> StoreHealth:
         """Make a server check for lost files, and return its health report."""
-        condition: Condition = await self._ask(server, Verb.CONDITION)
+        condition: StoreHealth = await self._ask(server, Verb.CONDITION)
         return condition
 
     async def scrubbed(self, server: int, began_ns: int) -> None:
@@ -180,7 +194,7 @@ class BlockClient(Driver[Dispatcher]):
         news: News = await self._ask(server, Verb.NEWS, [cursor])
         return news
 
-    async def carry(self, server: int, promises: Mapping[bytes, Promise]) -> list[bool]:
+    async def carry(self, server: int, promises: Mapping[bytes, BlockMetadata]) -> list[bool]:
         """Give a new server the owners, pins and garbage marks that blocks had before a resize.
 
         Return whether the server has each block.
@@ -188,7 +202,7 @@ class BlockClient(Driver[Dispatcher]):
         names = [part for name, promise in promises.items() for part in (name, messages.PROMISE.pack(*promise))]
         return (await self._ask_of_each(server, Verb.CARRY, names))[::2]
 
-    async def carry_row(self, server: int, row: Entered) -> bool:
+    async def carry_row(self, server: int, row: CatalogRow) -> bool:
         """Copy a snapshot catalog row to a new server during a resize, and return whether the server accepted it."""
         answers: list[bool] = await self._ask(server, Verb.CARRY_ROW, [messages.CARRIED_ROW.pack(*row)])
         return answers[0]

@@ -13,9 +13,9 @@ from statistics import median_low
 from typing import Any, Final
 
 from qunfs.blocks import messages, placing
-from qunfs.blocks.lanes import Job, Lane
-from qunfs.blocks.messages import GET, KINDS, MORE, NOTICE, PUT, QUESTION, Left, Status, Usage, Verb
+from qunfs.blocks.messages import GET, KINDS, MORE, NOTICE, PUT, QUESTION, SpaceNotice, Status, Usage, Verb
 from qunfs.blocks.names import name_of
+from qunfs.blocks.request_queue import Job, RequestQueue
 from qunfs.protocol.client.state_machine import Completion, Output
 from qunfs.protocol.model.errors import MalformedMessage, Moved
 from qunfs.protocol.model.evidence import Evidence, Ground
@@ -52,7 +52,7 @@ class Dispatcher:
         self.evidence: Final = Evidence(quorums)
         self.counters: Final = Counter(blocks_put=0, blocks_got=0, block_requests=0, block_servers_late=0)
         self.usages: Final[dict[int, Usage]] = {}
-        self.left: Final[dict[int, Left | None]] = {}
+        self.left: Final[dict[int, SpaceNotice | None]] = {}
         """Map from each connected server to its latest free-space notice, or None before the first."""
         self.space = math.inf
         """Number of bytes that can still be stored, according to those notices."""
@@ -60,13 +60,13 @@ class Dispatcher:
         self.sending: Final[set[int]] = set()
         """Servers for which :meth:`next_request` may have a request."""
         self._quorums, self._copies = quorums, placing.copies(quorums)
-        self._lanes = [[Lane(server, kind) for server in range(quorums.n)] for kind in KINDS]
-        self._busy: dict[Lane, None] = {}
+        self._lanes = [[RequestQueue(server, kind) for server in range(quorums.n)] for kind in KINDS]
+        self._busy: dict[RequestQueue, None] = {}
         self._allowed_s = [0.0 for _ in KINDS]
         self._up: set[int] = set()
         self._awaited: dict[int, float] = {}
         """Map from each disconnected server to the time until which direct jobs wait for it to reconnect."""
-        self._silent: set[Lane] = set()
+        self._silent: set[RequestQueue] = set()
         self._misses = [0] * quorums.n
         self._operations: dict[int, _Operation] = {}
         self._completions: list[Completion] = []
@@ -254,7 +254,7 @@ class Dispatcher:
         servers = [server for server in job.order if server in unasked]
         return sorted(servers, key=lambda s: (is_proven(s), lanes[s].stalled, now < lanes[s].avoided_until))
 
-    def _enqueue(self, job: Job, lane: Lane, urgent: bool) -> None:
+    def _enqueue(self, job: Job, lane: RequestQueue, urgent: bool) -> None:
         lane.unsent[job] = None
         if job.has_priority or (urgent and next(iter(lane.unsent)).began > self._now - _OVERTAKEN_S):
             lane.unsent.move_to_end(job, last=False)
@@ -380,7 +380,7 @@ class Dispatcher:
             if lane.sent or lane.unsent:
                 lane.quiet_s += passed
 
-    def _check_lane(self, lane: Lane) -> None:
+    def _check_lane(self, lane: RequestQueue) -> None:
         """Fail over the jobs of a queue whose server has become late or silent."""
         if lane.is_silent():
             if lane not in self._silent:

@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 
 import trio
 
-from qunfs.blocks import counting, holes, pieces, tree
+from qunfs.blocks import block_counts, deltas, holes, tree
+from qunfs.blocks.encrypted_store import Batch, EncryptedStore, without_zeros
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.patch import Patch, layered, ranges, runs_of, write
-from qunfs.blocks.vault import Batch, Vault, without_zeros
 from qunfs.objects.state import blocks_in
 
 _PREFETCH_BLOCKS: Final = 32
@@ -34,7 +34,7 @@ class Draft:
     Reads may run concurrently with any method.  Do not write between :meth:`store` and :meth:`begin_at`.
     """
 
-    def __init__(self, vault: Vault) -> None:
+    def __init__(self, vault: EncryptedStore) -> None:
         self._vault = vault
         self.more_holes = 0
         """Number of holes in the latest result of :meth:`seal`, minus the number in its base version."""
@@ -205,9 +205,9 @@ class Draft:
         root = None if is_cut else await self._stack_on_root(batch, base, written, size)
         if root is None:
             root = await self._merged(batch, base, written, size, is_cut, {} if leaves is None else leaves, cached)
-            filled = await counting.filled_by_tree(batch, base.root, root)
+            filled = await block_counts.filled_by_tree(batch, base.root, root)
         else:
-            filled = await counting.filled_by_piece(batch, base.root, written)
+            filled = await block_counts.filled_by_piece(batch, base.root, written)
         self.more_holes = blocks_in(size) - blocks_in(base.size) - filled
         return Version(root, size), batch
 
@@ -259,7 +259,7 @@ class Draft:
     ) -> bytes:
         """Return the new leaf of a changed block: its stack with one more piece, or else the rewritten block."""
         block, leaf = without_zeros(await self._range(base, patch, index, 0, length)), None
-        if not is_cut and pieces.is_small({0: patch}, len(block)):
+        if not is_cut and deltas.is_small({0: patch}, len(block)):
             leaf = await _with_piece(batch, await tree.name_at(self._vault, base.root, index), {0: patch}, len(block))
         return leaf or batch.add(block, cached=cached)
 
@@ -273,10 +273,10 @@ class Draft:
 
 async def _with_piece(batch: Batch, root: bytes, patches: Mapping[int, Patch], size: int) -> bytes | None:
     """Return a root or leaf with ``patches`` added to its stack, or None if they must be merged instead."""
-    if not pieces.is_small(patches, size):
+    if not deltas.is_small(patches, size):
         return None
     _, stack = await tree.unstacked(batch.vault, root)
-    top = pieces.next_top(stack, patches, size)
+    top = deltas.next_top(stack, patches, size)
     return None if top is None else tree.stacked(root, batch.add(top))
 
 

@@ -3,11 +3,11 @@
 from collections.abc import Iterable
 
 from qunfs.blocks import tree
+from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.blocks.names import HOLE
-from qunfs.blocks.vault import Vault
 
 
-async def first_data(vault: Vault, root: bytes, written: Iterable[int], blocks: range) -> range:
+async def first_data(vault: EncryptedStore, root: bytes, written: Iterable[int], blocks: range) -> range:
     """Return the first run of data blocks within ``blocks``, or an empty range at its end if there is none.
 
     ``written`` has the indices of the blocks that were changed since ``root``.  May raise OSError.
@@ -26,7 +26,14 @@ async def first_data(vault: Vault, root: bytes, written: Iterable[int], blocks: 
 
 
 async def _first(
-    vault: Vault, depth: int, top: bytes, start: int, stop: int, passed: set[tuple[int, bytes]], *, is_hole: bool
+    vault: EncryptedStore,
+    depth: int,
+    top: bytes,
+    start: int,
+    stop: int,
+    passed: set[tuple[int, bytes]],
+    *,
+    is_hole: bool,
 ) -> int:
     """Return the index of the first hole, or first data block, in a range of a tree.  Return ``stop`` if none.
 

@@ -83,7 +83,7 @@ class Verb(IntEnum):
     NEWS = 13
     """Read the change feed.  The two names hold a cursor.  NEWS, CARRY and CARRY_ROW are only for a resize."""
     CARRY = 14
-    """Import block metadata.  Each block's name is followed by a name-sized field with its :class:`Promise`."""
+    """Import block metadata.  Each block's name is followed by a name-sized field with its :class:`BlockMetadata`."""
     CARRY_ROW = 15
     """Import a row of the snapshot catalog, which is packed into two name-sized fields."""
     RETAIN = 16
@@ -94,7 +94,7 @@ STATUS_VERBS: Final = (Verb.USAGE, Verb.CONDITION, Verb.CATALOG)
 """The queries that other servers may also send, so that their operators can see the cluster's health."""
 
 
-class Draw(IntEnum):
+class Overdraft(IntEnum):
     """How far a PUT may exceed a quota or use reserved disk space.  Sent in its second byte."""
 
     NOTHING = 0
@@ -103,7 +103,7 @@ class Draw(IntEnum):
     SHORTENING = 4
 
 
-class Left(NamedTuple):
+class SpaceNotice(NamedTuple):
     """A free-space notice: how many more bytes the client may store, and the status that it gets after that."""
 
     refusal: int
@@ -141,7 +141,7 @@ class Listed(NamedTuple):
     """Time on the server's clock at which the block was marked as garbage, or 0 if it is unmarked."""
 
 
-class Entered(NamedTuple):
+class CatalogRow(NamedTuple):
     """A row of a server's snapshot catalog.  The server itself fills in ``client`` and ``at_ns``."""
 
     head: bytes
@@ -151,7 +151,7 @@ class Entered(NamedTuple):
     until_ns: int
 
 
-class Promise(NamedTuple):
+class BlockMetadata(NamedTuple):
     """The metadata that a server keeps for a block: its quota owner, the period of its pin, and its gc mark."""
 
     owner: int
@@ -160,7 +160,7 @@ class Promise(NamedTuple):
     is_condemned: bool = False
 
 
-class Condition(NamedTuple):
+class StoreHealth(NamedTuple):
     """A server's health report: its time, its losses that await a scrub, and its last applied ``drop_version``."""
 
     now_ns: int
@@ -178,7 +178,7 @@ def parse_request_untrusted(payload: bytes) -> Request:
     if len(payload) < HEAD_BYTES + _TIME.size:
         raise MalformedMessage("a request that is too short")
     kind, detail, end = payload[0], payload[1], HEAD_BYTES + NAME_BYTES
-    if kind == PUT and detail <= MORE | Draw.SHORTENING and end <= len(payload) <= end + SEALED_BYTES_MAX:
+    if kind == PUT and detail <= MORE | Overdraft.SHORTENING and end <= len(payload) <= end + SEALED_BYTES_MAX:
         return Request(kind, detail, [payload[HEAD_BYTES:end]], memoryview(payload)[end:])
     if kind == GET and not detail and len(payload) == end:
         return Request(kind, detail, [payload[HEAD_BYTES:]])
@@ -199,16 +199,16 @@ def parse_reply_untrusted(payload: bytes) -> tuple[int, int, memoryview]:
     return payload[0], payload[1], memoryview(payload)[HEAD_BYTES:]
 
 
-def pack_notice(left: Left) -> bytes:
+def pack_notice(left: SpaceNotice) -> bytes:
     """Encode the whole frame of a free-space notice."""
     return _NOTICE.pack(NOTICE, *left)
 
 
-def parse_notice_untrusted(payload: bytes) -> Left:
+def parse_notice_untrusted(payload: bytes) -> SpaceNotice:
     """Parse the frame of a free-space notice.  Raise MalformedMessage if it is invalid."""
     if len(payload) != _NOTICE.size or payload[1] not in (Status.FULL, Status.OVER_QUOTA):
         raise MalformedMessage("an invalid notice of free space")
-    return Left(*_NOTICE.unpack(payload)[1:])
+    return SpaceNotice(*_NOTICE.unpack(payload)[1:])
 
 
 def pack_usage(usage: Usage) -> bytes:
@@ -221,22 +221,22 @@ def pack_listing(page: Sequence[Listed]) -> bytes:
     return b"".join(_LISTED.pack(*listed) for listed in page)
 
 
-def pack_catalog(rows: Sequence[Entered]) -> bytes:
+def pack_catalog(rows: Sequence[CatalogRow]) -> bytes:
     """Encode the reply to CATALOG."""
     return b"".join(_ENTERED.pack(*row) for row in rows)
 
 
-def pack_condition(condition: Condition) -> bytes:
+def pack_condition(condition: StoreHealth) -> bytes:
     """Encode the reply to CONDITION."""
     return _CONDITION.pack(*condition)
 
 
 def pack_news(news: News) -> bytes:
-    """Encode the reply to NEWS, in which each row is a block's name followed by its :class:`Promise`."""
+    """Encode the reply to NEWS, in which each row is a block's name followed by its :class:`BlockMetadata`."""
     return news.cursor + bytes((news.more,)) + news.rows
 
 
-def parse_answer_untrusted(verb: int, question: bytes, body: memoryview) -> Usage | Condition | News | list[Any]:
+def parse_answer_untrusted(verb: int, question: bytes, body: memoryview) -> Usage | StoreHealth | News | list[Any]:
     """Parse the reply to a query, for most verbs into one boolean per name.  Raise MalformedMessage if invalid."""
     names = question[_TIME.size :]
     if verb == Verb.USAGE:
@@ -244,14 +244,14 @@ def parse_answer_untrusted(verb: int, question: bytes, body: memoryview) -> Usag
     if verb == Verb.LIST:
         return _listing_untrusted(names, body)
     if verb == Verb.CATALOG:
-        return [Entered(*row) for row in _rows_untrusted(_ENTERED, body)]
+        return [CatalogRow(*row) for row in _rows_untrusted(_ENTERED, body)]
     if verb == Verb.NEWS:
         cursor, more, rows = body[:CURSOR_BYTES], body[CURSOR_BYTES : CURSOR_BYTES + 1], body[CURSOR_BYTES + 1 :]
         return news_untrusted(bytes(rows), bytes(cursor), any(more), NEWS_ROW_BYTES)
     if verb == Verb.CONDITION:
         if len(body) != _CONDITION.size:
             raise MalformedMessage("a health report of a wrong length")
-        return Condition(*_CONDITION.unpack(body))
+        return StoreHealth(*_CONDITION.unpack(body))
     if len(body) * NAME_BYTES != len(names):
         raise MalformedMessage("a reply for a wrong number of blocks")
     return [bool(byte) for byte in body]

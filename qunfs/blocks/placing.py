@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from statistics import median_low
 from typing import Final
 
-from qunfs.blocks.messages import Left, Status, Usage
+from qunfs.blocks.messages import SpaceNotice, Status, Usage
 from qunfs.protocol.model.quorum import QuorumSystem
 
 _ERRORS: Final[dict[int, tuple[int, str]]] = {
@@ -77,7 +77,7 @@ def share_of(quorums: QuorumSystem, quota_bytes: int) -> int:
     return quota_bytes * copies(quorums) // quorums.n
 
 
-def space_left(quorums: QuorumSystem, told: Sequence[Left | None]) -> float:
+def space_left(quorums: QuorumSystem, told: Sequence[SpaceNotice | None]) -> float:
     """Return how many bytes can be stored, with all their copies, on the reachable servers.
 
     ``told`` has each reachable server's notice, or None if it has sent none.  Whatever liars report, the result is at
@@ -90,7 +90,7 @@ def space_left(quorums: QuorumSystem, told: Sequence[Left | None]) -> float:
     return min(sum(spaces[: len(spaces) - largest]) / (count - largest) for largest in range(count))
 
 
-def lack_of_space(quorums: QuorumSystem, told: Sequence[Left | None]) -> OSError:
+def lack_of_space(quorums: QuorumSystem, told: Sequence[SpaceNotice | None]) -> OSError:
     """Return the out-of-space error, choosing disk or quota by the notices of the servers with least space."""
     least = sorted(filter(None, told), key=lambda left: left.bytes)[: quorums.n - copies(quorums) + 1]
     return error_of(believed_refusal(quorums, [left.refusal for left in least] or [Status.FULL]))

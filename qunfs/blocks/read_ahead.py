@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from qunfs.base.recent import remember
+from qunfs.base.bounded_dict import remember
 from qunfs.blocks.draft import Draft
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.protocol.model.errors import QunfsError

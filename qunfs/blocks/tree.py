@@ -4,7 +4,7 @@ A *node* is a block that lists the names of up to 256 other blocks.  A *root* is
 levels, followed by the name of the top block.  The root of a file of only zeros is empty.  Anything missing from a tree
 reads as zeros, and a tree holds only zeros beyond the end of its file.
 
-Stacks of pieces (delta blocks, see pieces.py) occur in two places.  A root with STACKED in its first byte names a stack
+Stacks of pieces (delta blocks, see deltas.py) occur in two places.  A root with STACKED in its first byte names a stack
 over the whole tree.  And a lowest-level node may have a 256-bit bitmap after its names, which marks the names that are
 stacks over one block.  A *leaf* is such a node's entry for a block: either a name, or STACKED and a name, which is the
 root of a one-block file.
@@ -14,10 +14,10 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final
 
-from qunfs.blocks import pieces
+from qunfs.blocks import deltas
+from qunfs.blocks.encrypted_store import Batch, EncryptedStore
+from qunfs.blocks.encryption import Damaged
 from qunfs.blocks.names import BLOCK_BYTES, HOLE, NAME_BYTES
-from qunfs.blocks.sealing import Damaged
-from qunfs.blocks.vault import Batch, Vault
 
 FORMAT: Final = "qunfs trees 2"
 STACKED: Final = 0x80
@@ -48,11 +48,11 @@ def stacked(root: bytes, top: bytes) -> bytes:
     return bytes([split(root)[0] | STACKED]) + top
 
 
-async def unstacked(vault: Vault, root: bytes) -> tuple[bytes, pieces.Stack]:
+async def unstacked(vault: EncryptedStore, root: bytes) -> tuple[bytes, deltas.DeltaStack]:
     """Split a root or leaf into the root of the data below its stack, and the stack, which may be empty."""
     depth, name = split(root)
     if depth < STACKED:
-        return _join(depth, name), pieces.Stack(name)
+        return _join(depth, name), deltas.DeltaStack(name)
     stack = await vault.stack(name)
     return _join(depth - STACKED, stack.below), stack
 
@@ -82,7 +82,7 @@ def _node(below: list[bytes]) -> bytes:
 def named_by(plain: bytes, depth: int) -> list[tuple[int, bytes]]:
     """Return the blocks that a node or top piece refers to, in the form of :func:`split`.  May raise Damaged."""
     if depth >= STACKED:
-        top = pieces.parse(plain)
+        top = deltas.parse(plain)
         return [(depth - STACKED, top.below), *[(0, name) for name in top.earlier]]
     return [split(child) if depth == 1 else (depth - 1, child) for child in children(plain, depth)]
 
@@ -92,7 +92,7 @@ def downwards(deepest: int) -> list[int]:
     return [one for depth in range(deepest, -1, -1) for one in (depth | STACKED, depth) if one]
 
 
-async def read(vault: Vault, root: bytes, index: int, start: int, end: int) -> bytes:
+async def read(vault: EncryptedStore, root: bytes, index: int, start: int, end: int) -> bytes:
     """Return a byte range of block ``index`` under a root or leaf, possibly without trailing zeros.
 
     Raises OSError if a block cannot be read.
@@ -106,7 +106,7 @@ async def read(vault: Vault, root: bytes, index: int, start: int, end: int) -> b
     return old if patch is None else patch.over(old, start, end, start)
 
 
-async def name_at(blocks: Vault | Batch, root: bytes, index: int) -> bytes:
+async def name_at(blocks: EncryptedStore | Batch, root: bytes, index: int) -> bytes:
     """Return the leaf for block ``index``.  The root must not name a stack, here or in the functions below."""
     depth, name = split(root)
     if index >> _BITS * depth:

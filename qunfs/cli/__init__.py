@@ -5,7 +5,7 @@ Read ``main.py`` first: it is the entry point, and turns errors into exit codes.
 * Each command has a module of its own name.  The docstring of a command's function is its ``--help`` text.  Commands
   import most of what they need only when they run, to keep startup fast.
 * ``options.py`` has the arguments and options that commands share.
-* ``output.py``, ``screen.py``, ``progress.py`` and ``streams.py`` handle terminal output.
+* ``output.py``, ``text_layout.py``, ``progress.py`` and ``streams.py`` handle terminal output.
 * The ``*_view.py`` and ``*_reports.py`` modules format the results of particular commands.
-* ``outline.py`` extracts the help as data, for man pages (``manual.py``) and shell completion.
+* ``command_tree.py`` extracts the help as data, for man pages (``man_pages.py``) and shell completion.
 """

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from qunfs.base.quantities import parse_size
-from qunfs.cli.members import RECONNECT_SECONDS, await_clients, directory_and, take_over, tell_others
+from qunfs.cli.config_changes import RECONNECT_SECONDS, await_clients, directory_and, take_over, tell_others
 from qunfs.cli.options import AsJson, cluster_directory
 from qunfs.cli.output import console, say
 from qunfs.protocol.model.errors import LocalError
@@ -81,10 +81,10 @@ def list_clients(
     """
     from rich.table import Table
 
-    from qunfs.cluster import FILE_NAME, load, taken
+    from qunfs.cluster import FILE_NAME, fork_check, load
     from qunfs.cluster.model import ID_MAX
 
-    cluster = taken.checked(load(directory))
+    cluster = fork_check.checked(load(directory))
     rows = [_row(cluster, client) for client in cluster.clients]
     if as_json:
         print(json.dumps({"file_version": cluster.version, "clients": rows}, indent=2))

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from qunfs.base.words import counted, named, size
+from qunfs.base.formatting import counted, named, size
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, duration_option, finite
 from qunfs.cli.progress import finished, working
-from qunfs.cli.screen import columns, tell
+from qunfs.cli.text_layout import columns, tell
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster

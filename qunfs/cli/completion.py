@@ -11,7 +11,7 @@ from typing import Annotated, Final
 
 import typer
 
-from qunfs.cli.outline import Command, outline
+from qunfs.cli.command_tree import Command, outline
 
 
 class Shell(StrEnum):

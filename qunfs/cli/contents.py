@@ -16,7 +16,7 @@ from qunfs.protocol.model.errors import LocalError
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
     from qunfs.nfs.service import MetadataService
-    from qunfs.upkeep.survey import Survey
+    from qunfs.upkeep.reference_scan import ReferenceScan
 
 EXIT_LEFT: Final = 4
 _GRACE_MAX_S: Final = 10**9 * 86400
@@ -73,9 +73,9 @@ def gc(
 
     Exit codes: 0 done, 4 some servers left out, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.admin.findings import litter_objects
+    from qunfs.admin.scan_reports import litter_objects
     from qunfs.cli import contents_reports as reports
-    from qunfs.cli.contents_work import run_gc
+    from qunfs.cli.contents_operations import run_gc
 
     if _parse_grace(grace) < SAFE_GRACE_S and not nobody_writes:
         why = "below 1h, files that are being written can be lost: stop all writers and add --nobody-writes"
@@ -126,9 +126,9 @@ def scrub(
     Exit codes: 0 all blocks have enough copies, 4 some do not or a server needs attention, 1 failed (one line
     says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.admin.findings import litter_objects
+    from qunfs.admin.scan_reports import litter_objects
     from qunfs.cli import contents_reports as reports
-    from qunfs.cli.contents_work import run_scrub
+    from qunfs.cli.contents_operations import run_scrub
     from qunfs.cluster import load
 
     cluster, name = _load_replicated(directory, client, changes=not dry_run)
@@ -193,17 +193,19 @@ def push(
     Exit codes: 0 moved, 4 some files stay local, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.contents import impatient
-    from qunfs.blocks.vault import Vault
+    from qunfs.blocks.encrypted_store import EncryptedStore
     from qunfs.cli import contents_reports as reports
-    from qunfs.cli.contents_work import run
+    from qunfs.cli.contents_operations import run
     from qunfs.upkeep import pushing
 
     cluster, name = _load_replicated(directory, client, changes=not dry_run)
     folder = contents or cluster.contents_directory(name)
 
-    async def work(survey: "Survey", service: "MetadataService") -> pushing.Pushed:
+    async def work(survey: "ReferenceScan", service: "MetadataService") -> pushing.PushResult:
         async with impatient(survey.holders.blocks, wait):
-            return await pushing.push(survey, service, Vault(survey.holders.blocks, survey.seal), folder, dry_run)
+            return await pushing.push(
+                survey, service, EncryptedStore(survey.holders.blocks, survey.seal), folder, dry_run
+            )
 
     done = run(cluster, name, wait, work)
     if as_json:

@@ -5,18 +5,18 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from qunfs.admin.findings import litter_lines
-from qunfs.base.words import counted, size
-from qunfs.cli.screen import columns
+from qunfs.admin.scan_reports import litter_lines
+from qunfs.base.formatting import counted, size
+from qunfs.cli.text_layout import columns
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
-    from qunfs.upkeep.collecting import Collected
-    from qunfs.upkeep.pushing import Pushed
-    from qunfs.upkeep.scrubbing import Scrubbed
+    from qunfs.upkeep.garbage_collection import GcResult
+    from qunfs.upkeep.pushing import PushResult
+    from qunfs.upkeep.scrubbing import ScrubResult
 
 
-def print_json(done: "Collected | Scrubbed | Pushed", **more: object) -> None:
+def print_json(done: "GcResult | ScrubResult | PushResult", **more: object) -> None:
     """Print the result of a command as JSON, with ``more`` as extra fields."""
     print(json.dumps(asdict(done) | more, indent=2))
 
@@ -33,7 +33,7 @@ def tell_litter(cluster: "Cluster", litter: Mapping[int, int]) -> None:
         print(line)
 
 
-def tell_collected(done: "Collected", grace: str, dry_run: bool) -> None:
+def tell_collected(done: "GcResult", grace: str, dry_run: bool) -> None:
     """Print the result of a garbage collection."""
     deleted = "to be deleted" if dry_run else "deleted"
     rows = [
@@ -53,7 +53,7 @@ def tell_collected(done: "Collected", grace: str, dry_run: bool) -> None:
         )
 
 
-def tell_scrubbed(done: "Scrubbed") -> None:
+def tell_scrubbed(done: "ScrubResult") -> None:
     """Print the result of a scrub."""
     rows = [(held.server, held.good, held.lacking, held.made) for held in done.servers]
     print_table(("block server", "good copies", "missing or wrong", "made"), rows)
@@ -71,7 +71,7 @@ def tell_scrubbed(done: "Scrubbed") -> None:
     print(f"{counted(done.files, 'file')} in {counted(done.blocks, 'block')}: {outcome}")
 
 
-def tell_pushed(done: "Pushed", dry_run: bool) -> None:
+def tell_pushed(done: "PushResult", dry_run: bool) -> None:
     """Print how many local files were pushed to the block servers, and which were not."""
     for path, why in done.left.items():
         print(f"{path} stays local: {why}")

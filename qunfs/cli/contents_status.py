@@ -4,9 +4,9 @@ import shlex
 import time
 from typing import Any
 
-from qunfs.base.words import counted, size
+from qunfs.base.formatting import counted, size
 from qunfs.blocks.placing import copies
-from qunfs.cli.screen import columns, tell
+from qunfs.cli.text_layout import columns, tell
 from qunfs.cluster import Client, Cluster
 from qunfs.health.collect import collect
 from qunfs.health.problems import date

@@ -13,9 +13,9 @@ from qunfs.protocol.model.errors import LocalError
 if TYPE_CHECKING:
     from qunfs.bench.system import System
     from qunfs.bench.workloads.postmark.postmark import Counts, Progress
-    from qunfs.cli.demo_replay import Replay
-    from qunfs.cli.demo_story import Story
-    from qunfs.cli.demo_view import View
+    from qunfs.cli.demo_faults import FaultInjector
+    from qunfs.cli.demo_replay import PostmarkReplay
+    from qunfs.cli.demo_view import DemoDisplay
 
 STALL_SECONDS_MAX: Final = 120.0
 """Timeout after which the demo fails if neither PostMark nor the client's counters have advanced."""
@@ -55,8 +55,8 @@ def demo(
     from qunfs.bench.harness.machine import warn_if_uncompiled
     from qunfs.bench.system import interruptible, temporary_replicas
     from qunfs.bench.workloads.postmark import postmark, postmark_trace
-    from qunfs.cli.demo_replay import Replay
-    from qunfs.cli.demo_view import View
+    from qunfs.cli.demo_replay import PostmarkReplay
+    from qunfs.cli.demo_view import DemoDisplay
     from qunfs.cli.output import console
 
     if transactions > postmark.COUNT_MAX:
@@ -67,11 +67,11 @@ def demo(
     out.print(f"b={malevolent}, durability {durability}, PostMark with {files} files and {transactions} transactions")
     if malevolent == 0:
         out.print("b=0 tolerates no fault: one replica, and the part with crashes and lies is left out")
-    view = View(out, transactions)
+    view = DemoDisplay(out, transactions)
     with interruptible():
         expected = postmark_trace.counts(files, transactions)
         with temporary_replicas(malevolent, durability.value, on_step=view.step) as system:
-            replay = None if may_mount and _mount(system, view) else Replay(system, files, transactions)
+            replay = None if may_mount and _mount(system, view) else PostmarkReplay(system, files, transactions)
             _run(system, replay, view, expected, files, transactions)
     out.print(f"nothing is left of it; {time.monotonic() - began:.0f} s in all")
     warn_if_uncompiled()
@@ -91,7 +91,7 @@ def _check_machine() -> bool:
     return True
 
 
-def _mount(system: "System", view: "View") -> bool:
+def _mount(system: "System", view: "DemoDisplay") -> bool:
     """Mount the system.  Return False if the kernel refuses, as it does in an unprivileged container."""
     from qunfs.bench.system import mount
 
@@ -113,18 +113,23 @@ def _announce_replay(reason: LocalError) -> None:
 
 
 def _run(
-    system: "System", replay: "Replay | None", view: "View", expected: "Counts", files: int, transactions: int
+    system: "System",
+    replay: "PostmarkReplay | None",
+    view: "DemoDisplay",
+    expected: "Counts",
+    files: int,
+    transactions: int,
 ) -> None:
     """Run PostMark or its replay with the faults, and print the tables.  Raise LocalError if the result is wrong."""
     from qunfs.bench.workloads.postmark import postmark
     from qunfs.bench.workloads.postmark.mounted import check
-    from qunfs.cli.demo_story import Story
+    from qunfs.cli.demo_faults import FaultInjector
     from qunfs.cli.demo_view import tables
     from qunfs.cli.output import console
-    from qunfs.health.asking import cluster_status
+    from qunfs.health.status_queries import cluster_status
 
     client = replay or system
-    story = Story(system, view.event)
+    story = FaultInjector(system, view.event)
     watch = _ProgressWatcher(client, story, view)
     with view:
         if replay:
@@ -147,7 +152,7 @@ def _run(
 class _ProgressWatcher:
     """A PostMark progress callback that injects the faults, updates the display and aborts a stalled run."""
 
-    def __init__(self, client: "System | Replay", story: "Story", view: "View") -> None:
+    def __init__(self, client: "System | PostmarkReplay", story: "FaultInjector", view: "DemoDisplay") -> None:
         self._client, self._story, self._view = client, story, view
         self._last: object = None
         self._advanced_at = time.monotonic()

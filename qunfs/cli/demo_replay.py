@@ -8,16 +8,16 @@ from itertools import groupby
 import trio
 
 from qunfs.base.exception_groups import main_error
-from qunfs.bench.harness.metered_service import Bench, Task, open_bench, sound
+from qunfs.bench.harness.metered_service import MeteredService, Task, open_bench, require_ok
 from qunfs.bench.system import System
-from qunfs.bench.workloads.metadata.direct_postmark import Mailbox
+from qunfs.bench.workloads.metadata.direct_postmark import PostmarkReplayer
 from qunfs.bench.workloads.postmark import postmark_trace
 from qunfs.bench.workloads.postmark.postmark import STEP_SECONDS, TENTHS, Phase, Progress, Result
 from qunfs.bench.workloads.postmark.postmark_trace import Kind
 from qunfs.objects.ids import ROOT
 
 
-class Replay:
+class PostmarkReplay:
     """A replay of PostMark's metadata operations, without file contents.
 
     The client has its own thread, because the demo's signal handlers raise exceptions, which must not land in trio.
@@ -61,15 +61,15 @@ class Replay:
             nursery.cancel_scope.cancel()
         return result
 
-    async def _publish(self, bench: Bench) -> None:
+    async def _publish(self, bench: MeteredService) -> None:
         """Copy the client's counters periodically for the main thread.  Raise InterruptedError when asked to stop."""
         while not self._stopping:
             self._statistics, self._waiting = dict(bench.core.statistics()), bench.core.waiting()
             await trio.sleep(STEP_SECONDS)
         raise InterruptedError
 
-    async def _replay(self, bench: Bench) -> Result:
-        box, errors = Mailbox(bench, ROOT), []
+    async def _replay(self, bench: MeteredService) -> Result:
+        box, errors = PostmarkReplayer(bench, ROOT), []
         seconds = dict.fromkeys((Phase.CREATION, Phase.TRANSACTIONS, Phase.DELETION), 0.0)
         tenths = 0
         for phase, group in groupby(postmark_trace.actions(self._files, self._transactions), lambda one: one.phase):
@@ -85,7 +85,7 @@ class Replay:
                     errors.append(f"file {action.name} has {size} bytes instead of {action.size}")
             seconds[phase] = time.monotonic() - began
         listing = await bench.service.page(bench.credentials, ROOT, 0, 4096)
-        sound(listing.status, "READDIR")
+        require_ok(listing.status, "READDIR")
         errors += [f"file {one.name.decode()} is left" for one in listing.entries if one.name not in (b".", b"..")]
         self._progress = Progress(Phase.REPORT, tenths, None, 0.0)
         creation_s, transactions_s, deletion_s = seconds.values()

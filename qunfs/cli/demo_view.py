@@ -13,8 +13,11 @@ from rich.text import Text
 
 from qunfs.bench.workloads.postmark.postmark import Phase, Result
 from qunfs.bench.workloads.postmark.postmark import Progress as PostmarkProgress
-from qunfs.cli.demo_story import Event
+from qunfs.cli.demo_faults import Event
 from qunfs.cli.replica_view import FIGURES, figures
+from qunfs.compat.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
 
 ALWAYS_COUNTED: Final = ("operations", "queries", "updates", "repairs")
 """Client counters that are shown even when they are zero."""
@@ -28,7 +31,7 @@ MARKS: Final = {
 }
 
 
-class View:
+class DemoDisplay:
     """The demo's live progress display.  As a context manager, it restores the terminal however the run ends."""
 
     def __init__(self, console: Console, transactions: int) -> None:

@@ -55,8 +55,8 @@ def deploy(
     Exit codes: 0 written, 1 not written (one line says why), 2 wrong usage.
     """
     from qunfs.cluster import load
-    from qunfs.deploy import containers, machine, templates, watching
-    from qunfs.host import units
+    from qunfs.deploy import containers, host_files, prometheus, templates
+    from qunfs.host import systemd_units
 
     if name is not None and kind is not Kind.SYSTEMD:
         raise typer.BadParameter("--name goes only with systemd")
@@ -65,18 +65,18 @@ def deploy(
     cluster = load(directory)
     match kind:
         case Kind.SYSTEMD:
-            made = machine.systemd(cluster, client, machine.unit_prefix(cluster, name, output, force, say))
+            made = host_files.systemd(cluster, client, host_files.unit_prefix(cluster, name, output, force, say))
         case Kind.COMPOSE:
             made = containers.compose(cluster, image, client)
         case Kind.KUBERNETES:
             made = containers.kubernetes(cluster, image, client)
         case Kind.MONITORING:
-            made = watching.monitoring(cluster)
+            made = prometheus.monitoring(cluster)
         case Kind.LOGROTATE:
-            made = machine.logrotate(cluster)
+            made = host_files.logrotate(cluster)
     templates.write(made.files, output, force)
-    if kind is Kind.SYSTEMD and output.resolve() == units.FOLDER:
-        units.refresh_drop_ins(cluster)
+    if kind is Kind.SYSTEMD and output.resolve() == systemd_units.FOLDER:
+        systemd_units.refresh_drop_ins(cluster)
     say(f"{output}: {', '.join(made.files)}\nnext:")
     for step in made.steps:
         say(f"  {step}")

@@ -2,7 +2,7 @@
 
 import shlex
 
-from qunfs.base.words import counted
+from qunfs.base.formatting import counted
 from qunfs.cli.options import ClusterDirectory
 from qunfs.cli.output import say
 
@@ -24,13 +24,13 @@ def down(directory: ClusterDirectory) -> None:
     """
     from qunfs.admin.servers import stop_upkeep
     from qunfs.cluster import load
-    from qunfs.host import mounts, units
+    from qunfs.host import mounts, systemd_units
 
     cluster = load(directory)
     stop_upkeep(cluster)
-    stopped = units.stop(cluster, range(cluster.n))
+    stopped = systemd_units.stop(cluster, range(cluster.n))
     for new in cluster.sets()[1:]:
-        say(f"{counted(len(units.stop(new, range(new.n))), 'new replica')} stopped")
+        say(f"{counted(len(systemd_units.stop(new, range(new.n))), 'new replica')} stopped")
     killed = [str(server) for server, needed_kill in stopped.items() if needed_kill]
     say(f"{counted(len(stopped), 'replica')} stopped" + (f"; SIGKILL needed for {', '.join(killed)}" if killed else ""))
     for record in mounts.records(cluster):

@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO, Final
 
 import typer
 
+from qunfs.base.formatting import counted
 from qunfs.base.paths import creating, replacing, sync_directory
-from qunfs.base.words import counted
 from qunfs.cli.options import ClientName, ClusterDirectory, Wait, duration_option
 from qunfs.cli.output import say
 from qunfs.cli.progress import finished, working
 
 if TYPE_CHECKING:
     from qunfs.driver.client import QuClient
-    from qunfs.dump.writing import Written
+    from qunfs.dump.writing import DumpStats
     from qunfs.nfs.service import MetadataService
 
 EXIT_FAILED: Final = 1
@@ -56,9 +56,9 @@ def dump(
     1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.contents import snapshot_client
-    from qunfs.admin.findings import litter_lines
+    from qunfs.admin.scan_reports import litter_lines
     from qunfs.admin.session import run_as
-    from qunfs.cli import snapshot_work
+    from qunfs.cli import snapshot_operations
     from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
     from qunfs.protocol.client.passes import View
@@ -70,9 +70,9 @@ def dump(
         )
         with _output(file) as out:
 
-            async def work(core: "QuClient", _: "MetadataService") -> "Written":
+            async def work(core: "QuClient", _: "MetadataService") -> "DumpStats":
                 from qunfs.dump.taking import Dump
-                from qunfs.scan.census import may_have_own_objects
+                from qunfs.scan.object_lists import may_have_own_objects
 
                 if await may_have_own_objects(core, cluster.quorums):
                     say("warning: a dump leaves out the objects of your own types")
@@ -84,7 +84,7 @@ def dump(
             if snapshot is None:
                 written = finished(run_as(cluster, name, wait, on_progress, work, View.START))
             else:
-                written = snapshot_work.dump(cluster, name, wait, snapshot, out, on_progress)
+                written = snapshot_operations.dump(cluster, name, wait, snapshot, out, on_progress)
     for line in litter_lines(cluster, written.litter):
         say(line)
     _print_summary(written, snapshot is not None)
@@ -92,7 +92,7 @@ def dump(
         raise typer.Exit(EXIT_UNSOUND)
 
 
-def _print_summary(written: "Written", is_snapshot: bool) -> None:
+def _print_summary(written: "DumpStats", is_snapshot: bool) -> None:
     from qunfs.dump.copy import ASIDE
 
     directories = "1 directory" if written.directories == 1 else f"{written.directories} directories"

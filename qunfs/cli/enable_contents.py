@@ -33,7 +33,7 @@ def enable(
     from qunfs.admin.members import require_newest
     from qunfs.admin.servers import start_upkeep
     from qunfs.block_server.supervisor import require_running
-    from qunfs.cli.members import take_over, tell_others
+    from qunfs.cli.config_changes import take_over, tell_others
     from qunfs.cluster import changing
     from qunfs.host import mounts
 

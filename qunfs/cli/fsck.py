@@ -57,7 +57,7 @@ def fsck(
     Exit codes: 0 no faults, 1 faults found and all of them repaired, 4 faults are left, 8 check not completed
     (one line says why, or a traceback), 2 wrong usage, 130 interrupted (what was repaired by then stays repaired).
     """
-    from qunfs.admin import findings
+    from qunfs.admin import scan_reports
     from qunfs.base.paths import absolute
     from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
@@ -68,12 +68,16 @@ def fsck(
         folder = cluster.contents_directory(principal.name) if contents is None else absolute(contents)
         report = finished(_run(cluster, principal.name, folder, repair, wait, show))
     with working(EXIT_NOT_DONE):  # An uncaught error would exit with 1, which for fsck means "all faults repaired".
-        findings.remember(cluster, report.lost_bytes)
-        report.notes += [*findings.litter_lines(cluster, report.litter), *findings.lines(report.lost_bytes)]
+        scan_reports.remember(cluster, report.lost_bytes)
+        report.notes += [*scan_reports.litter_lines(cluster, report.litter), *scan_reports.lines(report.lost_bytes)]
         if as_json:
-            print(json.dumps(as_object(report) | {"litter": findings.litter_objects(cluster, report.litter)}, indent=2))
+            print(
+                json.dumps(
+                    as_object(report) | {"litter": scan_reports.litter_objects(cluster, report.litter)}, indent=2
+                )
+            )
         else:
-            _tell(report)
+            _print_report(report)
         flush_output()
     if report.faults:
         raise typer.Exit(EXIT_LEFT if report.left else EXIT_REPAIRED)
@@ -89,7 +93,7 @@ def _run(
     from qunfs.admin.session import run_as
     from qunfs.fsck.check import Check
     from qunfs.protocol.client.passes import View
-    from qunfs.vfs.belonging import open_folder
+    from qunfs.vfs.store_ownership import open_folder
 
     async def check(core: "QuClient", service: "MetadataService") -> "Report":
         opening = partial(open_folder, cluster)
@@ -107,7 +111,7 @@ def as_object(report: "Report") -> dict[str, Any]:
     """Return the report as a dictionary for ``--json``."""
     import dataclasses
 
-    from qunfs.admin import findings
+    from qunfs.admin import scan_reports
 
     faults = [
         {
@@ -128,13 +132,13 @@ def as_object(report: "Report") -> dict[str, Any]:
         "faults": faults,
         "left": report.left,
         "unseen": report.unseen,
-        "lost_bytes": findings.as_objects(report.lost_bytes),
+        "lost_bytes": scan_reports.as_objects(report.lost_bytes),
         "notes": report.notes,
         "replicas": [dataclasses.asdict(state) for state in report.replicas],
     }
 
 
-def _tell(report: "Report") -> None:
+def _print_report(report: "Report") -> None:
     for fault in report.faults:
         fate = f"{fault.fate.value}: {fault.why}" if fault.why else fault.fate.value
         print(f"{fault.path or 'replicas'}: {fault.kind.value}: {fault.text} [{fate}]")

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from qunfs.base.words import counted
+from qunfs.base.formatting import counted
 from qunfs.cli.enable_contents import tell_of_contents
 from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
@@ -64,7 +64,7 @@ def init(
     """
     from qunfs import cluster
     from qunfs.cluster.times import DEFAULT_TIMES, parse_times
-    from qunfs.daemons.listening import loopback_warnings, named_like_this_machine
+    from qunfs.daemons.loopback_check import loopback_warnings, named_like_this_machine
 
     made = cluster.create(
         directory,

@@ -40,7 +40,7 @@ def inspect(
     from qunfs.cli.cluster_directory import refuse_mount
     from qunfs.cli.inspect_view import describe, lines
     from qunfs.cluster import load
-    from qunfs.health.asking import with_client
+    from qunfs.health.status_queries import with_client
 
     target: int | bytes
     if what is None:

@@ -3,9 +3,10 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
-from qunfs.admin.inspect import Sight
-from qunfs.base.words import named
-from qunfs.cli.screen import width, wrapped
+from qunfs.admin.inspect import ObjectReport
+from qunfs.base.formatting import named
+from qunfs.cli.text_layout import width, wrapped
+from qunfs.compat.old_names import attributes_of
 from qunfs.objects.ids import is_directory, is_valid
 from qunfs.protocol.client.query_rule import newest_established
 from qunfs.protocol.client.server_choice import Trust
@@ -14,11 +15,13 @@ from qunfs.protocol.model.history import ZERO, Candidate, Kind, ObjectHistorySet
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
-Told = dict[str, Any]
+__getattr__ = attributes_of(__name__)
+
+JsonObject = dict[str, Any]
 _LEGEND: Final = "x holds it, . does not, ? silent; a timestamp is time.client.digest"
 
 
-def describe(quorums: QuorumSystem, sight: Sight) -> Told:
+def describe(quorums: QuorumSystem, sight: ObjectReport) -> JsonObject:
     """Analyse the replicas' histories of an object, and return the report in the form that ``--json`` prints."""
     obj, histories = sight.obj, sight.histories
     everything = ObjectHistorySet.of(obj, histories, mask_of(list(histories)))
@@ -43,7 +46,7 @@ def _order(quorums: QuorumSystem, obj: int) -> list[int]:
     return list(Trust(quorums, lambda: 0).preference(obj).to_ask)
 
 
-def _record(obj: int, record: Candidate, holders: int) -> Told:
+def _record(obj: int, record: Candidate, holders: int) -> JsonObject:
     return {
         "timestamp": str(record.lt),
         "kind": record.kind.name,
@@ -55,7 +58,7 @@ def _record(obj: int, record: Candidate, holders: int) -> Told:
 
 def _classify_record(
     quorums: QuorumSystem, record: Candidate, holders: int, proof: Proof, newest: Candidate | None
-) -> Told:
+) -> JsonObject:
     """Classify a record by the replicas that hold it, and give the reason.  ``holders`` is a bit mask of replicas."""
     held = f"held by {holders.bit_count()} of {quorums.n}"
     if newest is not None and record.lt < newest.src:
@@ -75,7 +78,7 @@ def _classify_record(
     return {"class": name, "reason": reason}
 
 
-def _state(quorums: QuorumSystem, sight: Sight, server: int, newest: Candidate | None) -> Told:
+def _state(quorums: QuorumSystem, sight: ObjectReport, server: int, newest: Candidate | None) -> JsonObject:
     """Return the state of one replica relative to the newest established version, with the reason."""
     history = sight.histories.get(server)
     if history is None:
@@ -93,7 +96,7 @@ def _state(quorums: QuorumSystem, sight: Sight, server: int, newest: Candidate |
     return {"state": state, "reason": reason}
 
 
-def _is_contradicted(quorums: QuorumSystem, sight: Sight, server: int) -> bool:
+def _is_contradicted(quorums: QuorumSystem, sight: ObjectReport, server: int) -> bool:
     """Return whether more than b replicas gave a different answer than ``server`` for the same version.
 
     A replica that refused the query has an empty answer, which is not compared.
@@ -104,7 +107,7 @@ def _is_contradicted(quorums: QuorumSystem, sight: Sight, server: int) -> bool:
     return bool(answer) and quorums.exceeds_malevolent(mask_of(against))
 
 
-def _next_step(quorums: QuorumSystem, sight: Sight, proof: Proof) -> Told:
+def _next_step(quorums: QuorumSystem, sight: ObjectReport, proof: Proof) -> JsonObject:
     """Return what a client would do next, by classifying the histories of the most preferred quorum that replied."""
     order = [server for server in _order(quorums, sight.obj) if server in sight.histories]
     if lacking := quorums.lacking(mask_of(order)):
@@ -120,7 +123,7 @@ def _next_step(quorums: QuorumSystem, sight: Sight, proof: Proof) -> Told:
     return {"kind": kind.name, "view": servers_of(view), "reason": reasons[kind]}
 
 
-def lines(told: Told) -> Iterator[str]:
+def lines(told: JsonObject) -> Iterator[str]:
     """Yield the report as lines of text."""
     noun = "object" if told["type"] == "other" else told["type"]
     yield from wrapped(f"{noun} {told['id']}; preferred quorum: {named('replica', told['preferred_quorum'])}")
@@ -134,7 +137,7 @@ def lines(told: Told) -> Iterator[str]:
     yield from wrapped(step["reason"], "  ")
 
 
-def _table(told: Told) -> Iterator[str]:
+def _table(told: JsonObject) -> Iterator[str]:
     """Yield a table with a row per record and a column per replica, split into parts if it is too wide."""
     records = told["records"]
     rows = [("record", "kind", "builds on", "class")]
@@ -149,11 +152,11 @@ def _table(told: Told) -> Iterator[str]:
             yield front + "".join(f"  {_mark(record, replica)}" for replica in replicas)
 
 
-def _mark(record: Told, replica: Told) -> str:
+def _mark(record: JsonObject, replica: JsonObject) -> str:
     return "?" if replica["state"] == "silent" else "x" if replica["server"] in record["held_by"] else "."
 
 
-def _findings(told: Told) -> Iterator[str]:
+def _findings(told: JsonObject) -> Iterator[str]:
     for record in told["records"]:
         if record["class"] != "superseded":
             others = f"; also on {', '.join(record['other_objects'])}" if record["other_objects"] else ""

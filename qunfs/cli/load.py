@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from qunfs.base.words import counted
+from qunfs.base.formatting import counted
 from qunfs.cli.options import ClientName, ClusterDirectory, Wait
 from qunfs.cli.output import say
 from qunfs.cli.progress import finished, working

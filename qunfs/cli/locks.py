@@ -8,7 +8,7 @@ import typer
 
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait
 from qunfs.cli.progress import finished, working
-from qunfs.cli.screen import columns, tell, wrapped
+from qunfs.cli.text_layout import columns, tell, wrapped
 
 _HEADS: Final = ("state", "kind", "bytes", "pid", "NFS client")
 
@@ -33,12 +33,12 @@ def locks(
 
     Exit codes: 0 done, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.admin.locks import Locks
+    from qunfs.admin.locks import LockAdmin
     from qunfs.admin.session import run_as
     from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
     from qunfs.driver.client import QuClient
-    from qunfs.locks.claims import Claims
+    from qunfs.locks.claims import ClaimClient
     from qunfs.nfs.service import MetadataService
 
     cluster = load(directory)
@@ -46,7 +46,7 @@ def locks(
     names = {one.index: one.name for one in cluster.clients}
 
     async def work(core: QuClient, service: MetadataService) -> list[dict[str, Any]]:
-        found = Locks(service, Claims(core, principal.index), names, show)
+        found = LockAdmin(service, ClaimClient(core, principal.index), names, show)
         return await (found.break_all if breaks else found.below)(os.fsencode(path))
 
     with working(1) as show:

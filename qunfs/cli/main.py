@@ -9,9 +9,9 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 
 from qunfs.base.exception_groups import leaves
+from qunfs.base.formatting import in_words
 from qunfs.base.garbage_collection import skip_at_exit
 from qunfs.base.system_errors import is_expected
-from qunfs.base.words import in_words
 from qunfs.cli.streams import accept_any_text, flush_output, last_words
 from qunfs.cli.streams import open_standard_streams as open_standard_streams
 from qunfs.host.task_dump import dump_on_signal

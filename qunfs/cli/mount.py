@@ -12,7 +12,7 @@ import typer
 
 from qunfs.base.paths import open_log
 from qunfs.cli.options import ClientName, ClusterDirectory, ContentsFolder, Wait
-from qunfs.cli.output import Status, say
+from qunfs.cli.output import ProgressLine, say
 from qunfs.daemons.mount_reports import ANY_PATH, FAILED, NOTE, READY
 from qunfs.protocol.model.errors import LocalError
 
@@ -141,9 +141,9 @@ def _register(request: "MountRequest", pid: int, option: str | None) -> None:
     run umount.fuse.qunfs. systemd reads that table too: only a _netdev mount can be ordered after the network and the
     servers.
     """
-    from qunfs.host import mounts, units
+    from qunfs.host import mounts, systemd_units
 
-    if in_session := units.is_root_in_session():
+    if in_session := systemd_units.is_root_in_session():
         option = "_netdev"
     if option is not None and os.geteuid() == 0:
         command = ["mount", "--fake", "--internal-only", "--no-canonicalize", "-t", "fuse.qunfs", "-o", option]
@@ -152,7 +152,7 @@ def _register(request: "MountRequest", pid: int, option: str | None) -> None:
             subprocess.run([*command, source, request.mountpoint], capture_output=True, check=False)
     if in_session:
         try:
-            units.adopt_mount(request.cluster, request.mountpoint, request.contents, pid)
+            systemd_units.adopt_mount(request.cluster, request.mountpoint, request.contents, pid)
         except (LocalError, OSError) as error:
             say(f"qunfs: warning: at shutdown this mount may fail the services that use it: {error}")
 
@@ -162,7 +162,7 @@ def await_word(reports: IO[str]) -> str | None:
 
     Return None on success, and otherwise the reason.  The reason is empty if the daemon exited without giving one.
     """
-    with Status() as status:
+    with ProgressLine() as status:
         for line in reports:
             word, _, text = line.rstrip("\n").partition(" ")
             if word in (READY, FAILED):

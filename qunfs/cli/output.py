@@ -27,14 +27,14 @@ def console() -> "Console":
     return Console(width=None if sys.stdout.isatty() else PLAIN_WIDTH, highlight=False)
 
 
-class Status:
+class ProgressLine:
     """A progress line on standard error.  A terminal overwrites it in place; elsewhere each update is a new line."""
 
     def __init__(self) -> None:
         self._shown = ""
         self.interactive = sys.stderr.isatty()
 
-    def __enter__(self) -> "Status":
+    def __enter__(self) -> "ProgressLine":
         return self
 
     def __exit__(self, *_: object) -> None:

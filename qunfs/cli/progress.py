@@ -8,9 +8,9 @@ from typing import Final, TypeVar
 import typer
 
 from qunfs.base.exception_groups import main_error
+from qunfs.base.formatting import in_words
 from qunfs.base.system_errors import is_expected
-from qunfs.base.words import in_words
-from qunfs.cli.output import Status
+from qunfs.cli.output import ProgressLine
 from qunfs.cli.streams import last_words
 
 EXIT_INTERRUPTED: Final = 130
@@ -28,7 +28,7 @@ PROGRESS_LINES_EVERY_S: Final = 10.0
 T = TypeVar("T")
 
 
-def rarely(progress: Status, after_s: float = PROGRESS_AFTER_S) -> Callable[[str], None]:
+def rarely(progress: ProgressLine, after_s: float = PROGRESS_AFTER_S) -> Callable[[str], None]:
     """Return a rate-limited progress callback, which shows nothing during the first ``after_s`` seconds."""
     next_at = time.monotonic() + after_s
     every = PROGRESS_EVERY_S if progress.interactive else PROGRESS_LINES_EVERY_S
@@ -52,7 +52,7 @@ def working(
     On an error, print the reason and exit with the code ``failed``, or with 130 after Ctrl-C.
     """
     try:
-        with Status() as line:
+        with ProgressLine() as line:
             yield rarely(line, bar_after_s if line.interactive else line_after_s)
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
         raise typer.Exit(not_done(error, failed)) from error

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from qunfs.cli.options import ClientName, ClusterDirectory, Durability, DurabilityOption, Wait
-from qunfs.cli.output import Status, say
+from qunfs.cli.output import ProgressLine, say
 from qunfs.cli.progress import finished, rarely
 from qunfs.compat.old_names import attributes_of
 from qunfs.protocol.model.errors import LocalError
@@ -47,15 +47,15 @@ def rebuild(
 
     Exit codes: 0 the server is ready, 1 it is not (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.admin.findings import litter_lines
     from qunfs.admin.rebuild import await_ready, discard
+    from qunfs.admin.scan_reports import litter_lines
     from qunfs.admin.servers import start
     from qunfs.admin.session import run_as
-    from qunfs.cluster import load, taken
+    from qunfs.cluster import fork_check, load
     from qunfs.cluster.credentials import superuser_of
     from qunfs.host import processes
 
-    cluster = taken.checked(load(directory))
+    cluster = fork_check.checked(load(directory))
     cluster.server_directory(server)  # This raises LocalError for an unknown server number.
     name = superuser_of(cluster, client, True).name
     if from_nothing and (aside := discard(cluster, server, force)):
@@ -72,7 +72,7 @@ def rebuild(
         if cluster.replicates_contents:
             say("do run that: only a client can give the server its blocks again")
         return
-    with Status() as line:
+    with ProgressLine() as line:
         show = rarely(line)
         done = run_as(cluster, name, wait, show, lambda core, _: await_ready(core, cluster.quorums, server, show))
     rebuilt, litter = finished(done)
@@ -89,8 +89,8 @@ def _fill_blocks(cluster: "Cluster", server: int, client: str, wait: float) -> N
     Servers do not fetch blocks from each other, because only a client can tell which blocks are in use.
     """
     from qunfs.admin.rebuild import require_may_fill
+    from qunfs.cli.contents_operations import run_scrub
     from qunfs.cli.contents_reports import tell_scrubbed
-    from qunfs.cli.contents_work import run_scrub
 
     require_may_fill(cluster, server, client)
     done = run_scrub(cluster, client, wait, quick=True)

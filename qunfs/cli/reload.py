@@ -33,13 +33,13 @@ def reload(
 
     Exit codes: 0 all running replicas reloaded, 1 one did not (one line says why) or none runs, 2 wrong usage.
     """
-    from qunfs.cli.members import take_over
-    from qunfs.cluster import FILE_NAME, changing, comparing, load, taken
+    from qunfs.cli.config_changes import take_over
+    from qunfs.cluster import FILE_NAME, changing, comparing, fork_check, load
 
     cluster = load(directory)
-    before = list(taken.others(cluster).values())
+    before = list(fork_check.others(cluster).values())
     is_overruled = force and not _is_accepted(cluster)
-    cluster = changing.overrule(directory) if is_overruled else taken.checked(cluster)
+    cluster = changing.overrule(directory) if is_overruled else fork_check.checked(cluster)
     for version, changes in dict.fromkeys((old.version, tuple(comparing.changes(old, cluster))) for old in before):
         if changes:
             say("\n  ".join((f"against version {version}, this file", *changes)))
@@ -49,16 +49,16 @@ def reload(
         say(f"{cluster.directory / FILE_NAME} is version {cluster.version} now: bring it to all other machines")
     running = take_over(cluster)
     # Record the version only now.  If the replicas refuse the file, going back to the old one must remain possible.
-    taken.remember(cluster)
+    fork_check.remember(cluster)
     if not running and not is_overruled:
         raise LocalError(f"{cluster.directory}: no replica runs on this machine; those that start read the file anyway")
 
 
 def _is_accepted(cluster: "Cluster") -> bool:
     """Return whether this machine accepts the cluster.toml: it is neither older than the last one nor a fork."""
-    from qunfs.cluster import taken
+    from qunfs.cluster import fork_check
 
     try:
-        return bool(taken.checked(cluster))
+        return bool(fork_check.checked(cluster))
     except LocalError:
         return False

@@ -5,8 +5,8 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from qunfs.base.words import counted, named, size
-from qunfs.cli.screen import wrapped
+from qunfs.base.formatting import counted, named, size
+from qunfs.cli.text_layout import wrapped
 from qunfs.health.codes import Problem
 from qunfs.health.replicas import ClusterStatus, Suspect, what_is_missing
 from qunfs.scan.replica_status import HELD

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from qunfs.base.words import size
+from qunfs.base.formatting import size
 from qunfs.cli.init import parse_addresses
 from qunfs.cli.options import ClientName, ClusterDirectory
-from qunfs.cli.output import Status, say
+from qunfs.cli.output import ProgressLine, say
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
-    from qunfs.admin.resize import Resizing
+    from qunfs.admin.resize import ResizeRun
     from qunfs.cluster import Cluster
     from qunfs.health.replicas import ClusterStatus
     from qunfs.protocol.model.quorum import QuorumSystem
@@ -69,15 +69,15 @@ def resize(
     Exit codes: 0 done, 1 not done (one line says why), 2 wrong usage, 3 waiting for the steps that it printed,
     130 interrupted.
     """
-    from qunfs.admin.resize import Resizing, in_charge
+    from qunfs.admin.resize import ResizeRun, lock_resize
     from qunfs.cli.progress import rarely
-    from qunfs.cluster import load, resizing, taken
+    from qunfs.cluster import fork_check, load, resizing
 
     has_target = (malevolent, faulty, servers) != (None, None, None)
     if cancel and (has_target or dry_run):
         raise typer.BadParameter("--cancel cannot be combined with other options")
     addresses = None if servers is None else parse_addresses(servers)
-    cluster = taken.checked(load(directory))
+    cluster = fork_check.checked(load(directory))
     quorums = _quorums(cluster.sets()[-1], malevolent, faulty, addresses)
     if cluster.resize is not None:
         _require_same(cluster, quorums, addresses)
@@ -104,13 +104,13 @@ def resize(
     if dry_run:
         say("nothing has changed, since this is a dry run")
         return
-    with in_charge(cluster) as cluster, Status() as line:
+    with lock_resize(cluster) as cluster, ProgressLine() as line:
 
         def step(text: str) -> None:
             line.clear()
             say(text)
 
-        run = Resizing(cluster, rarely(line), step)
+        run = ResizeRun(cluster, rarely(line), step)
         run.force, run.drop_registers, run.skip_check, run.client = force, drop_registers, skip_check, client
         ended = run.cancel() if cancel else _run(run, cluster, line)
     _report_end(cluster, ended, run)
@@ -158,11 +158,11 @@ def _checked_status(cluster: "Cluster", client: str | None, drop_registers: bool
     """Return the cluster's status.  Raise LocalError if a precondition for starting a resize is not met."""
     from qunfs.admin.members import require_newest_of
     from qunfs.admin.resize import require_no_registers
-    from qunfs.base.words import ways_out
+    from qunfs.base.formatting import ways_out
     from qunfs.cluster.contents import any_key
     from qunfs.cluster.credentials import superuser_of
-    from qunfs.health.asking import cluster_status
     from qunfs.health.replicas import what_is_missing
+    from qunfs.health.status_queries import cluster_status
 
     if cluster.replicates_contents:
         any_key(cluster)
@@ -180,7 +180,7 @@ def _print_plan(cluster: "Cluster", quorums: "QuorumSystem", status: "ClusterSta
     """Print the planned change, and return the estimated bytes that all new servers need in total."""
     from statistics import median_low
 
-    from qunfs.base.words import counted
+    from qunfs.base.formatting import counted
     from qunfs.blocks.placing import copies
     from qunfs.health.collect import block_servers
     from qunfs.health.view import level_of
@@ -215,9 +215,9 @@ def _has_other_disks(cluster: "Cluster") -> bool:
     return any(kind(server).is_symlink() or kind(server).is_mount() for server in range(cluster.n) for kind in kinds)
 
 
-def _run(run: "Resizing", cluster: "Cluster", line: Status) -> "Cluster":
+def _run(run: "ResizeRun", cluster: "Cluster", line: ProgressLine) -> "Cluster":
     """Run the resize and return the resulting cluster.  If it stops early, print how to continue, and exit."""
-    from qunfs.admin.resize import Waiting
+    from qunfs.admin.resize import OperatorActionNeeded
     from qunfs.base.exception_groups import main_error
     from qunfs.cli.progress import not_done
 
@@ -226,7 +226,7 @@ def _run(run: "Resizing", cluster: "Cluster", line: Status) -> "Cluster":
         return run.run()
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
         line.clear()
-        if isinstance(waiting := main_error(error), Waiting):
+        if isinstance(waiting := main_error(error), OperatorActionNeeded):
             say("\n".join(["the resize waits for these steps:", *(f"  {step}" for step in waiting.steps)]))
             say(f"then run: {again}; --force continues without unreachable servers or clients")
             raise typer.Exit(EXIT_WAITING) from error
@@ -238,11 +238,11 @@ def _run(run: "Resizing", cluster: "Cluster", line: Status) -> "Cluster":
         raise typer.Exit(code) from error
 
 
-def _report_end(before: "Cluster", ended: "Cluster", run: "Resizing") -> None:
+def _report_end(before: "Cluster", ended: "Cluster", run: "ResizeRun") -> None:
     """Print the result of a finished or cancelled resize and the remaining steps, and move servers to their units."""
     from qunfs.cluster import FILE_NAME
     from qunfs.health.view import level_of
-    from qunfs.host import units
+    from qunfs.host import systemd_units
 
     old, new = before.sets()
     has_switched = ended.server_set == new.server_set
@@ -262,17 +262,17 @@ def _report_end(before: "Cluster", ended: "Cluster", run: "Resizing") -> None:
             say(f"snapshots may lack blocks, so keep {folders}, and run: qunfs contents scrub {where} --quick")
         else:
             say(f"nothing needs the old servers any more: you may remove {folders} in the cluster's directory")
-        if units.are_installed(ended) and units.shares_machine(new):
+        if systemd_units.are_installed(ended) and systemd_units.shares_machine(new):
             _restart_under_usual_units(ended, run.client)
             if _has_other_disks(old):
-                deploy = f"qunfs deploy systemd {where} -o {units.FOLDER} --force && systemctl daemon-reload"
+                deploy = f"qunfs deploy systemd {where} -o {systemd_units.FOLDER} --force && systemctl daemon-reload"
                 say(f"before you remove the old disks: {deploy}")
 
 
 def _restart_under_usual_units(ended: "Cluster", client: str | None) -> None:
     """Restart the new servers one at a time, so that they get the old ones' systemd unit names and metrics ports."""
     from qunfs.admin.servers import running_here
-    from qunfs.admin.upgrade import Roll
+    from qunfs.admin.upgrade import RollingRestart
 
     where = shlex.quote(str(ended.directory))
     later = f"to move the new servers to their usual units, run as root: qunfs upgrade {where} --restart"
@@ -283,8 +283,8 @@ def _restart_under_usual_units(ended: "Cluster", client: str | None) -> None:
         return
     say("restarting the new servers in turn, under their usual units")
     try:
-        with Status() as line:
-            roll = Roll(ended, client, _RESTART_SECONDS_MAX, line.show_on_terminal, line.show_on_terminal)
+        with ProgressLine() as line:
+            roll = RollingRestart(ended, client, _RESTART_SECONDS_MAX, line.show_on_terminal, line.show_on_terminal)
             for server in running:
                 roll.await_others(server)
                 roll.restart(server)

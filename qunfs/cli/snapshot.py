@@ -75,8 +75,8 @@ def take(
     130 interrupted.
     """
     from qunfs.admin.contents import snapshot_client
+    from qunfs.cli import snapshot_operations as work
     from qunfs.cli import snapshot_reports as reports
-    from qunfs.cli import snapshot_work as work
     from qunfs.cluster import load
     from qunfs.snapshots.catalog import check_label
 
@@ -110,8 +110,8 @@ def list_(
     Exit codes: 0 listed, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.contents import snapshot_client
+    from qunfs.cli import snapshot_operations as work
     from qunfs.cli import snapshot_reports as reports
-    from qunfs.cli import snapshot_work as work
     from qunfs.cluster import load
 
     before_s, cluster = _before_s(before), load(directory)
@@ -145,14 +145,14 @@ def diff(
     Exit codes: 0 compared, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.contents import snapshot_client
-    from qunfs.cli import snapshot_work as work
+    from qunfs.cli import snapshot_operations as work
     from qunfs.cluster import load
-    from qunfs.snapshots.trees import parse_path
+    from qunfs.snapshots.tree_diff import parse_path
 
     if path is None:
         name, path = ("latest", name) if name.startswith("/") else (name, "/")
     _parsed(parse_path, path, "PATH")
-    wanted = work.Wanted(name, _before_s(before), path)
+    wanted = work.SnapshotSelection(name, _before_s(before), path)
     cluster = load(directory)
     work.diff(cluster, snapshot_client(cluster, client), wait, wanted, against, as_json)
 
@@ -189,22 +189,22 @@ def restore(
     2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.contents import snapshot_client
+    from qunfs.cli import snapshot_operations as work
     from qunfs.cli import snapshot_reports as reports
-    from qunfs.cli import snapshot_work as work
     from qunfs.cluster import load
-    from qunfs.snapshots.trees import parse_path
+    from qunfs.snapshots.tree_diff import parse_path
 
     if path is None and before is None:
         raise typer.BadParameter("give a snapshot and a path, such as: latest /home/ann (or / for everything)")
     name, path = ("latest", name) if path is None else (name, path)
     _parsed(parse_path, path, "PATH")
-    wanted = work.Wanted(name, _before_s(before), path)
+    wanted = work.SnapshotSelection(name, _before_s(before), path)
     if to is not None and not re.fullmatch("/|/.*[^/]", to, re.DOTALL):
         raise typer.BadParameter("give the whole new path from the root, such as /home/bob/thesis", param_hint="--to")
     if exact and overwrite:
         raise typer.BadParameter("--exact replaces everything and --overwrite merges; give only one")
     _parsed(parse_path, to, "--to")
-    how, cluster = work.How(to, overwrite, exact, dry_run, not (yes or as_json)), load(directory)
+    how, cluster = work.RestoreOptions(to, overwrite, exact, dry_run, not (yes or as_json)), load(directory)
     snapshot, done = work.restore(cluster, snapshot_client(cluster, client, changes=not dry_run), wait, wanted, how)
     reports.tell_restored(snapshot, done, to is None, dry_run, as_json)
     if done.reasons:
@@ -238,7 +238,7 @@ def schedule(
     from qunfs.admin.members import require_newest
     from qunfs.admin.servers import start_upkeep
     from qunfs.cli import snapshot_reports as reports
-    from qunfs.cli.members import take_over, tell_others
+    from qunfs.cli.config_changes import take_over, tell_others
     from qunfs.cluster import changing, load
     from qunfs.cluster.snapshots import parse_schedule, split_rules
 
@@ -280,11 +280,11 @@ def prolong(
     Exit codes: 0 prolonged, 4 prolonged but damaged, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.contents import snapshot_client
+    from qunfs.cli import snapshot_operations as work
     from qunfs.cli import snapshot_reports as reports
-    from qunfs.cli import snapshot_work as work
     from qunfs.cluster import load
 
-    wanted, keep_s = work.Wanted(name, _before_s(before), "/"), _parsed(parse_period, keep, "--keep") or 0.0
+    wanted, keep_s = work.SnapshotSelection(name, _before_s(before), "/"), _parsed(parse_period, keep, "--keep") or 0.0
     cluster = load(directory)
     snapshot, is_damaged = work.prolong(cluster, snapshot_client(cluster, client, changes=True), wait, wanted, keep_s)
     reports.tell_prolonged(cluster, snapshot, as_json)
@@ -319,9 +319,9 @@ def drop(
     """
     from qunfs.admin.contents import require_replicated
     from qunfs.admin.members import require_newest
+    from qunfs.cli import snapshot_operations as work
     from qunfs.cli import snapshot_reports as reports
-    from qunfs.cli import snapshot_work as work
-    from qunfs.cli.members import take_over, tell_others
+    from qunfs.cli.config_changes import take_over, tell_others
     from qunfs.cluster import changing, load
 
     if (since is None) == (before is None):

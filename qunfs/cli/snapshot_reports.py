@@ -9,16 +9,16 @@ from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 from typing import Any, Final
 
-from qunfs.base.words import counted, moment_text, size
+from qunfs.base.formatting import counted, moment_text, size
 from qunfs.cli.output import say
-from qunfs.cli.screen import columns, tell
+from qunfs.cli.text_layout import columns, tell
 from qunfs.cluster import Cluster
 from qunfs.cluster.times import time_text
 from qunfs.snapshots.catalog import Snapshot
-from qunfs.snapshots.restoring import DIFFERS, Plan, Restored
-from qunfs.snapshots.taking import Taken, why_inconsistent
-from qunfs.snapshots.trees import Change
-from qunfs.upkeep.holders import left_out_lines
+from qunfs.snapshots.restoring import DIFFERS, Plan, RestoreResult
+from qunfs.snapshots.taking import SnapshotResult, why_inconsistent
+from qunfs.snapshots.tree_diff import Change
+from qunfs.upkeep.server_group import left_out_lines
 
 _SIGNS: Final = {"added": "+", "removed": "-", "changed": "M"}
 _LATE_NS: Final = 600 * 10**9
@@ -41,7 +41,7 @@ def takers_of(cluster: Cluster, takers: Sequence[int]) -> list[str]:
     return [names.get(index, f"#{index}") for index in takers]
 
 
-def tell_taken(cluster: Cluster, taken: Taken, as_json: bool) -> None:
+def tell_taken(cluster: Cluster, taken: SnapshotResult, as_json: bool) -> None:
     """Print the result of ``snapshot take``, with any warnings."""
     snapshot, head = taken.snapshot, taken.snapshot.head
     for line in (*left_out_lines(taken.left_out), *head.flaws(), *(f"  {path}" for path in taken.unprotected)):
@@ -117,7 +117,7 @@ def warn_of_mixing(plan: Plan) -> None:
     say("to get only the snapshot's files, use --exact, or --to with a new path")
 
 
-def tell_restored(snapshot: Snapshot, done: Restored, is_in_place: bool, dry_run: bool, as_json: bool) -> None:
+def tell_restored(snapshot: Snapshot, done: RestoreResult, is_in_place: bool, dry_run: bool, as_json: bool) -> None:
     """Print the outcome of a restore, or the plan of a dry run."""
     if as_json:
         plan = {"plan": done.plan.names, "mixed": done.plan.mixes, "dry_run": dry_run}

@@ -8,14 +8,14 @@ import traceback
 from collections.abc import Sequence
 from pathlib import Path
 
-from qunfs.admin import findings
-from qunfs.admin.findings import litter_objects, littering, littering_lines
+from qunfs.admin import scan_reports
 from qunfs.admin.mounts import unsent_updates
+from qunfs.admin.scan_reports import litter_objects, littering, littering_lines
 from qunfs.admin.upgrade import Releases
+from qunfs.base.formatting import counted, in_words, plain
 from qunfs.base.system_errors import is_expected
-from qunfs.base.words import counted, in_words, plain
 from qunfs.cli.contents_status import ContentsStatus
-from qunfs.cli.output import Status, console
+from qunfs.cli.output import ProgressLine, console
 from qunfs.cli.replica_view import (
     FIGURES,
     ROOM,
@@ -25,7 +25,7 @@ from qunfs.cli.replica_view import (
     problem_lines,
     room_cells,
 )
-from qunfs.cli.screen import columns, tell, tell_whole
+from qunfs.cli.text_layout import columns, tell, tell_whole
 from qunfs.cluster import Cluster, load
 from qunfs.health.codes import Problem
 from qunfs.health.collect import collect
@@ -40,7 +40,7 @@ from qunfs.health.replicas import (
     suspects,
     what_is_missing,
 )
-from qunfs.health.view import ClusterView, Stage
+from qunfs.health.view import ClusterView, ResizeStage
 from qunfs.host import mounts
 from qunfs.host.mounts import MountRecord
 from qunfs.protocol.model.quorum import mask_of
@@ -67,7 +67,7 @@ def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: b
 
 def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     """Print the status of replicas, block servers and mounts."""
-    with Status() as line:
+    with ProgressLine() as line:
         line.show_on_terminal("asking the replicas")
         view = collect(load(directory), client)
     cluster, status, found = view.cluster, view.status, problems(view)
@@ -75,9 +75,9 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     records, abandoned = view.mounts, [record for record, _ in view.killed_mounts]
     waiting, behind, litter = what_is_missing(status), older(status, records), littering(status, time.time_ns())
     suspected, rows = suspects(status, records, contents.suspects() if contents else ()), view.rows
-    lost_bytes, releases = findings.remembered(cluster), Releases(status)
+    lost_bytes, releases = scan_reports.remembered(cluster), Releases(status)
     if lost_bytes and waiting is None and view.has_client_keys:
-        lost_bytes = findings.still_noted(cluster, client, lost_bytes)
+        lost_bytes = scan_reports.still_noted(cluster, client, lost_bytes)
     if as_json:
         report = {
             "directory": str(cluster.directory),
@@ -94,7 +94,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
             "mounts": [{**dataclasses.asdict(record), "detached": _is_detached(record)} for record in records],
             "killed_mounts": [record.mountpoint for record in abandoned],
             "litter": litter_objects(cluster, litter),
-            "lost_bytes": findings.as_objects(lost_bytes),
+            "lost_bytes": scan_reports.as_objects(lost_bytes),
             "file_version": newest(status),
             "upgrade": releases.as_object(),
             "resize": _resize_object(view),
@@ -112,7 +112,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
         contents.tell_of_blocks()
         contents.tell_of_mounts()
     _print_mounts(cluster, records, waiting)
-    for text in findings.lines(lost_bytes, findings.FILES_SHOWN):
+    for text in scan_reports.lines(lost_bytes, scan_reports.FILES_SHOWN):
         tell_whole(text)
     for text in (*accusations(suspected), *littering_lines(cluster, litter)):
         print(text)
@@ -129,7 +129,7 @@ def _resize_object(view: ClusterView) -> dict[str, object] | None:
     if view.resize is None:
         return None
     old, new = ({"b": one.b, "t": one.t, "n": one.n} for one in view.cluster.sets())
-    now = {Stage.SWITCHED: new, Stage.UNKNOWN: None}.get(view.resize.stage, old)
+    now = {ResizeStage.SWITCHED: new, ResizeStage.UNKNOWN: None}.get(view.resize.stage, old)
     levels = {"names": now, "contents": now if view.cluster.replicates_contents else None}
     return {"stage": view.resize.stage.value, "from": old, "to": new, **levels, "absent": view.resize.absent}
 

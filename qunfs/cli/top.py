@@ -32,6 +32,6 @@ def top(
     """
     from qunfs import cluster
     from qunfs.cli.top_view import watch
-    from qunfs.health.asking import with_client
+    from qunfs.health.status_queries import with_client
 
     with_client(cluster.load(directory), client, lambda core: watch(core, delay, iterations))

@@ -18,13 +18,13 @@ from rich.control import Control
 from rich.text import Text
 
 from qunfs.cli.replica_view import FIGURES, headline, problem_lines
-from qunfs.cli.screen import columns, wrapped
+from qunfs.cli.text_layout import columns, wrapped
 from qunfs.daemons.client_process import RECORD_SECONDS
 from qunfs.driver.client import QuClient
-from qunfs.health.asking import status_through
 from qunfs.health.collect import collect
 from qunfs.health.problems import problems
 from qunfs.health.replicas import ClusterStatus
+from qunfs.health.status_queries import status_through
 from qunfs.health.view import ClusterView
 from qunfs.host import mounts
 from qunfs.scan.replica_status import ReplicaStatus
@@ -52,7 +52,7 @@ _MOUNT_RATES: Final[_Rates] = {
 }
 
 
-class _Look(NamedTuple):
+class _Sample(NamedTuple):
     """One sample of the counters of all replicas and local mounts."""
 
     at: float
@@ -131,17 +131,17 @@ async def _show(core: QuClient, delay_s: float, iterations: int | None, show: Ca
         now = await _sample(core)
         if abs(time.time() - view.now) > _COLLECT_EVERY_S:
             view = await collect_view()
-        show("\n".join(_picture(view, before, now)))
+        show("\n".join(_frame(view, before, now)))
         before = now
 
 
-async def _sample(core: QuClient) -> _Look:
+async def _sample(core: QuClient) -> _Sample:
     at, records = trio.current_time(), {record.pid: record for record in mounts.records(core.cluster)}
     recorded_at = {pid: at - min(RECORD_SECONDS, mounts.record_age(core.cluster, pid)) for pid in records}
-    return _Look(at, await status_through(core), records, recorded_at)
+    return _Sample(at, await status_through(core), records, recorded_at)
 
 
-def _picture(view: ClusterView, before: _Look, now: _Look) -> Iterator[str]:
+def _frame(view: ClusterView, before: _Sample, now: _Sample) -> Iterator[str]:
     seconds = now.at - before.at
     yield from wrapped(f"{time.strftime('%H:%M:%S')}  {headline(now.status)}; numbers are per second")
     yield ""
@@ -166,7 +166,7 @@ def _replica(server: int, before: ClusterStatus, now: ClusterStatus, seconds: fl
     return [server, state, *_rates(_REPLICA_RATES, old.values if is_same_process else None, new.values, seconds)]
 
 
-def _mount(pid: int, before: _Look, now: _Look) -> list[Any]:
+def _mount(pid: int, before: _Sample, now: _Sample) -> list[Any]:
     """Return a mount's table row.  Rates use the times when the mount published its counters, not the poll times."""
     old, new = before.records.get(pid), now.records[pid]
     seconds = max(RECORD_SECONDS, now.recorded_at[pid] - before.recorded_at.get(pid, 0))

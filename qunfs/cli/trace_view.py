@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Any, Final, TextIO
 
 from qunfs.admin.mounts import trace_address
-from qunfs.base.words import counted, plain
+from qunfs.base.formatting import counted, plain
 from qunfs.cli.output import say
-from qunfs.cli.screen import columns
+from qunfs.cli.text_layout import columns
 from qunfs.host import mounts
-from qunfs.net.local import is_trusted
+from qunfs.net.unix_sockets import is_trusted
 from qunfs.protocol.model.errors import LocalError
 
 _CONNECT_TIMEOUT_S: Final = 30.0

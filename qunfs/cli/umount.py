@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from qunfs.cli.options import duration_option
-from qunfs.cli.output import Status
+from qunfs.cli.output import ProgressLine
 
 
 def umount(
@@ -30,17 +30,17 @@ def umount(
     Exit codes: 0 unmounted, 1 not mounted, in use, its process is still there, or updates are left unsent
     or were refused, 2 wrong usage.
     """
-    from qunfs.admin.mounts import folder_named_at, last_words
+    from qunfs.admin.mounts import folder_named_at, unmount_warning
     from qunfs.host import mounts
     from qunfs.protocol.model.errors import LocalError
 
     folder = folder_named_at(mountpoint)
-    with Status() as status:
+    with ProgressLine() as status:
         mounts.unmount(
             mountpoint,
             lazy=lazy,
             seconds_max=wait,
             on_wait=lambda pid: status.show(f"unmounted; process {pid} finishes, or programs still use the mount"),
         )
-    if folder is not None and (left := last_words(folder)):
+    if folder is not None and (left := unmount_warning(folder)):
         raise LocalError(f"{mountpoint}: unmounted, but {left}")

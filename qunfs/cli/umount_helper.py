@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
-from qunfs.admin.mounts import folder_named_at, last_words
+from qunfs.admin.mounts import folder_named_at, unmount_warning
 from qunfs.cli.mount_helper import run_helper
 from qunfs.cli.output import say
 from qunfs.host import mounts, processes
@@ -47,7 +47,7 @@ def helper(
         say(f"{NAME}: waiting for process {pids[0]} to send its last changes")
     if processes.wait_gone(pids, _EXIT_TIMEOUT_S):
         say(f"{NAME}: process {pids[0]} goes on; a bind mount or a container may still have {mountpoint}")
-    elif folder is not None and (left := last_words(folder)):
+    elif folder is not None and (left := unmount_warning(folder)):
         say(f"{NAME}: {left}")
 
 

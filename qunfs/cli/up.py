@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from qunfs.base.words import counted, named
+from qunfs.base.formatting import counted, named
 from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption, MetricsAddress, listen_on
-from qunfs.cli.output import Status, say
+from qunfs.cli.output import ProgressLine, say
 from qunfs.compat.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
@@ -50,10 +50,10 @@ def up(
     Exit codes: 0 all local replicas listen, 1 one did not start (its log's last line says why) or none is on this
     machine, 2 wrong usage.
     """
-    from qunfs.cluster import load, taken
+    from qunfs.cluster import fork_check, load
 
     listen_on(listen)
-    cluster = taken.checked(load(directory))
+    cluster = fork_check.checked(load(directory))
     sets = [one for one in cluster.sets() if any(map(one.is_here, range(one.n)))] or [cluster]
     for place, one in enumerate(sets):
         if len(sets) > 1:
@@ -72,7 +72,7 @@ def _up(
 ) -> None:
     """Start this machine's replicas of one server set (a resize has two).  With ``with_upkeep``, also start upkeep."""
     from qunfs.admin.servers import has_lost_data, of_this_machine, start, start_upkeep
-    from qunfs.daemons.listening import loopback_warnings
+    from qunfs.daemons.loopback_check import loopback_warnings
     from qunfs.host import processes
 
     here, running = of_this_machine(cluster)
@@ -85,7 +85,7 @@ def _up(
 
     arguments = ["--durability", durability.value, *(["--accept-loss"] if accept_loss else [])]
     arguments += ["--metrics", metrics.removesuffix("+") + "+"] if metrics else []
-    with Status() as status:
+    with ProgressLine() as status:
         lost = start(cluster, missing, arguments, on_listening, say)
     listening = f"{counted(len(here), 'replica')} listen{'s' if len(here) == 1 else ''}"
     say(listening + (f", {len(running)} of them did before" if running else ""))
@@ -106,7 +106,7 @@ def _up(
     older = _report_outdated_replicas(cluster, running)
     # Replicas that were just started here share this machine's clock, so only others need a clock check.
     if not cluster.is_new_set and (running or len(here) < cluster.n):
-        from qunfs.health.asking import clocks_of
+        from qunfs.health.status_queries import clocks_of
 
         for line in clocks_of(cluster):
             say(line)
@@ -131,7 +131,7 @@ def _report_outdated_replicas(cluster: "Cluster", running: Sequence[int]) -> lis
     from qunfs.host import processes, reloading
 
     pids = {server: processes.replica_pid(cluster, server) or 0 for server in running}
-    words = {server: reloading.last_word(cluster, server, pid) for server, pid in pids.items()}
+    words = {server: reloading.read_reload_report(cluster, server, pid) for server, pid in pids.items()}
     older = [server for server, word in words.items() if word is not None and word.version < cluster.version]
     if older:
         say(

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, duration_option, finite
-from qunfs.cli.output import Status, say
+from qunfs.cli.output import ProgressLine, say
 
 if TYPE_CHECKING:
-    from qunfs.admin.upgrade import Roll
+    from qunfs.admin.upgrade import RollingRestart
     from qunfs.cluster import Cluster
 
 
@@ -54,24 +54,24 @@ def upgrade(
 
     Exit codes: 0 shown or done, 1 not done (one line says why), 2 wrong usage.
     """
-    from qunfs.admin.upgrade import Roll
-    from qunfs.cluster import load, taken
+    from qunfs.admin.upgrade import RollingRestart
+    from qunfs.cluster import fork_check, load
     from qunfs.health.guard import Action
 
     if restart + wait + finish + as_json > 1:
         raise typer.BadParameter("give only one of --restart, --wait, --finish and --json")
     if (server and not (restart or wait)) or (force and not (restart or finish)):
         raise typer.BadParameter("--server goes with --restart or --wait, and --force with --restart or --finish")
-    cluster = taken.checked(load(directory))
+    cluster = fork_check.checked(load(directory))
     for number in server or ():
         cluster.server_directory(number)  # This raises LocalError for an unknown server number.
-    with Status() as line:
+    with ProgressLine() as line:
 
         def warn(text: str) -> None:
             line.clear()
             say(text)
 
-        roll = Roll(cluster, client, timeout, line.show, warn)
+        roll = RollingRestart(cluster, client, timeout, line.show, warn)
         if finish:
             _finish(cluster, client, force)
         elif restart:
@@ -86,10 +86,10 @@ def upgrade(
 
 def _show(cluster: "Cluster", client: str | None, as_json: bool) -> None:
     from qunfs.admin.upgrade import Releases, next_step
-    from qunfs.cli.screen import columns, tell, tell_whole
+    from qunfs.cli.text_layout import columns, tell, tell_whole
     from qunfs.health import guard
     from qunfs.health.collect import collect_servers
-    from qunfs.net.introductions import RELEASE
+    from qunfs.net.version_negotiation import RELEASE
     from qunfs.protocol.model.protocols import PROTOCOL
 
     now = collect_servers(cluster, client)
@@ -113,9 +113,11 @@ def _show(cluster: "Cluster", client: str | None, as_json: bool) -> None:
     tell_whole(f"next step: {step}")
 
 
-def _restart(cluster: "Cluster", roll: "Roll", wanted: Sequence[int], force: bool, line: Status) -> None:
+def _restart(
+    cluster: "Cluster", roll: "RollingRestart", wanted: Sequence[int], force: bool, line: ProgressLine
+) -> None:
     from qunfs.admin.servers import restart_upkeep
-    from qunfs.net.introductions import RELEASE
+    from qunfs.net.version_negotiation import RELEASE
 
     servers = roll.servers_here(wanted)
     if not cluster.t:
@@ -133,7 +135,7 @@ def _restart(cluster: "Cluster", roll: "Roll", wanted: Sequence[int], force: boo
 
 def _finish(cluster: "Cluster", client: str | None, force: bool) -> None:
     from qunfs.admin.upgrade import require_may_finish
-    from qunfs.cli.members import RECONNECT_SECONDS, take_over, tell_others
+    from qunfs.cli.config_changes import RECONNECT_SECONDS, take_over, tell_others
     from qunfs.cluster import changing
     from qunfs.protocol.model.protocols import PROTOCOL
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from qunfs.base.paths import creating, replacing
-from qunfs.cluster import taken
+from qunfs.cluster import fork_check
 from qunfs.cluster.contents import any_key
 from qunfs.cluster.file import read
 from qunfs.cluster.keys import PRIVATE
@@ -20,7 +20,7 @@ def bundle(cluster: Cluster, servers: Sequence[int], clients: Sequence[str], new
 
     Raises LocalError if their keys are missing here or do not match cluster.toml, or if the file is outdated or forked.
     """
-    cluster = taken.checked(cluster)
+    cluster = fork_check.checked(cluster)
     if new_servers and cluster.resize is None:
         raise LocalError("no resize is under way, so there are no new servers; give --server")
     packed = io.BytesIO()

@@ -18,11 +18,12 @@ from pathlib import Path
 from typing import Any
 
 from qunfs.base.paths import give_to_owner, sync_directory
-from qunfs.cluster import keys, taken
+from qunfs.cluster import fork_check, keys
 from qunfs.cluster.contents import any_key, give_key, with_block_ports, with_contents
 from qunfs.cluster.file import INDEX_MAX, VERSION_MAX, load, read, text_of
 from qunfs.cluster.history import next_version
 from qunfs.cluster.keys import PRIVATE, new_certificate, new_mac_key
+from qunfs.cluster.lenient_toml import decoded
 from qunfs.cluster.making import check_address, check_name, common_name
 from qunfs.cluster.model import (
     CLIENTS_MAX,
@@ -36,8 +37,7 @@ from qunfs.cluster.model import (
     keys_directory,
     read_key,
 )
-from qunfs.cluster.saved_text import decoded
-from qunfs.cluster.snapshots import Drop, Rule
+from qunfs.cluster.snapshots import DropOrder, ScheduleRule
 from qunfs.cluster.successor import require_same_key
 from qunfs.cluster.times import time_text
 from qunfs.net.tls import Peer
@@ -78,7 +78,9 @@ def set_quota(directory: Path | str, name: str, quota_bytes: int | None) -> Clus
         return commit(cluster, clients=tuple(new if client is old else client for client in cluster.clients))
 
 
-def set_schedule(directory: Path | str, schedule: tuple[Rule, ...] | None, keep_max_s: float | None = None) -> Cluster:
+def set_schedule(
+    directory: Path | str, schedule: tuple[ScheduleRule, ...] | None, keep_max_s: float | None = None
+) -> Cluster:
     """Set the snapshot schedule (None keeps the current one), and return the changed cluster.
 
     Unless ``keep_max_s`` is given, ``keep_max`` is raised to the longest retention time in the schedule.
@@ -100,8 +102,8 @@ def drop_snapshots(directory: Path | str, time_s: int, clocks_ns: tuple[int, ...
     With ``clocks_ns``, the order is to drop the snapshots taken before ``time_s`` instead.
     """
     with _changing(directory) as cluster:
-        version = next_version(cluster, cluster, *taken.others(cluster).values()).version
-        return commit(cluster, snapshots=cluster.snapshots.with_drop(Drop(version, time_s, clocks_ns)))
+        version = next_version(cluster, cluster, *fork_check.others(cluster).values()).version
+        return commit(cluster, snapshots=cluster.snapshots.with_drop(DropOrder(version, time_s, clocks_ns)))
 
 
 def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:
@@ -117,7 +119,7 @@ def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:
             )
         if len(cluster.clients) == CLIENTS_MAX:
             raise LocalError(f"a cluster has {CLIENTS_MAX} clients at most; remove one first")
-        index = max(one.highest_index for one in (cluster, *taken.others(cluster).values())) + 1
+        index = max(one.highest_index for one in (cluster, *fork_check.others(cluster).values())) + 1
         if index > INDEX_MAX:
             raise LocalError(f"no index follows {INDEX_MAX}: lower that index, or retired_index, in {FILE_NAME}")
         with _new_keys(cluster, cluster.directory / "clients" / name) as fresh:
@@ -188,7 +190,7 @@ def overrule(directory: Path | str) -> Cluster:
     mistaken edit can be undone.  Return the changed cluster.
     """
     with locked(directory) as cluster:
-        for old in list(taken.others(cluster).values())[:1]:
+        for old in list(fork_check.others(cluster).values())[:1]:
             require_same_key(cluster, old)
             is_behind = cluster.sets()[-1].server_set < old.sets()[-1].server_set or cluster.server_set < old.server_set
             if is_behind or (cluster.resize is not None and old.resize is None and old.version > cluster.version):
@@ -215,7 +217,7 @@ def set_data_aside(cluster: Cluster, server: int) -> Path | None:
 def _changing(directory: Path | str) -> Iterator[Cluster]:
     """Lock the cluster like :func:`locked`, but refuse an outdated or forked file, or a resize in progress."""
     with locked(directory) as cluster:
-        if (cluster := taken.checked(cluster)).resize is not None:
+        if (cluster := fork_check.checked(cluster)).resize is not None:
             raise LocalError(
                 "nothing changed: a resize is under way; finish it with qunfs resize DIR, or give --cancel"
             )
@@ -283,7 +285,7 @@ def commit(cluster: Cluster, **changes: Any) -> Cluster:
     from qunfs.cluster.editing import edited  # Import late, because tomlkit would slow the start of read-only commands.
 
     path = cluster.directory / FILE_NAME
-    changed = next_version(replace(cluster, **changes), cluster, *taken.others(cluster).values())
+    changed = next_version(replace(cluster, **changes), cluster, *fork_check.others(cluster).values())
     if changed.version > VERSION_MAX:
         raise LocalError(f"{path}: no version can follow {VERSION_MAX}; increment it by one when you edit the file")
     mode, saved = path.stat().st_mode & 0o777, read(path)
@@ -291,5 +293,5 @@ def commit(cluster: Cluster, **changes: Any) -> Cluster:
     keys.replace(path.with_name(f"{FILE_NAME}.old"), decoded(saved), mode)
     keys.replace(path, content, mode)
     sync_directory(cluster.directory)
-    taken.remember(changed)
+    fork_check.remember(changed)
     return load(cluster.directory)

@@ -8,7 +8,7 @@ import tomllib
 from collections.abc import Iterator
 from typing import Any, Final
 
-from qunfs.base.words import moment_text, named
+from qunfs.base.formatting import moment_text, named
 from qunfs.cluster.file import text_of
 from qunfs.cluster.model import Cluster
 from qunfs.cluster.times import TIME_KEYS

@@ -18,8 +18,8 @@ import tomlkit
 from tomlkit.exceptions import TOMLKitError
 
 from qunfs.cluster.file import parse, text_of
+from qunfs.cluster.lenient_toml import editable, encoded_like
 from qunfs.cluster.model import FILE_NAME, Cluster
-from qunfs.cluster.saved_text import editable, encoded_like
 from qunfs.cluster.tables import is_note, usual_key
 from qunfs.protocol.model.errors import LocalError
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final, cast
 
 from qunfs.base.paths import absolute, read_small
+from qunfs.cluster.lenient_toml import parsed
 from qunfs.cluster.model import (
     CLIENTS_MAX,
     FILE_NAME,
@@ -28,7 +29,6 @@ from qunfs.cluster.model import (
     Stamp,
     resize_key,
 )
-from qunfs.cluster.saved_text import parsed
 from qunfs.cluster.snapshots import Snapshots
 from qunfs.cluster.tables import LEVELS_MAX as LEVELS_MAX
 from qunfs.cluster.tables import REMEDY, Table

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from qunfs.base.paths import give_to_owner, sync_directory
-from qunfs.cluster import taken
+from qunfs.cluster import fork_check
 from qunfs.cluster.changing import commit, locked
 from qunfs.cluster.contents import with_block_ports
 from qunfs.cluster.history import next_version
@@ -46,10 +46,10 @@ def addresses_for(cluster: Cluster, quorums: QuorumSystem, given: Sequence[Addre
 def begin(directory: Path, quorums: QuorumSystem, given: Sequence[Address] | None = None) -> Cluster:
     """Add a new server set and the three resize keys to cluster.toml, and return the changed cluster."""
     with locked(directory) as cluster:
-        cluster = taken.checked(cluster)
+        cluster = fork_check.checked(cluster)
         if cluster.resize is not None:
             raise LocalError("another resize has just begun")
-        addresses, known = addresses_for(cluster, quorums, given), (cluster, *taken.others(cluster).values())
+        addresses, known = addresses_for(cluster, quorums, given), (cluster, *fork_check.others(cluster).values())
         number = next_version(cluster, *known).version
         if cluster.highest_index >= FIRST_KEY:
             raise LocalError(f"a resize needs the client indexes from {FIRST_KEY} on, and this cluster has used one")
@@ -67,7 +67,7 @@ def begin(directory: Path, quorums: QuorumSystem, given: Sequence[Address] | Non
 def end(directory: Path, *, switch: bool) -> Cluster:
     """End the resize in cluster.toml, keeping the new servers if ``switch`` is set, or else the old ones."""
     with locked(directory) as cluster:
-        cluster = taken.checked(cluster)
+        cluster = fork_check.checked(cluster)
         if cluster.resize is None:
             return cluster
         stays = cluster.resize.new if switch else cluster.resize.old

@@ -13,7 +13,7 @@ KEPT_MAX: Final = 400
 """Maximum number of snapshots that a schedule may retain, so that a scrub can register them all at a new server."""
 
 
-class Rule(NamedTuple):
+class ScheduleRule(NamedTuple):
     """A schedule rule: take a snapshot every ``every_s`` seconds, and keep it for ``keep_s`` seconds."""
 
     every_s: float
@@ -23,7 +23,7 @@ class Rule(NamedTuple):
         return f"{time_text(self.every_s)}:{time_text(self.keep_s)}"
 
 
-class Drop(NamedTuple):
+class DropOrder(NamedTuple):
     """An order to drop the snapshots taken since or before ``time_s``.
 
     ``version`` is the version of cluster.toml that introduced the order.  Each server executes it once.
@@ -34,7 +34,7 @@ class Drop(NamedTuple):
     clocks_ns: tuple[int, ...] = ()
     """Only for a drop before ``time_s``: each server's clock when preparation began, or 0 if it took no part."""
 
-    def covers(self, old: "Drop") -> bool:
+    def covers(self, old: "DropOrder") -> bool:
         """Return whether this order makes the earlier order ``old`` redundant."""
         is_wider = self.time_s >= old.time_s if self.clocks_ns else self.time_s <= old.time_s
         return is_wider and bool(self.clocks_ns) == bool(old.clocks_ns)
@@ -44,8 +44,8 @@ class Drop(NamedTuple):
 class Snapshots:
     """The parsed ``[snapshots]`` table."""
 
-    schedule: tuple[Rule, ...] = ()
-    drops: tuple[Drop, ...] = ()
+    schedule: tuple[ScheduleRule, ...] = ()
+    drops: tuple[DropOrder, ...] = ()
     """The drop orders that no later one supersedes, oldest first.  A server may have missed several."""
 
     @property
@@ -53,7 +53,7 @@ class Snapshots:
         """The version of cluster.toml with the latest drop order, or 0."""
         return self.drops[-1].version if self.drops else 0
 
-    def with_drop(self, drop: Drop) -> "Snapshots":
+    def with_drop(self, drop: DropOrder) -> "Snapshots":
         return Snapshots(self.schedule, (*(old for old in self.drops if not drop.covers(old)), drop))
 
     def changed(self) -> dict[str, list[Any]]:
@@ -72,14 +72,14 @@ def split_rules(text: str) -> list[str]:
     return [rule for rule in re.split(r"(?<=[A-Za-z])[,\s]+(?=[0-9])", text) if rule]
 
 
-def parse_schedule(words: Sequence[str], warn: Warn = warn_on_stderr) -> tuple[Rule, ...]:
+def parse_schedule(words: Sequence[str], warn: Warn = warn_on_stderr) -> tuple[ScheduleRule, ...]:
     """Parse rules such as ``1h:2d``, and return them with the most frequent first.  Raises LocalError."""
     rules = set()
     for word in words:
         every, colon, keep = word.partition(":")
         if not colon:
             raise LocalError(f"{word!r} is not a rule; write EVERY:KEEP, such as 1h:2d")
-        rule = Rule(parse_period(every, warn), parse_period(keep, warn))
+        rule = ScheduleRule(parse_period(every, warn), parse_period(keep, warn))
         if rule.keep_s < rule.every_s:
             raise LocalError(f"{word} would leave times without a snapshot; write EVERY:KEEP, such as 1h:2d")
         rules.add(rule)

@@ -1,6 +1,6 @@
 """Check whether a running process may switch to a changed cluster.toml."""
 
-from qunfs.cluster import taken
+from qunfs.cluster import fork_check
 from qunfs.cluster.file import has_changed as has_changed
 from qunfs.cluster.file import load
 from qunfs.cluster.model import FILE_NAME, Cluster
@@ -13,7 +13,7 @@ def successor(cluster: Cluster) -> Cluster:
     Raises LocalError if the file is older or a fork, or changes a setting on which all running processes must agree.
     The result has the same server set, unless a resize has retired that set.
     """
-    new = taken.checked(load(cluster.directory)).with_set(cluster.server_set)
+    new = fork_check.checked(load(cluster.directory)).with_set(cluster.server_set)
     path = new.directory / FILE_NAME
     if new.identity != cluster.identity:
         raise LocalError(f"{path}: belongs to another cluster; restore the file")
@@ -23,8 +23,8 @@ def successor(cluster: Cluster) -> Cluster:
             "and for another fault level see: qunfs resize --help"
         )
     require_same_key(new, cluster)
-    taken.require_follows(new, cluster)
-    taken.remember(new)
+    fork_check.require_follows(new, cluster)
+    fork_check.remember(new)
     return new
 
 

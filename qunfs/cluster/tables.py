@@ -11,7 +11,7 @@ from typing import Any, Final, cast
 
 from qunfs.base.quantities import parse_size
 from qunfs.cluster.model import CLIENTS_MAX, ID_MAX, Link
-from qunfs.cluster.snapshots import Drop, Rule, parse_schedule, split_rules
+from qunfs.cluster.snapshots import DropOrder, ScheduleRule, parse_schedule, split_rules
 from qunfs.cluster.times import TIME_KEYS, parse_setting
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.protocols import FIRST
@@ -166,7 +166,7 @@ class Table:
             raise self.error(field, f"at most {high} bytes")
         return size
 
-    def schedule(self, field: str) -> tuple[Rule, ...]:
+    def schedule(self, field: str) -> tuple[ScheduleRule, ...]:
         value = self._fields.get(field)
         try:
             rules = [str(rule) for rule in value] if isinstance(value, list) else split_rules(str(value))
@@ -174,14 +174,14 @@ class Table:
         except LocalError as error:
             raise self.error(field, f'a list such as ["1h:2d", "1d:30d"]: {error}') from error
 
-    def drops(self, field: str) -> tuple[Drop, ...]:
+    def drops(self, field: str) -> tuple[DropOrder, ...]:
         value, drops = self._fields.get(field), []
         for pair in value if isinstance(value, list) else [None]:
             match pair:
                 case [int(version), int(time_s), *clocks] if (
                     version and time_s < 2**33 and all(isinstance(one, int) and 0 <= one < 2**63 for one in pair)
                 ):
-                    drops.append(Drop(version, time_s, tuple(clocks)))
+                    drops.append(DropOrder(version, time_s, tuple(clocks)))
                 case _:
                     raise self.error(field, "a list of [version, time], as qunfs snapshot drop has written it")
         return tuple(sorted(drops))

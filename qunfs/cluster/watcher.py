@@ -13,7 +13,7 @@ LOOK_S: Final = 1.0
 """Maximum interval between checks of the file, and the delay before a refused file is read again."""
 
 
-class Watcher:
+class ConfigWatcher:
     """A reloader of cluster.toml for one process, which logs the outcome of each reload."""
 
     def __init__(self, who: str, log: Logger, use: Callable[[Cluster], None]) -> None:

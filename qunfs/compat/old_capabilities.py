@@ -7,7 +7,7 @@ from typing import Any, Final
 import pyfuse3
 
 from qunfs.fuse_client.callers import SUPERUSER, needed_to_open
-from qunfs.host.threads import Capability, held_by
+from qunfs.host.thread_status import Capability, held_by
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.permissions import READ, SEARCH, WRITE, granted

@@ -6,8 +6,8 @@ from itertools import combinations
 from typing import Any
 
 from qunfs.admin.mounts import unsent_updates
-from qunfs.base.words import counted, named
-from qunfs.cli.screen import wrapped
+from qunfs.base.formatting import counted, named
+from qunfs.cli.text_layout import wrapped
 from qunfs.cluster import Cluster
 from qunfs.health.codes import Code
 from qunfs.health.replicas import CLOCK, REMEDIES, ClusterStatus

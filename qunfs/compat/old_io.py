@@ -1,6 +1,6 @@
 """The file I/O classes of earlier releases, implemented on the current file layer. qunfs itself does not use them.
 
-Importing this module also restores the old members of ``OpenFile`` and ``Files``.
+Importing this module also restores the old members of ``OpenFile`` and ``FileTable``.
 """
 
 import os
@@ -21,10 +21,10 @@ from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import is_directory
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs import local, open_file, roots
+from qunfs.vfs import local, open_file, root_hashes
+from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.files import Files
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.files import FileTable
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import LocalState, OpenFile
@@ -125,7 +125,7 @@ class FileIO:
     _replication: Replication | None = None
 
     def __init__(
-        self, service: MetadataService, contents: ContentStore, files: Files, void: Void, *, revalidate: bool = True
+        self, service: MetadataService, contents: ContentStore, files: FileTable, void: Void, *, revalidate: bool = True
     ) -> None:
         before = _caches_of(files)
         files.kernel = self._kernel = KernelCaches(void, files.inodes)
@@ -224,7 +224,7 @@ class ReplicatedIO(FileIO):
         self,
         service: MetadataService,
         contents: ContentStore,
-        files: Files,
+        files: FileTable,
         void: Void,
         replication: Replication,
         *,
@@ -249,12 +249,14 @@ class ReplicatedIO(FileIO):
         self._tell_loss(file)
 
 
-class Roots(roots.Roots):
+class Roots(root_hashes.RootCommitter):
     """The old ``Roots``, which takes a function to invalidate kernel attributes, and tracks the page cache."""
 
     _kernel: KernelCaches
 
-    def __init__(self, service: MetadataService, contents: ContentStore, files: Files, vault: Any, void: Void) -> None:
+    def __init__(
+        self, service: MetadataService, contents: ContentStore, files: FileTable, vault: Any, void: Void
+    ) -> None:
         super().__init__(service, contents, files, vault)
         self._kernel = KernelCaches(void, files.inodes)
 
@@ -273,14 +275,14 @@ def leaves_time(file: OpenFile, writer: Credentials, fd: int, offset: int, size:
     return is_write_back(file, writer, os.fstat(fd).st_size, offset, size)
 
 
-def _caches_of(files: Files) -> KernelCaches:
+def _caches_of(files: FileTable) -> KernelCaches:
     """Return the old-style ``KernelCaches`` of a table of open files, installing one if necessary."""
     if not isinstance(files.kernel, KernelCaches):
         files.kernel = KernelCaches(lambda _: None, files.inodes)
     return files.kernel
 
 
-def _hold_anew(files: Files, attributes: fattr3) -> None:
+def _hold_anew(files: FileTable, attributes: fattr3) -> None:
     files.forgotten(attributes.fileid)
     files.hold(attributes.fileid, attributes)
 
@@ -301,7 +303,7 @@ _OLD_MEMBERS: Final[dict[type, dict[str, object]]] = {
         "told_by_size": lambda file, offset: local._shows_in_size(file, offset),
         "drop_descriptor": lambda file: file.local.close(),
     },
-    Files: {
+    FileTable: {
         "cache": property(lambda files: files.inodes),
         "directory_removed": _hold_anew,
         "removed_directory": lambda files, obj: (

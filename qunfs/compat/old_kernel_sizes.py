@@ -4,7 +4,7 @@ from collections import OrderedDict
 from dataclasses import dataclass
 from typing import Final
 
-from qunfs.base.recent import remember
+from qunfs.base.bounded_dict import remember
 
 SIZES_MAX: Final = 16_384
 _EARLIER_MAX: Final = 32

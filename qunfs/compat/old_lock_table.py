@@ -9,9 +9,20 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from qunfs.nfsd.locks.owners import Doomed, Full, Host, Origin, Owner, Quota
+from qunfs.nfsd.locks.owners import Host, LockOrigin, LockSelector, Owner, Quota, QuotaExceeded
 
-__all__ = ["END", "Doomed", "Full", "Host", "Lock", "LockTable", "Origin", "Owner", "Quota", "Waiter"]
+__all__ = [
+    "END",
+    "Host",
+    "Lock",
+    "LockOrigin",
+    "LockSelector",
+    "LockTable",
+    "Owner",
+    "Quota",
+    "QuotaExceeded",
+    "Waiter",
+]
 
 END: Final = 1 << 64
 """The end offset of a lock that extends to the end of the file, however large the file grows."""
@@ -25,7 +36,7 @@ class Lock(NamedTuple):
     start: int
     end: int
     exclusive: bool
-    origin: Origin = Origin()
+    origin: LockOrigin = LockOrigin()
 
     def overlaps(self, other: "Lock") -> bool:
         return self.start < other.end and other.start < self.end
@@ -104,7 +115,7 @@ class LockTable:
             self._dequeue(waiter)
             self._wake(waiter.lock)
 
-    def free(self, doomed: Doomed) -> int:
+    def free(self, doomed: LockSelector) -> int:
         """Remove the locks and requests that ``doomed`` selects, and return how many there were."""
         waiters = [one for one in self.waiting() if doomed(one.lock.owner.host, one.lock.origin)]
         locks = {lock for lock in self.held() if doomed(lock.owner.host, lock.origin)}

@@ -14,7 +14,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 import pyfuse3
 import trio
 
-from qunfs.base.recent import remember
+from qunfs.base.bounded_dict import remember
 from qunfs.compat.old_kernel_sizes import KernelSizes
 from qunfs.vfs.open_file import OpenFile
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from qunfs.host.units import systemctl
+from qunfs.host.systemd_units import systemctl
 
 
 def start(servers: Sequence[int]) -> None:

@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from qunfs.blocks.cache import DISK_BYTES
 from qunfs.blocks.client import BlockClient
-from qunfs.blocks.messages import Draw
-from qunfs.blocks.sealing import Seal
+from qunfs.blocks.encryption import ContentsCipher
+from qunfs.blocks.messages import Overdraft
 from qunfs.cluster import Cluster
 from qunfs.vfs.replication import BlockAccess
 
@@ -16,7 +16,7 @@ class _ReserveClient(NamedTuple):
     """A block client wrapper whose puts may use the servers' reserved space, as far as ``draw`` permits."""
 
     client: BlockClient
-    draw: Draw
+    draw: Overdraft
     priority: bool = False
 
     async def put(self, blocks: Mapping[bytes, bytes], /) -> None:
@@ -37,7 +37,7 @@ async def block_access(
     if not cluster.replicates_contents:
         yield None, None
         return
-    seal, blocks = Seal(cluster.contents_key(client)), BlockClient(cluster, client)
+    seal, blocks = ContentsCipher(cluster.contents_key(client)), BlockClient(cluster, client)
     blocks.follows = True
 
     def may_write() -> bool:
@@ -46,8 +46,8 @@ async def block_access(
     def grace_s() -> float:
         return blocks.cluster.times.full_grace_s
 
-    servers, for_shortening = _ReserveClient(blocks, Draw.ACCEPTED), _ReserveClient(blocks, Draw.SHORTENING)
-    for_queue = _ReserveClient(blocks, Draw.ACCEPTED, priority=True)
+    servers, for_shortening = _ReserveClient(blocks, Overdraft.ACCEPTED), _ReserveClient(blocks, Overdraft.SHORTENING)
+    for_queue = _ReserveClient(blocks, Overdraft.ACCEPTED, priority=True)
     access = BlockAccess(servers, seal, blocks.room, cache_bytes, may_write, grace_s, blocks, for_shortening, for_queue)
     async with blocks.running(outlasts_cancellation=True):
         yield blocks, access

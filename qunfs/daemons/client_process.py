@@ -14,12 +14,12 @@ import trio
 
 from qunfs.admin.session import cancel_on_signal, read_root
 from qunfs.base.exception_groups import main_error
-from qunfs.base.words import in_words
-from qunfs.cluster import FILE_NAME, Cluster, taken
+from qunfs.base.formatting import in_words
+from qunfs.cluster import FILE_NAME, Cluster, fork_check
+from qunfs.daemons.config_versions import ConfigVersionTracker
 from qunfs.daemons.mount_reports import FAILED, WAITING
-from qunfs.daemons.mount_versions import FileVersions
 from qunfs.health.replicas import as_suspect, of_blocks
-from qunfs.host import mounts, whereabouts
+from qunfs.host import directory_tracking, mounts
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.throttle import QUIET_SECONDS, Throttle
 from qunfs.nfs.service import MetadataService
@@ -47,7 +47,7 @@ def client_daemon(cluster: Cluster, announce: Announce) -> Iterator[Throttle]:
     Set up logging, reduce an exception group to one error for the user, and remove the status record on exit.
     """
     throttle = log_to_standard_error()
-    whereabouts.hold(cluster.run_directory)
+    directory_tracking.hold(cluster.run_directory)
     try:
         yield throttle
     except BaseExceptionGroup as group:  # except* would wrap the LocalError in a group again.
@@ -119,7 +119,7 @@ async def _keep_local_record(
     on_record: Callable[[mounts.MountRecord], None],
 ) -> None:
     shown, recorded = None, True
-    versions, logged = FileVersions(core), set[tuple[int, Ground, bool]]()
+    versions, logged = ConfigVersionTracker(core), set[tuple[int, Ground, bool]]()
     while True:
         findings = await versions.judged(core.findings())
         waiting, statistics = core.waiting(), core.statistics()
@@ -183,7 +183,7 @@ async def await_quorum(
     core: "QuClient", service: MetadataService, client: str, seconds: float, announce: Announce
 ) -> None:
     """Read the root from the replicas before serving, so that a mount without a quorum fails instead of hanging."""
-    taken.take(core.cluster)
+    fork_check.take(core.cluster)
     uid, gid = os.getuid(), os.getgid()
     try:
         status = await read_root(core, service, Credentials(uid, gid), seconds, partial(announce, WAITING))

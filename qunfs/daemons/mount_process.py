@@ -27,7 +27,7 @@ from qunfs.daemons.client_process import (
 from qunfs.daemons.mount_options import KERNEL_FLAGS, TIMEO, TIMEOUT_SECONDS_MAX, WRITEBACK, typed_options
 from qunfs.daemons.mount_reports import ANY_PATH, NOTE, READY, Announcer
 from qunfs.daemons.mount_request import MountRequest
-from qunfs.health.asking import ask_for_clocks
+from qunfs.health.status_queries import ask_for_clocks
 from qunfs.host import mounts
 from qunfs.host.mounts import REFUSED
 from qunfs.host.throttle import Throttle
@@ -92,13 +92,13 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
     from qunfs.daemons.block_access import block_access
     from qunfs.daemons.trace_source import serve_tracers
     from qunfs.delegation.holder import Mode
-    from qunfs.driver.holder import HISTORIES_KEPT, HoldingClient
+    from qunfs.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
     from qunfs.fuse_client.binding import request_loop
     from qunfs.objects import REGISTRY
 
     options = _fuse_options(request)
     mounted = False
-    core = HoldingClient(request.cluster, request.client, REGISTRY, HISTORIES_KEPT)
+    core = LeaseHoldingClient(request.cluster, request.client, REGISTRY, HISTORIES_KEPT)
     gauges: dict[str, Callable[[], int]] = {REFUSED: lambda: core.holder.sender.refused}
 
     def counters() -> dict[str, int]:

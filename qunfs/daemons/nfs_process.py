@@ -33,18 +33,19 @@ from qunfs.daemons.client_process import (
     tell_counts,
 )
 from qunfs.daemons.mount_reports import Announcer
-from qunfs.daemons.snapshot_access import Opened, open_snapshot
+from qunfs.daemons.snapshot_access import OpenedSnapshot, open_snapshot
 from qunfs.delegation.holder import Mode
-from qunfs.driver.holder import HISTORIES_KEPT, HoldingClient
-from qunfs.health.asking import ask_for_clocks
+from qunfs.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
+from qunfs.health.status_queries import ask_for_clocks
 from qunfs.host import mounts
 from qunfs.host.mounts import REFUSED
-from qunfs.host.notifying import tell_ready
 from qunfs.host.processes import raise_descriptor_limit
+from qunfs.host.systemd_notify import tell_ready
 from qunfs.host.throttle import Throttle
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import Access
-from qunfs.nfsd.connections import DEFAULT_BOUNDS, Bounds
+from qunfs.nfsd.connections import DEFAULT_BOUNDS, ConnectionLimits
+from qunfs.nfsd.export_overlaps import overlap_warnings
 from qunfs.nfsd.exports import Export, Exports
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.handles import load_key
@@ -52,17 +53,16 @@ from qunfs.nfsd.locks.callbacks import Callbacks
 from qunfs.nfsd.locks.locking import server_locks
 from qunfs.nfsd.locks.manager import LockManager
 from qunfs.nfsd.locks.read_only import read_only_locks
-from qunfs.nfsd.overlaps import surprises
 from qunfs.nfsd.portmap import PORTMAP_PORT
 from qunfs.nfsd.server import NfsServer, listen
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.belonging import open_folder
+from qunfs.vfs.content_store import ContentStore, FolderInUse
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.folder import ContentStore, FolderInUse
 from qunfs.vfs.replication import replicating
-from qunfs.vfs.roots import outbox_of
+from qunfs.vfs.root_hashes import outbox_of
+from qunfs.vfs.store_ownership import open_folder
 from qunfs.vfs.write_back import writing_back
 
 log = logging.getLogger("qunfs.nfs")
@@ -120,12 +120,12 @@ async def _run_snapshot(request: NfsRequest, name: str, key: bytes, throttle: Th
                     await _serve(replace(request, contents=opened.folder), server, partial(_maintain_snapshot, opened))
 
 
-async def _maintain_snapshot(opened: Opened, record: mounts.MountRecord) -> None:
+async def _maintain_snapshot(opened: OpenedSnapshot, record: mounts.MountRecord) -> None:
     await opened.run(replace(record, nfs_clients=[]))
 
 
 async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
-    core = HoldingClient(request.cluster, request.client, REGISTRY, HISTORIES_KEPT)
+    core = LeaseHoldingClient(request.cluster, request.client, REGISTRY, HISTORIES_KEPT)
     async with core.running(outlasts_cancellation=True), trio.open_nursery() as nursery:
         nursery.start_soon(_handle_signals, request, nursery)
         nursery.start_soon(tell_counts, throttle)
@@ -170,7 +170,7 @@ async def _handle_signals(request: NfsRequest, nursery: trio.Nursery) -> None:
                 log.info("exports reloaded (version %d)", next(versions))
 
 
-def _bounds() -> Bounds:
+def _bounds() -> ConnectionLimits:
     descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     bounds = DEFAULT_BOUNDS.within(descriptors)
     if bounds != DEFAULT_BOUNDS:
@@ -198,7 +198,11 @@ async def _contents(request: NfsRequest) -> ContentStore:
 
 
 async def _maintain(
-    request: NfsRequest, core: HoldingClient, server: NfsServer, blocks: BlockClient | None, record: mounts.MountRecord
+    request: NfsRequest,
+    core: LeaseHoldingClient,
+    server: NfsServer,
+    blocks: BlockClient | None,
+    record: mounts.MountRecord,
 ) -> None:
     """Run the background tasks of a live (non-snapshot) server: update its status record and clean its folder."""
 
@@ -264,7 +268,7 @@ def _warn_of_exports(request: NfsRequest) -> None:
         log.warning("only this machine reaches %s, and nothing is exported to it: add --listen ADDRESS", request.host)
     if any(_is_for_loopback(export) and not (export.secure or export.private_to) for export in exports):
         log.info("any user of this machine can act as any other here; remove the export option insecure to stop that")
-    for surprise in surprises(exports):
+    for surprise in overlap_warnings(exports):
         log.warning("%s", surprise)
 
 

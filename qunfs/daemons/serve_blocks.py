@@ -4,10 +4,10 @@ import signal
 import socket
 import sys
 
+from qunfs.base.formatting import in_words
 from qunfs.base.system_errors import is_expected
-from qunfs.base.words import in_words
 from qunfs.block_server import process, supervisor
-from qunfs.cluster import load, taken
+from qunfs.cluster import fork_check, load
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.task_dump import dump_on_signal
 
@@ -25,7 +25,7 @@ def main(directory: str, server: str, durability: str, parent: str, asked: str =
     line = socket.socket(fileno=0) if asked else None
     try:
         server_set, _, index = server.rpartition(".")
-        cluster = taken.checked(load(directory)).require_set(int(server_set or 1))
+        cluster = fork_check.checked(load(directory)).require_set(int(server_set or 1))
         return process.run(cluster, int(index), durability == "sync", line=line)
     except Exception as error:
         if not is_expected(error):

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
-from qunfs.host import notifying
+from qunfs.host import systemd_notify
 from qunfs.host.log_file import log_to_standard_error
 
 if TYPE_CHECKING:
@@ -86,10 +86,10 @@ def _notify_when_ready(cluster: "Cluster", server: int) -> None:
     end = time.monotonic() + _BLOCKS_AWAITED_S
     while cluster.replicates_contents and block_pid(cluster, server) is None:
         if time.monotonic() > end:  # The replica serves metadata even without its block server.
-            notifying.tell_ready(f"server {server} listens, but its block server does not: see the log")
+            systemd_notify.tell_ready(f"server {server} listens, but its block server does not: see the log")
             time.sleep(_BLOCKS_AWAITED_S)
         time.sleep(_POLL_S)
-    notifying.tell_ready(f"server {server} listens")
+    systemd_notify.tell_ready(f"server {server} listens")
 
 
 def _metrics(cluster: "Cluster", request: ServeRequest) -> "ReplicaMetrics | None":
@@ -112,18 +112,20 @@ def _load_types(cluster: "Cluster", server: int) -> None:
 def be_replica(request: ServeRequest) -> int:
     """Run a replica until SIGTERM or SIGINT, and return the exit code."""
     from qunfs.admin import empty_start
-    from qunfs.cluster import load, taken
-    from qunfs.daemons.listening import loopback_warnings
-    from qunfs.host import processes, whereabouts
+    from qunfs.cluster import fork_check, load
+    from qunfs.daemons.loopback_check import loopback_warnings
+    from qunfs.host import directory_tracking, processes
 
     cluster = load(request.directory)
-    if notifying.is_awaited() and processes.is_retired(cluster, request.server):
+    if systemd_notify.is_awaited() and processes.is_retired(cluster, request.server):
         log_to_standard_error()
         status = f"a resize has retired this machine's server {request.server}; its unit can be disabled"
         if request.server < cluster.n and not (folder := cluster.server_directory(request.server)).exists():
             status += f", unless the new one is to run here: then {folder} is missing"
         logging.getLogger("qunfs.server").warning("%s", status)
-        notifying.tell_ready(status)  # Otherwise systemd would count the exit as a failure, and restart us for ever.
+        systemd_notify.tell_ready(
+            status
+        )  # Otherwise systemd would count the exit as a failure, and restart us for ever.
         return 0
     cluster = processes.set_to_serve(cluster, request.server)
     cluster.data_directory(request.server)  # This raises LocalError if the cluster has no such server.
@@ -131,8 +133,8 @@ def be_replica(request: ServeRequest) -> int:
         from qunfs.server import service
 
         throttle = log_to_standard_error()
-        cluster = taken.checked(cluster).require_set(cluster.server_set)
-        whereabouts.hold(cluster.run_directory)
+        cluster = fork_check.checked(cluster).require_set(cluster.server_set)
+        directory_tracking.hold(cluster.run_directory)
         if not empty_start.has_data(cluster, request.server):
             has_lost_data = empty_start.require_may_start_empty(cluster, [request.server])
             if has_lost_data and cluster.replicates_contents:
@@ -140,19 +142,19 @@ def be_replica(request: ServeRequest) -> int:
         _load_types(cluster, request.server)
         for warning in loopback_warnings(cluster, [request.server]):
             logging.getLogger("qunfs.server").warning("%s", warning)
-        if notifying.is_awaited():
+        if systemd_notify.is_awaited():
             threading.Thread(target=_notify_when_ready, args=(cluster, request.server), daemon=True).start()
         metrics = None if os.environ.get(processes.NO_METRICS) else _metrics(cluster, request)
         blocks = _BlockServerLauncher(request, metrics.blocks.far_end if metrics else None)
 
         def on_service(started: "Service") -> None:
             # Record the file only now that the data and keys are known to match it.
-            taken.remember(started.cluster, request.server)
+            fork_check.remember(started.cluster, request.server)
             if metrics:
                 metrics.follow(started)
 
         def on_reload(new: "Cluster") -> None:
-            taken.remember(new, request.server)
+            fork_check.remember(new, request.server)
             blocks.follow(new)
 
         try:

@@ -32,7 +32,7 @@ REFRESH_S: Final = 10.0
 
 
 @dataclasses.dataclass
-class Opened:
+class OpenedSnapshot:
     """The resources for serving one snapshot, or all snapshots if ``snapshot`` is None."""
 
     snapshot: Snapshot | None
@@ -89,7 +89,7 @@ class Opened:
 @contextlib.asynccontextmanager
 async def open_snapshot(
     cluster: Cluster, client: str, name: str, warn: Callable[[str], None], cache_bytes: int = DISK_BYTES
-) -> AsyncIterator[Opened]:
+) -> AsyncIterator[OpenedSnapshot]:
     """Open the snapshot that ``name`` selects: an id, a label, "latest" or "all".  Raises LocalError."""
     snapshot_client(cluster, client)
     async with block_access(cluster, client, cache_bytes) as (blocks, access):
@@ -108,4 +108,4 @@ async def open_snapshot(
                 for labelled in (one for one in found if one.head.label == ALL):
                     warn(f"snapshot {labelled} has the label {ALL!r}; to show only that one, give its id")
             service = MetadataService(core, cluster.n, secrets.randbits)
-            yield Opened(snapshot, found, service, blocks, access, Path(folder))
+            yield OpenedSnapshot(snapshot, found, service, blocks, access, Path(folder))

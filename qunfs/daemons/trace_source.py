@@ -20,9 +20,9 @@ import trio
 
 from qunfs.admin.mounts import trace_address
 from qunfs.driver.client import QuClient
-from qunfs.driver.observing import Observed
+from qunfs.driver.observing import CompletedOperation
 from qunfs.fuse_client.binding.interrupts import requester
-from qunfs.net.local import is_trusted
+from qunfs.net.unix_sockets import is_trusted
 from qunfs.nfs.calls import parse_answer
 from qunfs.protocol.model.operation import Call
 
@@ -82,7 +82,7 @@ class _Tracer:
         events, self._backlog = self._backlog, []
         await stream.send_all("".join(f"{json.dumps(event)}\n" for event in events).encode())
 
-    def _observe(self, operation: Observed) -> None:
+    def _observe(self, operation: CompletedOperation) -> None:
         if len(self._backlog) >= _BACKLOG_MAX:
             self._left_out["dropped"] += 1
             return
@@ -117,7 +117,7 @@ def _lineage(pid: int) -> Iterator[tuple[int, str]]:
             pid = int(status.partition(b"\nPPid:")[2].partition(b"\n")[0])
 
 
-def _event(operation: Observed) -> dict[str, Any]:
+def _event(operation: CompletedOperation) -> dict[str, Any]:
     call, more = operation.calls[0], len(operation.calls) - 1
     return {
         "kind": operation.kind,
@@ -139,7 +139,7 @@ def _subject(call: Call) -> str:
     return " ".join(names) or f"{call.home or call.objects[0][0]:016x}"
 
 
-def _result(operation: Observed) -> str:
+def _result(operation: CompletedOperation) -> str:
     outcome = operation.outcome
     if isinstance(outcome, BaseException):
         return type(outcome).__name__

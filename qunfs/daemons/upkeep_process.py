@@ -21,14 +21,14 @@ from typing import Final
 from qunfs.block_server import priority
 from qunfs.cluster import FILE_NAME, Cluster, load
 from qunfs.cluster.file import ProgramTooOld, has_changed, stamp_of
-from qunfs.host import processes, whereabouts
+from qunfs.host import directory_tracking, processes
 from qunfs.host.log_file import log_to_standard_error
-from qunfs.host.notifying import tell_ready
+from qunfs.host.systemd_notify import tell_ready
 from qunfs.host.task_dump import dump_on_signal
 from qunfs.protocol.model.errors import LocalError
 from qunfs.snapshots.schedule import JOB as SNAPSHOT
 from qunfs.snapshots.schedule import period_of
-from qunfs.upkeep.schedule import JOBS, Record, minute_or
+from qunfs.upkeep.schedule import JOBS, JobRecord, minute_or
 
 log = logging.getLogger("qunfs.upkeep")
 
@@ -47,7 +47,7 @@ class _Job:
     def __init__(self, cluster: Cluster, client: str, name: str) -> None:
         self._run_directory, self._client, self.name = cluster.run_directory, client, name
         self.every_s, self._seen = period_of(cluster, name), cluster.stamp
-        self.record = Record(int(time.time()))
+        self.record = JobRecord(int(time.time()))
         self.is_stuck = False
         """True if the last check of the job failed, which the job's record cannot show."""
 
@@ -73,26 +73,26 @@ class _Job:
         """Return whether cluster.toml has changed, and has or had a snapshot schedule."""
         if self.name == SNAPSHOT:
             with suppress(LocalError, OSError):
-                directory = whereabouts.now(self._run_directory).parent
+                directory = directory_tracking.now(self._run_directory).parent
                 if (stamp := stamp_of((directory / FILE_NAME).stat())) != self._seen:
                     self._seen, before_s = stamp, self.every_s
                     self.every_s = period_of(load(directory), SNAPSHOT)
                     if math.isinf(before_s):
-                        self.record = Record(int(time.time()))
+                        self.record = JobRecord(int(time.time()))
                     return math.isfinite(min(before_s, self.every_s))
         return False
 
     def _has_quotas_to_watch(self) -> bool:
         if self.name == "gc" and not self.is_stuck and math.isfinite(self.every_s):
             with suppress(LocalError, OSError):
-                cluster = load(whereabouts.now(self._run_directory).parent)
+                cluster = load(directory_tracking.now(self._run_directory).parent)
                 return any(client.quota_bytes is not None for client in cluster.clients)
         return False
 
     def _check(self) -> bool:
         """Check the job in a child process, which runs it if it is due.  Return whether the child reported a record."""
         try:
-            words = [str(whereabouts.now(self._run_directory).parent), self._client, self.name, str(os.getpid())]
+            words = [str(directory_tracking.now(self._run_directory).parent), self._client, self.name, str(os.getpid())]
             command = [sys.executable, "-m", "qunfs.daemons.upkeep_run", *words]
             child = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, check=False)
         except OSError as error:
@@ -103,7 +103,7 @@ class _Job:
         if child.returncode or not child.stdout:
             return False
         self.every_s, fields = json.loads(child.stdout)
-        self.record = Record(*fields)
+        self.record = JobRecord(*fields)
         return True
 
 
@@ -118,7 +118,7 @@ def keep(cluster: Cluster, client: str, metrics: str | None, with_replicas: bool
     signal.pthread_sigmask(signal.SIG_BLOCK, ending)
     log_to_standard_error()
     priority.lower_process()
-    whereabouts.hold(run_directory := cluster.run_directory)
+    directory_tracking.hold(run_directory := cluster.run_directory)
     jobs = [_Job(cluster, client, name) for name in (*JOBS, SNAPSHOT)]
     if metrics is not None:
         from qunfs.metrics import upkeep
@@ -135,7 +135,7 @@ def keep(cluster: Cluster, client: str, metrics: str | None, with_replicas: bool
         is_low = is_low or priority.lower_session()
         if not with_replicas or _has_replicas(cluster):
             seen = time.monotonic()
-        elif time.monotonic() - seen > _WITHOUT_REPLICAS_MAX_S or not whereabouts.now(run_directory).exists():
+        elif time.monotonic() - seen > _WITHOUT_REPLICAS_MAX_S or not directory_tracking.now(run_directory).exists():
             break
     log.info("upkeep stops")
 
@@ -143,7 +143,7 @@ def keep(cluster: Cluster, client: str, metrics: str | None, with_replicas: bool
 def _refreshed(cluster: Cluster, run_directory: Path) -> Cluster:
     """Return the cluster, reloaded if its file has changed and is readable.  Raises ProgramTooOld."""
     try:
-        cluster = replace(cluster, directory=whereabouts.now(run_directory).parent)
+        cluster = replace(cluster, directory=directory_tracking.now(run_directory).parent)
         return load(cluster.directory) if has_changed(cluster) else cluster
     except ProgramTooOld:
         raise

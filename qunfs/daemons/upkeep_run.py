@@ -13,25 +13,25 @@ from typing import Final, TypeVar
 
 import trio
 
-from qunfs.admin import findings
+from qunfs.admin import scan_reports
 from qunfs.admin.contents import open_catalog, post_collected, post_scrub, surveying
 from qunfs.admin.session import run_as
 from qunfs.base.exception_groups import main_error
+from qunfs.base.formatting import counted, in_words, size
 from qunfs.base.system_errors import is_expected
-from qunfs.base.words import counted, in_words, size
 from qunfs.block_server.supervisor import end_with
-from qunfs.blocks.lanes import SILENT_S
-from qunfs.cluster import FILE_NAME, Cluster, load, taken
+from qunfs.blocks.request_queue import SILENT_S
+from qunfs.cluster import FILE_NAME, Cluster, fork_check, load
 from qunfs.cluster.credentials import superuser_of
 from qunfs.driver.client import QuClient
 from qunfs.driver.registers import Registers, open_registers
-from qunfs.fsck.ending import end_nameless
 from qunfs.fsck.findings import FINDINGS_MAX
+from qunfs.fsck.removed_objects import end_nameless
 from qunfs.health import collect as health
-from qunfs.health.asking import answers_of
 from qunfs.health.codes import Code
 from qunfs.health.problems import LOST_NAMESPACE, problems
 from qunfs.health.replicas import ClusterStatus
+from qunfs.health.status_queries import answers_of
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.task_dump import dump_on_signal
 from qunfs.nfs.service import MetadataService
@@ -43,13 +43,13 @@ from qunfs.snapshots import schedule
 from qunfs.snapshots.catalog import SKEW_NS, Catalog, Snapshot
 from qunfs.snapshots.schedule import period_of
 from qunfs.snapshots.scrubbing import scrub_all
-from qunfs.snapshots.taking import Taken, Taker, why_inconsistent
-from qunfs.upkeep import records
-from qunfs.upkeep.collecting import collect
-from qunfs.upkeep.holders import left_out_lines
-from qunfs.upkeep.schedule import Record, keeper_here
+from qunfs.snapshots.taking import SnapshotCreator, SnapshotResult, why_inconsistent
+from qunfs.upkeep import job_records
+from qunfs.upkeep.garbage_collection import collect
+from qunfs.upkeep.reference_scan import ReferenceScan
+from qunfs.upkeep.schedule import JobRecord, keeper_here
+from qunfs.upkeep.server_group import left_out_lines
 from qunfs.upkeep.shortage import Shortage, ask_for_shortage
-from qunfs.upkeep.survey import Survey
 
 log = logging.getLogger("qunfs.upkeep")
 
@@ -58,23 +58,25 @@ _WAIT_S: Final = 30.0
 T = TypeVar("T")
 
 
-def look(cluster: Cluster, client: str, job: str) -> Record:
+def look(cluster: Cluster, client: str, job: str) -> JobRecord:
     """Run a job if it is due and this client can claim it, and return the job's record afterwards.
 
     Raises QunfsError, possibly in a group, if the record cannot be read or written.
     """
     every_s = period_of(cluster, job)
     if math.isinf(every_s):
-        return Record(int(time.time()))
+        return JobRecord(int(time.time()))
     superuser_of(cluster, client, changes=True)
     if job == schedule.JOB:
         return _snapshot_if_due(cluster, client, every_s)
     shortage = trio.run(ask_for_shortage, cluster, client) if job == "gc" else Shortage()
     if any(shortage) or (job == "scrub" and _has_losses(cluster, client)):
-        every_s = _with_registers(cluster, client, lambda registers: records.current(registers, job, client)).hurried(
-            every_s
-        )
-    record, is_ours = _with_registers(cluster, client, lambda registers: records.claim(registers, job, client, every_s))
+        every_s = _with_registers(
+            cluster, client, lambda registers: job_records.current(registers, job, client)
+        ).hurried(every_s)
+    record, is_ours = _with_registers(
+        cluster, client, lambda registers: job_records.claim(registers, job, client, every_s)
+    )
     if not is_ours:
         return record
     began = time.time()
@@ -82,13 +84,16 @@ def look(cluster: Cluster, client: str, job: str) -> Record:
     async def work(core: QuClient, _: MetadataService) -> str:
         async with (
             open_registers(cluster, client=client) as registers,
-            records.renewing(registers, job, client, every_s),
+            job_records.renewing(registers, job, client, every_s),
             surveying(core, client, lambda _: None) as survey,
         ):
             trouble = await (_collect(survey, shortage, record) if job == "gc" else _scrub(survey, client))
             noted = await survey.noted_files(FINDINGS_MAX)
-            findings.remember(cluster, noted)
-            for line in (*findings.litter_lines(cluster, survey.litter), *findings.lines(noted, findings.FILES_SHOWN)):
+            scan_reports.remember(cluster, noted)
+            for line in (
+                *scan_reports.litter_lines(cluster, survey.litter),
+                *scan_reports.lines(noted, scan_reports.FILES_SHOWN),
+            ):
                 log.warning("%s", line)
             return trouble
 
@@ -100,7 +105,9 @@ def look(cluster: Cluster, client: str, job: str) -> Record:
         raise LocalError("it was interrupted")
     if trouble:
         log.warning("%s failed: %s", job, trouble)
-    return _with_registers(cluster, client, lambda registers: records.note_end(registers, job, client, began, trouble))
+    return _with_registers(
+        cluster, client, lambda registers: job_records.note_end(registers, job, client, began, trouble)
+    )
 
 
 def _has_losses(cluster: Cluster, client: str) -> bool:
@@ -116,7 +123,7 @@ def _has_losses(cluster: Cluster, client: str) -> bool:
     return bool(found_by_scrub) and Code.UPKEEP_FAILED not in codes
 
 
-def _snapshot_if_due(cluster: Cluster, client: str, every_s: float) -> Record:
+def _snapshot_if_due(cluster: Cluster, client: str, every_s: float) -> JobRecord:
     """Take a snapshot if one is due, and return the job's record.
 
     The record is derived from the snapshot catalog and not from a register, which any admin client could write.
@@ -126,18 +133,18 @@ def _snapshot_if_due(cluster: Cluster, client: str, every_s: float) -> Record:
         async with open_catalog(cluster, client, _WAIT_S) as catalog:
             return await catalog.snapshots(cluster.client(client).index)
 
-    async def work(core: QuClient, _: MetadataService) -> Taken:
+    async def work(core: QuClient, _: MetadataService) -> SnapshotResult:
         async with surveying(core, client, lambda _: None) as survey:
             if await schedule.has_never_had_files(core):
                 found = await Catalog(survey.holders, survey.seal).snapshots(known=own)
                 if not all(one.head.is_empty for one in found):
                     raise LocalError(f"{LOST_NAMESPACE}; {Code.NAMESPACE_LOST.remedy}")
-            return await Taker(survey).take(keep_s)
+            return await SnapshotCreator(survey).take(keep_s)
 
     own, began = trio.run(list_own), time.time()
     own = [one for one in own if one.claimed_ns <= began * 1e9 + SKEW_NS]
     last_s = max(one.claimed_ns for one in own) / 1e9 // every_s * every_s if own else schedule.changed_at(cluster)
-    record = Record(int(last_s), int(began), has_run=bool(own))
+    record = JobRecord(int(last_s), int(began), has_run=bool(own))
     if not (keep_s := schedule.due_keep_s(cluster, own, began)):
         return record
     try:
@@ -171,7 +178,7 @@ async def _require_same_file(core: QuClient) -> None:
         )
 
 
-async def _collect(survey: Survey, shortage: Shortage, last: Record) -> str:
+async def _collect(survey: ReferenceScan, shortage: Shortage, last: JobRecord) -> str:
     """Run gc, and return a description of what was left undone, or an empty string."""
     await _require_same_file(survey.core)
     # Any existing blocks belong to a dump that has yet to be loaded.
@@ -195,7 +202,7 @@ async def _collect(survey: Survey, shortage: Shortage, last: Record) -> str:
     return done.undone()
 
 
-async def _scrub(survey: Survey, client: str) -> str:
+async def _scrub(survey: ReferenceScan, client: str) -> str:
     """Run a scrub, and return a description of what was left undone, or an empty string."""
     done = await scrub_all(survey)
     await post_scrub(survey.holders.blocks, client, done, quick=False, warn=log.warning)
@@ -227,7 +234,7 @@ def main(directory: str, client: str, job: str, parent: str) -> int:
     dump_on_signal()
     log_to_standard_error()
     try:
-        cluster = taken.checked(load(directory))
+        cluster = fork_check.checked(load(directory))
         # Upkeep must keep running if its client is removed, as after a break-in.
         if all(one.name != client for one in cluster.clients):
             client = keeper_here(cluster) or client

@@ -2,11 +2,11 @@
 
 Read ``holder`` first.  Its ``Holder`` extends the protocol's ``Client``, and likewise does no network I/O.
 
-* ``tenure`` opens, renews and returns the lease, and ``copies`` caches the delegated objects.
-* ``stand_in`` runs queries and updates on those copies.
+* ``lease_lifecycle`` opens, renews and returns the lease, and ``copies`` caches the delegated objects.
+* ``caching_client`` runs queries and updates on those copies.
 * ``backlog`` is the journalled write-back queue, and ``sender`` sends it to the replicas in *chains*: batches that stop
   at their first failure.
-* ``folding`` merges queued updates, and ``commits`` stamps queued commits.
+* ``update_merging`` merges queued updates, and ``commit_timestamps`` stamps queued commits.
 * ``conflicts`` handles the queued updates that the replicas refuse.
 
 In identifiers, to *gather* an update means to queue it for write-back.  See docs/internals/delegations.md for the

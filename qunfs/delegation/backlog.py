@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 import msgpack
 
-from qunfs.delegation.commits import NEVER, stamped
+from qunfs.delegation.commit_timestamps import NEVER, stamped
 from qunfs.delegation.conflicts import with_stake
 from qunfs.objects.revocations import unless_revoked
 from qunfs.protocol.client.group import Group

@@ -9,12 +9,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from qunfs.delegation.commits import oldest_stamp
+from qunfs.delegation.caching_client import BACKLOG_MAX as BACKLOG_MAX
+from qunfs.delegation.caching_client import CachingClient
+from qunfs.delegation.caching_client import Mode as Mode
+from qunfs.delegation.commit_timestamps import oldest_stamp
 from qunfs.delegation.conflicts import named_by, status_of
 from qunfs.delegation.copies import split_report
-from qunfs.delegation.stand_in import BACKLOG_MAX as BACKLOG_MAX
-from qunfs.delegation.stand_in import Mode as Mode
-from qunfs.delegation.stand_in import StandIn
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import FRESH_NS
 from qunfs.objects.ids import is_directory, type_of
@@ -54,7 +54,7 @@ class _Request:
         """For each query on a copy that is no longer trusted, the call's index and the copy's answer, to compare."""
 
 
-class Holder(StandIn):
+class Holder(CachingClient):
     """A client that can hold delegations.  It behaves like a plain ``Client`` until :meth:`delegate` is called."""
 
     def __init__(

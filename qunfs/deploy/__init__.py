@@ -3,7 +3,7 @@
 Each generator fills in templates from this package's subdirectories, and returns a :class:`.templates.Deployment`: the
 files, and the operator's next steps.  Read ``templates.py`` first.
 
-* ``machine.py``: systemd and logrotate.
+* ``host_files.py``: systemd and logrotate.
 * ``containers.py``: Docker Compose and Kubernetes.
-* ``watching.py``: Prometheus and Grafana.
+* ``prometheus.py``: Prometheus and Grafana.
 """

@@ -9,8 +9,8 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
 from qunfs.cluster import FILE_NAME, Cluster
+from qunfs.deploy.prometheus import FIRST_PORT
 from qunfs.deploy.templates import Deployment, filled, plain
-from qunfs.deploy.watching import FIRST_PORT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.upkeep.schedule import keeper_here
 

@@ -3,7 +3,7 @@
 Read ``base`` first.  Its ``Driver`` keeps the connections to the servers, runs the timers, and reloads cluster.toml.
 
 * ``client`` has ``QuClient`` and ``open_client``, for queries and updates.
-* ``holder`` has ``HoldingClient``, a ``QuClient`` with delegations and write-back for mounts.
+* ``holder`` has ``LeaseHoldingClient``, a ``QuClient`` with delegations and write-back for mounts.
 * ``registers`` has ``Registers`` and ``open_registers``, for read/write registers.
 
 The other modules are small helpers for clocks, polling, observers and resizes.

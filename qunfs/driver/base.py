@@ -21,9 +21,10 @@ import trio
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import Client as Principal
 from qunfs.cluster.successor import renewed_servers
-from qunfs.cluster.watcher import LOOK_S, Watcher
+from qunfs.cluster.watcher import LOOK_S, ConfigWatcher
+from qunfs.compat.old_names import attributes_of
 from qunfs.driver import busy_polling
-from qunfs.driver.lookout import Lookout
+from qunfs.driver.resize_probe import ResizeProbe
 from qunfs.driver.run_queue import run_queue, runs_concurrently
 from qunfs.driver.wall_clock import WALL
 from qunfs.net.connection import Connection, send_each
@@ -32,6 +33,8 @@ from qunfs.net.tls import Peer
 from qunfs.protocol.client.state_machine import Completion, Output
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, Moved, OperationGivenUp
 from qunfs.protocol.model.quorum import mask_of
+
+__getattr__ = attributes_of(__name__)
 
 log = logging.getLogger("qunfs.client")
 
@@ -66,7 +69,7 @@ class _Waiter:
         self.completion: Completion | None = None
 
 
-class Machine(Protocol):
+class ClientStateMachine(Protocol):
     """The interface of a protocol client's state machine, which does no I/O."""
 
     wall_ns: int
@@ -96,7 +99,7 @@ class Machine(Protocol):
         """Return the start times of the unfinished operations that began at or before ``since``."""
 
 
-M = TypeVar("M", bound=Machine)
+M = TypeVar("M", bound=ClientStateMachine)
 
 
 class Driver(ABC, Generic[M]):
@@ -112,7 +115,7 @@ class Driver(ABC, Generic[M]):
     def __init__(self, cluster: Cluster, principal: Principal, client: M, servers: int) -> None:
         self._cluster, self._principal, self._client, self._servers = cluster, principal, client, range(servers)
         self._is_closed = self._is_left_behind = False
-        self._lookout: Lookout | None = None
+        self._resize_probe: ResizeProbe | None = None
         self._reactor = Reactor(self, cluster.client_tls(principal.name), cluster.peers)
         self._connections: dict[int, Connection] = {}
         self._down: dict[int, str] = {}
@@ -528,7 +531,7 @@ class Driver(ABC, Generic[M]):
         Reloading is slow, so it runs in a thread.  Raises Moved after a resize if the client does not follow it.
         """
         who = f"client {self._principal.name}"
-        watcher = Watcher(who, log, lambda new: trio.from_thread.run_sync(self.take_over, new))
+        watcher = ConfigWatcher(who, log, lambda new: trio.from_thread.run_sync(self.take_over, new))
         while not self._is_left_behind:
             await trio.sleep(LOOK_S if self._cluster.resize is None else _RESIZE_POLL_S)
             if watcher.is_due(self._cluster):
@@ -549,10 +552,10 @@ class Driver(ABC, Generic[M]):
         return is_on_old_set and cluster.quorums.exceeds_faulty(mask_of(self.unreached()))
 
     async def _look_for_new_servers(self) -> None:
-        if self._lookout is None or self._lookout.cluster.version != self._cluster.version:
-            self._lookout = Lookout(self._cluster.sets()[-1], self._principal.name)
-        if await trio.to_thread.run_sync(self._lookout.is_open, abandon_on_cancel=True):
-            self.take_over(self._lookout.cluster)
+        if self._resize_probe is None or self._resize_probe.cluster.version != self._cluster.version:
+            self._resize_probe = ResizeProbe(self._cluster.sets()[-1], self._principal.name)
+        if await trio.to_thread.run_sync(self._resize_probe.is_open, abandon_on_cancel=True):
+            self.take_over(self._resize_probe.cluster)
 
     def _report_waiting(self) -> None:
         text = self.waiting(self._reported)

@@ -12,7 +12,7 @@ import trio
 
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.driver.base import Driver, log
-from qunfs.driver.observing import Observed, Observer, tell
+from qunfs.driver.observing import CompletedOperation, Observer, tell
 from qunfs.driver.wall_clock import WALL
 from qunfs.net.connection import Connection
 from qunfs.protocol.client.context import Question
@@ -158,7 +158,7 @@ class QuClient(Driver[Client]):
             if self.on_waited and not is_local:
                 self.on_waited(kind, seconds)
             if self.observers:
-                tell(self.observers, Observed(kind, calls, outcome, seconds, is_local))
+                tell(self.observers, CompletedOperation(kind, calls, outcome, seconds, is_local))
         return outcome
 
     def _may_stay_awake(self) -> bool:

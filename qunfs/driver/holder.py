@@ -8,12 +8,15 @@ from typing import Any, Final, cast
 
 import trio
 
+from qunfs.compat.old_names import attributes_of
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Holder, Mode
 from qunfs.driver.client import QuClient
-from qunfs.driver.observing import Observed, tell
+from qunfs.driver.observing import CompletedOperation, tell
 from qunfs.driver.wall_clock import WALL
 from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Credentials
+
+__getattr__ = attributes_of(__name__)
 
 log = logging.getLogger("qunfs.client")
 
@@ -25,7 +28,7 @@ They run for months, so objects that other clients have removed would eventually
 _POLL_S: Final = 0.01
 
 
-class HoldingClient(QuClient):
+class LeaseHoldingClient(QuClient):
     """A QuClient that can hold delegations.
 
     Use it as ``async with client.running(outlasts_cancellation=True)``, so that :meth:`resign` works after a
@@ -118,7 +121,7 @@ class HoldingClient(QuClient):
         holder.wall_ns = WALL.now()
         answer = holder.gather_here(call, began, blocks, appended)
         if self.observers and answer is not None:
-            tell(self.observers, Observed("update", [call], answer, time.monotonic() - began, True))
+            tell(self.observers, CompletedOperation("update", [call], answer, time.monotonic() - began, True))
         return answer
 
     def hurry(self) -> None:

@@ -4,10 +4,13 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from qunfs.compat.old_names import attributes_of
 from qunfs.protocol.model.operation import Answer, Call
 
+__getattr__ = attributes_of(__name__)
 
-class Observed(NamedTuple):
+
+class CompletedOperation(NamedTuple):
     """A completed query or update, with its outcome and duration."""
 
     kind: str
@@ -18,11 +21,11 @@ class Observed(NamedTuple):
     """True if the operation was answered under a delegation, without waiting for the replicas."""
 
 
-Observer = Callable[[Observed], None]
+Observer = Callable[[CompletedOperation], None]
 """A callback for completed operations.  It runs in the task that submitted the operation."""
 
 
-def tell(observers: Sequence[Observer], operation: Observed) -> None:
+def tell(observers: Sequence[Observer], operation: CompletedOperation) -> None:
     """Call each observer, and log its exceptions, since a bug there must not fail an operation that took effect."""
     for observer in observers:
         try:

@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+from qunfs.compat.old_names import attributes_of
 from qunfs.nfs.types import fattr3
 from qunfs.objects import state as layout
 from qunfs.objects.codes import COOKIE_MAX, REPLICATED, ftype3
@@ -17,7 +18,9 @@ from qunfs.objects.directory import is_dot, parse_name
 from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id
 from qunfs.objects.invocation import Refusal
 from qunfs.objects.state import DIRECTORY_BYTES, Attributes, DirectoryHeader, Entry
-from qunfs.scan.namespace_database import Book, State, signed
+from qunfs.scan.namespace_database import ScanDatabase, State, signed
+
+__getattr__ = attributes_of(__name__)
 
 _SCHEMA: Final = (
     "CREATE TABLE copied (id INTEGER PRIMARY KEY, attributes BLOB, target BLOB)",
@@ -56,7 +59,7 @@ NAMELESS: Final = f"""
 SELECT id FROM object o WHERE state = 1 AND id != {ROOT}
 AND NOT EXISTS (SELECT 1 FROM entry e CROSS JOIN tree t ON t.id = e.dir WHERE e.obj = o.id)
 """
-"""Query for the objects that no directory entry in the tree refers to.  Valid only after :meth:`Copy.plant`."""
+"""Query for the objects that no entry in the tree refers to.  Valid only after :meth:`NamespaceCopy.plant`."""
 MISCOUNTED: Final = f"""
 SELECT o.id FROM object o LEFT JOIN entry e ON e.obj = o.id WHERE o.state = 1 AND o.id != {ROOT} GROUP BY o.id
 HAVING count(e.obj) != CASE WHEN o.directory THEN 1 ELSE o.nlink END OR max(o.directory AND o.parent != e.dir)
@@ -85,7 +88,7 @@ def _row_of(attributes: fattr3) -> bytes:
     return Attributes(kind, mode, nlink, uid, gid, size, rdev, atime, mtime, ctime, store, generation, holes).pack()
 
 
-class Copy(Book):
+class NamespaceCopy(ScanDatabase):
     """A scan database that also holds attributes, extended attributes, symlink targets and root hashes."""
 
     def __init__(self, n: int) -> None:

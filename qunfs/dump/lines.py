@@ -11,12 +11,15 @@ from base64 import b64decode, b64encode
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
+from qunfs.compat.old_names import attributes_of
 from qunfs.objects.codes import COOKIE_MAX, STORE_BYTES, ftype3
 from qunfs.objects.directory import is_dot, parse_name
+from qunfs.objects.dump_loading import parse_attributes
 from qunfs.objects.ids import is_directory, is_valid
 from qunfs.objects.invocation import Refusal
-from qunfs.objects.loading import parse_attributes
 from qunfs.objects.state import DIRECTORY_BYTES, FIRST_COOKIE, Attributes
+
+__getattr__ = attributes_of(__name__)
 
 FORMAT: Final = "qunfs dump 1"
 
@@ -41,7 +44,7 @@ _ROOT: Final = re.compile(r"[0-9a-f]{66}")
 _REQUIRED: Final = object()
 
 
-class Broken(ValueError):
+class InvalidLine(ValueError):
     """The error for a line that is not valid in a dump."""
 
 
@@ -178,7 +181,7 @@ def _text(value: bytes) -> str | dict[str, str]:
 
 
 def parse_line(line: bytes) -> Line:
-    """Parse one line of a dump.  Raise ``Broken`` if it is invalid."""
+    """Parse one line of a dump.  Raise ``InvalidLine`` if it is invalid."""
     try:
         fields = _Fields(json.loads(line.decode()))
         if "name" in fields:
@@ -191,11 +194,11 @@ def parse_line(line: bytes) -> Line:
             found = _parse_header(fields)
         fields.expect_no_more()
     except Refusal as error:
-        raise Broken("invalid name or attribute value") from error
-    except Broken:
+        raise InvalidLine("invalid name or attribute value") from error
+    except InvalidLine:
         raise
     except (ValueError, TypeError, RecursionError) as error:
-        raise Broken("not a valid dump line") from error
+        raise InvalidLine("not a valid dump line") from error
     return found
 
 
@@ -204,33 +207,33 @@ class _Fields:
 
     def __init__(self, fields: object) -> None:
         if type(fields) is not dict:
-            raise Broken("not a JSON object")
+            raise InvalidLine("not a JSON object")
         self._fields: dict[str, Any] = fields
 
     def __contains__(self, name: str) -> bool:
         return name in self._fields
 
     def take(self, name: str, kind: type, default: Any = _REQUIRED) -> Any:
-        """Remove and return a field.  Raise ``Broken`` if it has the wrong type, or is missing and has no default."""
+        """Remove and return a field.  Raise ``InvalidLine`` if it has the wrong type, or is required and missing."""
         value = self._fields.pop(name, default)
         if value is _REQUIRED:
-            raise Broken(f"missing field {name!r}")
+            raise InvalidLine(f"missing field {name!r}")
         if type(value) is not kind:
-            raise Broken(f"invalid value in field {name!r}")
+            raise InvalidLine(f"invalid value in field {name!r}")
         return value
 
     def matching(self, name: str, pattern: re.Pattern[str]) -> re.Match[str]:
-        """Remove a string field and return its match.  Raise ``Broken`` if it does not match the pattern."""
+        """Remove a string field and return its match.  Raise ``InvalidLine`` if it does not match the pattern."""
         found = pattern.fullmatch(self.take(name, str))
         if found is None:
-            raise Broken(f"invalid value in field {name!r}")
+            raise InvalidLine(f"invalid value in field {name!r}")
         return found
 
     def id(self, name: str) -> int:
         """Remove and return a field that holds an object id."""
         obj = int(self.matching(name, _ID)[0], 16)
         if not is_valid(obj):
-            raise Broken(f"invalid object id in field {name!r}")
+            raise InvalidLine(f"invalid object id in field {name!r}")
         return obj
 
     def time(self, name: str) -> int:
@@ -244,22 +247,22 @@ class _Fields:
         return _bytes(self._fields.pop(name, None))
 
     def expect_no_more(self) -> None:
-        """Raise ``Broken`` if an unknown field remains, since ignoring it would lose data."""
+        """Raise ``InvalidLine`` if an unknown field remains, since ignoring it would lose data."""
         if self._fields:
-            raise Broken(f"unknown field {next(iter(self._fields))!r}")
+            raise InvalidLine(f"unknown field {next(iter(self._fields))!r}")
 
 
 def _bytes(value: object) -> bytes:
     if type(value) is dict and value.keys() == {"base64"} and type(value["base64"]) is str:
         return b64decode(value["base64"], validate=True)
     if type(value) is not str:
-        raise Broken("a value is neither a string nor base64")
+        raise InvalidLine("a value is neither a string nor base64")
     return value.encode()
 
 
 def _parse_header(fields: _Fields) -> Header:
     if fields.take("format", str) != FORMAT:
-        raise Broken("unsupported dump format")
+        raise InvalidLine("unsupported dump format")
     key = bytes.fromhex(fields.matching("key_fingerprint", _FINGERPRINT)[0]) if "key_fingerprint" in fields else None
     made = fields.take("made", str)
     made.encode()  # JSON allows lone surrogates, which could not be printed.
@@ -275,7 +278,7 @@ def _parse_end(fields: _Fields) -> End:
 def _parse_directory(fields: _Fields) -> Directory:
     obj, parent, next_cookie = fields.id("directory"), fields.id("parent"), fields.take("next_cookie", int)
     if not (is_directory(obj) and is_directory(parent) and FIRST_COOKIE <= next_cookie <= COOKIE_MAX):
-        raise Broken("invalid directory id, parent or cookie")
+        raise InvalidLine("invalid directory id, parent or cookie")
     return Directory(obj, parent, next_cookie, _parse_item(fields, obj, ftype3.NF3DIR, 2))
 
 
@@ -283,7 +286,7 @@ def _parse_name(fields: _Fields) -> Name:
     where, name, obj = fields.id("in"), parse_name(fields.text("name")), fields.id("id")
     kind, cookie = TYPES.get(fields.take("type", str)), fields.take("cookie", int)
     if kind is None or is_dot(name) or is_directory(obj) != (kind is ftype3.NF3DIR) or not 0 < cookie < COOKIE_MAX:
-        raise Broken("invalid directory entry")
+        raise InvalidLine("invalid directory entry")
     item = _parse_item(fields, obj, kind, fields.take("links", int)) if "links" in fields else None
     return Name(where, name, cookie, obj, kind, item)
 

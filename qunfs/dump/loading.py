@@ -14,7 +14,7 @@ from typing import Any, BinaryIO, Final
 
 import trio
 
-from qunfs.dump.lines import Broken, Directory, End, Header, Item, Name, as_argument, parse_line
+from qunfs.dump.lines import Directory, End, Header, InvalidLine, Item, Name, as_argument, parse_line
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.objects.codes import REPLICATED
@@ -90,7 +90,7 @@ def verify(lines: Iterable[bytes], key_fingerprint: bytes | None = None) -> End:
         raise LocalError("this file is empty, so it is not a dump")
     try:
         end = parse_line(before)
-    except Broken:
+    except InvalidLine:
         end = None
     if not isinstance(end, End) or not before.endswith(b"\n"):
         raise LocalError("this dump was cut off before its last line: get a complete copy")
@@ -102,7 +102,7 @@ def verify(lines: Iterable[bytes], key_fingerprint: bytes | None = None) -> End:
 def _expect_header(line: bytes) -> Header:
     try:
         header = parse_line(line)
-    except Broken as error:
+    except InvalidLine as error:
         if line.startswith(_COMPRESSION_MAGIC):
             raise LocalError(
                 "this file is compressed: decompress it, or pipe it decompressed into qunfs load - DIR"
@@ -190,7 +190,7 @@ class Load:
                     number += 1
                     try:
                         end = await self._take(number, line, digest.hexdigest)
-                    except Broken as error:
+                    except InvalidLine as error:
                         raise LocalError(f"line {number}: {error}: this is not a dump, or it is damaged") from error
                     if end is not None:
                         break
@@ -207,7 +207,7 @@ class Load:
     async def _take(self, number: int, line: bytes, digest: Callable[[], str]) -> End | None:
         """Process one line.  Return it parsed if it is the dump's last line, and None otherwise."""
         if not line.endswith(b"\n"):
-            raise Broken("the line is cut off")
+            raise InvalidLine("the line is cut off")
         if number == 1:
             await self._begin(_expect_header(line))
             return None
@@ -215,7 +215,7 @@ class Load:
         if isinstance(parsed, Directory):
             if self._open is not None:
                 if self._open.line.obj == ROOT:
-                    raise Broken("a directory follows the root directory, which must be last")
+                    raise InvalidLine("a directory follows the root directory, which must be last")
                 await self._finish(self._open)
             self._open = _OpenDirectory(parsed)
             self.directories += 1
@@ -225,17 +225,17 @@ class Load:
             self._expect(parsed, digest())
             return parsed
         else:
-            raise Broken("a second header line")
+            raise InvalidLine("a second header line")
         return None
 
     def _expect(self, end: End, digest: str) -> None:
-        """Raise ``Broken`` unless the last line's checksum and counts match, and the root directory came last."""
+        """Raise ``InvalidLine`` unless the last line's checksum and counts match, and the root directory came last."""
         if end.sha256 != digest:
-            raise Broken("the checksum does not match the preceding lines")
+            raise InvalidLine("the checksum does not match the preceding lines")
         if (end.directories, end.files, end.names) != (self.directories, self.files, self.names):
-            raise Broken("the object counts do not match the preceding lines")
+            raise InvalidLine("the object counts do not match the preceding lines")
         if self._open is None or self._open.line.obj != ROOT:
-            raise Broken("there is no root directory")
+            raise InvalidLine("there is no root directory")
 
     async def _begin(self, header: Header) -> None:
         _require_key(header, self._key_fingerprint)
@@ -258,7 +258,7 @@ class Load:
     async def _take_name(self, parsed: Name) -> None:
         now = self._open
         if now is None or parsed.where != now.line.obj:
-            raise Broken("an entry does not belong to the preceding directory")
+            raise InvalidLine("an entry does not belong to the preceding directory")
         now.entries.append((parsed.name, parsed.obj, parsed.type, parsed.cookie))
         now.bytes += len(parsed.name) + _ENTRY_BYTES
         now.subdirectories += parsed.type == ftype3.NF3DIR
@@ -298,7 +298,7 @@ class Load:
             return
         batch = self._batches[obj % self._n]
         if obj in batch.objects:
-            raise Broken("duplicate object")
+            raise InvalidLine("duplicate object")
         if not batch.has_room(len(piece)):
             await self._send.send(batch)
             batch = self._batches[obj % self._n] = _Batch()

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from qunfs.dump.copy import EVERYTHING, Copy
+from qunfs.dump.copy import EVERYTHING, NamespaceCopy
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
 from qunfs.objects.codes import REPLICATED
@@ -40,9 +40,9 @@ class _PendingValue(NamedTuple):
 
 
 class Reader(Walk):
-    """A tree walk that also reads extended attributes, symlink targets and root hashes into a ``Copy``."""
+    """A tree walk that also reads extended attributes, symlink targets and root hashes into a ``NamespaceCopy``."""
 
-    def __init__(self, core: QueryUpdate, copy: Copy, n: int, on_progress: Callable[[str], None]) -> None:
+    def __init__(self, core: QueryUpdate, copy: NamespaceCopy, n: int, on_progress: Callable[[str], None]) -> None:
         super().__init__(core, copy, n, on_progress)
         self._copy = copy
 

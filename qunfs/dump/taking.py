@@ -10,17 +10,17 @@ from uuid import uuid4
 
 import trio
 
-from qunfs.dump.copy import Copy
+from qunfs.dump.consistent_read import ConsistentReader
+from qunfs.dump.copy import NamespaceCopy
 from qunfs.dump.lines import Header
 from qunfs.dump.reading import Reader
-from qunfs.dump.settling import Settling
-from qunfs.dump.writing import Writer, Written
+from qunfs.dump.writing import DumpStats, Writer
 from qunfs.mirror.namespace import Client, Mirror
 from qunfs.protocol.model.news import ID_BYTES
 from qunfs.protocol.model.operation import QueryUpdate
 from qunfs.protocol.model.protocols import FIRST, MIRRORS
 from qunfs.protocol.model.quorum import QuorumSystem
-from qunfs.scan.census import Replicas
+from qunfs.scan.object_lists import Replicas
 
 STILL_S: Final = 30.0
 
@@ -39,16 +39,16 @@ class Dump:
     protocol: int = FIRST
     """The cluster's protocol.  From 14 on, ``core`` must be a QuClient."""
 
-    async def write(self, file: BinaryIO) -> Written:
+    async def write(self, file: BinaryIO) -> DumpStats:
         """Read the namespace and write the dump.  Raises OSError, and LocalError if the tree cannot be read."""
-        with Copy(self.quorums.n) as copy:
+        with NamespaceCopy(self.quorums.n) as copy:
             if self.protocol >= MIRRORS:
                 with closing(Mirror(self.quorums, self.on_progress)) as mirror:
                     moment = await mirror.update(cast(Client, self.core), self.still_s)
                     litter, set_aside = dict[int, int](), await fill_copy(copy, mirror, keeps_nameless=not moment)
             else:
                 reader = Reader(self.core, copy, self.quorums.n, self.on_progress)
-                settling = Settling(self.core, self.replicas, self.quorums, copy, reader, self.on_progress)
+                settling = ConsistentReader(self.core, self.replicas, self.quorums, copy, reader, self.on_progress)
                 moment = await settling.run(self.still_s)
                 litter, set_aside = settling.litter, settling.set_aside
             written = await write_copy(copy, file, self.on_progress, moment, self.key_fingerprint)
@@ -56,7 +56,7 @@ class Dump:
             return written
 
 
-async def fill_copy(copy: Copy, mirror: Mirror, keeps_nameless: bool) -> int:
+async def fill_copy(copy: NamespaceCopy, mirror: Mirror, keeps_nameless: bool) -> int:
     """Fill a copy from a mirror.
 
     With ``keeps_nameless``, link unreachable objects into a separate directory.  Return how many were linked there.
@@ -72,8 +72,8 @@ async def fill_copy(copy: Copy, mirror: Mirror, keeps_nameless: bool) -> int:
 
 
 async def write_copy(
-    copy: Copy, file: BinaryIO, on_progress: Callable[[str], None], moment: bool, key_fingerprint: bytes | None
-) -> Written:
+    copy: NamespaceCopy, file: BinaryIO, on_progress: Callable[[str], None], moment: bool, key_fingerprint: bytes | None
+) -> DumpStats:
     """Write a copy of a namespace to a file as a new dump."""
     made = datetime.now(UTC).isoformat(timespec="seconds")
     header = Header(uuid4().bytes, made, key_fingerprint if copy.has_roots() else None)

@@ -11,14 +11,17 @@ from typing import Any, BinaryIO, Final
 
 import trio
 
-from qunfs.dump.copy import Copy
+from qunfs.compat.old_names import attributes_of
+from qunfs.dump.copy import NamespaceCopy
 from qunfs.dump.lines import Directory, End, Header, Item, Line, Name, as_argument, pack_line
 from qunfs.objects.codes import COOKIE_MAX, LINK_MAX, XATTRS_BYTES_MAX, ftype3
+from qunfs.objects.dump_loading import parse_attributes
 from qunfs.objects.ids import ROOT, is_directory
 from qunfs.objects.invocation import Refusal
-from qunfs.objects.loading import parse_attributes
 from qunfs.objects.state import DIRECTORY_BYTES, FIRST_COOKIE, Attributes, unpack_attributes, xattr_key
 from qunfs.protocol.model.errors import LocalError
+
+__getattr__ = attributes_of(__name__)
 
 _PAGE: Final = 1024
 _DIRECTORY: Final = int(ftype3.NF3DIR)
@@ -38,7 +41,7 @@ SELECT count(*), count(DISTINCT cookie), coalesce(min(cookie), 3), coalesce(max(
 
 
 @dataclass(slots=True)
-class Written:
+class DumpStats:
     """Statistics of a written dump.  ``left_out`` counts omitted items, and ``mended`` counts corrections."""
 
     moment: bool
@@ -54,16 +57,16 @@ class Written:
     """Number of objects that were linked into a separate directory, because they kept moving or have no name."""
 
 
-class Lines:
+class LineGenerator:
     """A converter from a copy of a namespace to the ``Directory`` and ``Name`` lines of a dump."""
 
     def __init__(
-        self, copy: Copy, put: Callable[[Line], None], on_progress: Callable[[str], None], moment: bool
+        self, copy: NamespaceCopy, put: Callable[[Line], None], on_progress: Callable[[str], None], moment: bool
     ) -> None:
         self._copy, self._put, self._on_progress = copy, put, on_progress
-        self.written = Written(moment)
+        self.written = DumpStats(moment)
 
-    async def give(self) -> Written:
+    async def give(self) -> DumpStats:
         """Pass each line to ``put``, and return statistics.  Raise LocalError if the root directory is unreadable."""
         if not self._copy.number("SELECT count(*) FROM object WHERE id = ? AND state = 1", ROOT):
             raise LocalError("there is no root directory, or it is unreadable: run qunfs fsck")
@@ -148,12 +151,12 @@ class Lines:
 class Writer:
     """A writer of a complete dump file, with header and checksum, from a copy of a namespace."""
 
-    def __init__(self, copy: Copy, file: BinaryIO, on_progress: Callable[[str], None], moment: bool) -> None:
-        self._file, self._lines = file, Lines(copy, self._put, on_progress, moment)
+    def __init__(self, copy: NamespaceCopy, file: BinaryIO, on_progress: Callable[[str], None], moment: bool) -> None:
+        self._file, self._lines = file, LineGenerator(copy, self._put, on_progress, moment)
         self.written = self._lines.written
         self._digest = sha256()
 
-    async def write(self, header: Header) -> Written:
+    async def write(self, header: Header) -> DumpStats:
         """Write the whole dump.  Raises OSError, and LocalError if the root directory is unreadable."""
         self._put(header)
         done = await self._lines.give()

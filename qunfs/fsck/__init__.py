@@ -7,5 +7,5 @@ The check compares the tree that quorums return with the state of each replica a
 * :mod:`qunfs.fsck.confirming` rules out those caused by concurrent changes.
 * :mod:`qunfs.fsck.repairing` repairs the confirmed faults.
 * :mod:`qunfs.fsck.contents` checks a contents folder.
-* :mod:`qunfs.fsck.ending` and :mod:`qunfs.fsck.tidying` help replicas to discard obsolete metadata.
+* :mod:`qunfs.fsck.removed_objects` and :mod:`qunfs.fsck.expired_sessions` help replicas to discard obsolete metadata.
 """

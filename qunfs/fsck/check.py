@@ -14,12 +14,12 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.messages import StatusQuery, StatusReply
 from qunfs.protocol.model.operation import QueryUpdate
 from qunfs.protocol.model.quorum import QuorumSystem
-from qunfs.scan.census import EXAMPLES_MAX, PATIENCE_S, Census, Replicas
-from qunfs.scan.lagging import Lagging, by_server
-from qunfs.scan.namespace_database import Book
+from qunfs.scan.lagging import LaggingReplicas, by_server
+from qunfs.scan.namespace_database import ScanDatabase
+from qunfs.scan.object_lists import EXAMPLES_MAX, PATIENCE_S, Census, Replicas
 from qunfs.scan.replica_status import ReplicaStatus
 from qunfs.scan.walk import Walk
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
 
 
 def _silent(_text: str) -> None:
@@ -46,7 +46,7 @@ class Check:
         """Run the check, with repairs if ``repair`` is set.  Raise LocalError if too few replicas reply."""
         report = Report()
         census = Census(self.replicas, self.quorums, self.on_progress)
-        with Book(self.quorums.n) as book:
+        with ScanDatabase(self.quorums.n) as book:
             # List the objects first, so that the walk reaches every listed object that is not removed meanwhile.
             await census.take(book.note_listed)
             walk = Walk(self.core, book, self.quorums.n, self.on_progress)
@@ -63,7 +63,7 @@ class Check:
             await self._compare_replicas(book, census, report)
         return report
 
-    async def _check_namespace(self, book: Book, census: Census, report: Report) -> None:
+    async def _check_namespace(self, book: ScanDatabase, census: Census, report: Report) -> None:
         suspected = suspicions(book)
         second = SecondWalk(self.core, self.quorums.n, self.on_progress)
         faults = await confirmed(self.core, suspected) + await second.confirmed(book, suspected)
@@ -86,7 +86,7 @@ class Check:
         if any(len([fault for fault in suspected if fault.kind is kind]) == FINDINGS_MAX for kind in Kind):
             report.notes.append(f"only the first {FINDINGS_MAX} faults of a kind are told of: check again afterwards")
 
-    async def _check_contents(self, book: Book, report: Report) -> None:
+    async def _check_contents(self, book: ScanDatabase, report: Report) -> None:
         if self.contents is None or not (self.contents / "store").exists():
             report.notes.append("no contents folder to look at")
             return
@@ -109,7 +109,7 @@ class Check:
         report.contents = check.files
         report.faults += faults
 
-    async def _compare_replicas(self, book: Book, census: Census, report: Report) -> None:
+    async def _compare_replicas(self, book: ScanDatabase, census: Census, report: Report) -> None:
         """Report replicas that lag or contradict the others.  With ``repair``, bring lagging ones up to date."""
         report.replicas = census.states
         for obj, server, text in await census.contradictions():
@@ -121,7 +121,7 @@ class Check:
                 f"replica {server} lists far more objects than the others (a client has littered there, or it lies), "
                 "or was late for a while: not all were counted"
             )
-        lagging = Lagging(self.core, self.replicas, self.quorums, census)
+        lagging = LaggingReplicas(self.core, self.replicas, self.quorums, census)
         unseen = await self._report_possible_losses(book, lagging, census, report)
         # Skip the unseen objects: synchronising them would destroy versions that only a few replicas hold.
         due = await lagging.still(obj for obj in census.due if obj not in unseen)
@@ -137,7 +137,9 @@ class Check:
             else:
                 report.notes.append(f"replica {finding.server} is under suspicion: {finding.text}")
 
-    async def _report_possible_losses(self, book: Book, lagging: Lagging, census: Census, report: Report) -> set[int]:
+    async def _report_possible_losses(
+        self, book: ScanDatabase, lagging: LaggingReplicas, census: Census, report: Report
+    ) -> set[int]:
         """Report rebuilding replicas, and objects whose newest version may have been lost.
 
         Return the ids of those objects.  For them, a quorum may return an older version than a client has already seen.

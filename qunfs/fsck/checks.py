@@ -12,7 +12,7 @@ from qunfs.fsck.findings import FINDINGS_MAX, Fault, Kind
 from qunfs.objects.codes import COOKIE_MAX, ftype3
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import FIRST_COOKIE
-from qunfs.scan.namespace_database import Book
+from qunfs.scan.namespace_database import ScanDatabase
 
 OF_THE_WALK: Final = (Kind.LINKS, Kind.ORPHAN, Kind.CYCLE)
 """Kinds of faults that rest on a name not having been found, so that only another full walk can confirm them."""
@@ -27,7 +27,7 @@ _PARENT_KNOWN: Final = "o.parent NOT IN (SELECT id FROM object WHERE state = 3)"
 """SQL condition that excludes directories with an unreadable parent, whose entries are unknown."""
 
 
-def suspicions(book: Book) -> list[Fault]:
+def suspicions(book: ScanDatabase) -> list[Fault]:
     """Run all checks and return the suspected faults, at most FINDINGS_MAX from each check."""
     found: list[Fault] = []
     for check in (_unreadable, _dangling, _mistyped, _named_twice, _parents, _links, _indexes, _orphans, _cycles):
@@ -35,14 +35,14 @@ def suspicions(book: Book) -> list[Fault]:
     return found
 
 
-def _unreadable(book: Book) -> Iterator[Fault]:
+def _unreadable(book: ScanDatabase) -> Iterator[Fault]:
     if book.number("SELECT count(*) FROM object WHERE id = ? AND (state = 2 OR parent != id)", ROOT):
         yield Fault(Kind.UNREADABLE, ROOT, text="the root directory is not there, or has a parent")
     for (obj,) in book.each("SELECT id FROM object WHERE state = 3 ORDER BY id"):
         yield Fault(Kind.UNREADABLE, obj, text="its rows make no sense")
 
 
-def _dangling(book: Book) -> Iterator[Fault]:
+def _dangling(book: ScanDatabase) -> Iterator[Fault]:
     query = (
         "SELECT e.dir, e.name, e.obj FROM entry e LEFT JOIN object o ON o.id = e.obj "
         "WHERE o.id IS NULL OR o.state = 2 ORDER BY e.dir, e.name"
@@ -51,7 +51,7 @@ def _dangling(book: Book) -> Iterator[Fault]:
         yield Fault(Kind.DANGLING, obj, where, name, f"names object {obj & (1 << 64) - 1:x}, which is not there")
 
 
-def _mistyped(book: Book) -> Iterator[Fault]:
+def _mistyped(book: ScanDatabase) -> Iterator[Fault]:
     query = (
         "SELECT e.dir, e.name, e.obj, e.type, o.type FROM entry e JOIN object o ON o.id = e.obj "
         "WHERE o.state = 1 AND e.type != o.type ORDER BY e.dir, e.name"
@@ -62,7 +62,7 @@ def _mistyped(book: Book) -> Iterator[Fault]:
         )
 
 
-def _named_twice(book: Book) -> Iterator[Fault]:
+def _named_twice(book: ScanDatabase) -> Iterator[Fault]:
     query = "SELECT obj FROM entry WHERE obj IN (SELECT id FROM object WHERE directory AND state = 1) "
     for (obj,) in book.each(query + "GROUP BY obj HAVING count(*) > 1 OR obj = ?", ROOT):
         names = book.rows("SELECT dir, name FROM entry WHERE obj = ? ORDER BY dir, cookie LIMIT 1000", obj)
@@ -73,7 +73,7 @@ def _named_twice(book: Book) -> Iterator[Fault]:
                 yield Fault(Kind.TWICE, obj, where, name, text, keep=keep)
 
 
-def _name_to_keep(book: Book, obj: int, names: list[tuple[int, bytes]]) -> tuple[int, bytes]:
+def _name_to_keep(book: ScanDatabase, obj: int, names: list[tuple[int, bytes]]) -> tuple[int, bytes]:
     """Choose which name to keep for a directory that has several.
 
     Prefer the name in the directory's recorded parent, unless that parent is reachable only through the directory
@@ -88,7 +88,7 @@ def _name_to_keep(book: Book, obj: int, names: list[tuple[int, bytes]]) -> tuple
     return names[0]
 
 
-def _leads_through(book: Book, at: int, obj: int) -> bool:
+def _leads_through(book: ScanDatabase, at: int, obj: int) -> bool:
     """Return whether the path by which the walk has reached ``at`` leads through the directory ``obj``."""
     seen = set()
     while at not in seen and at != ROOT:
@@ -102,7 +102,7 @@ def _leads_through(book: Book, at: int, obj: int) -> bool:
     return False
 
 
-def _parents(book: Book) -> Iterator[Fault]:
+def _parents(book: ScanDatabase) -> Iterator[Fault]:
     """Yield the directories whose recorded parent is wrong."""
     query = (
         "SELECT e.dir, e.name, e.obj, o.parent FROM entry e JOIN object o ON o.id = e.obj "
@@ -128,12 +128,12 @@ def _parents(book: Book) -> Iterator[Fault]:
             yield _parent_fault(book, obj, where, name, parent)
 
 
-def _parent_fault(book: Book, obj: int, where: int, name: bytes, parent: int) -> Fault:
+def _parent_fault(book: ScanDatabase, obj: int, where: int, name: bytes, parent: int) -> Fault:
     recorded = f"{book.path(parent)} (directory {parent & (1 << 64) - 1:x})"
     return Fault(Kind.PARENT, obj, where, name, f"says that its parent is {recorded}", (parent,))
 
 
-def _links(book: Book) -> Iterator[Fault]:
+def _links(book: ScanDatabase) -> Iterator[Fault]:
     query = (
         "SELECT o.id, o.nlink, o.ctime, count(*) FROM object o JOIN entry e ON e.obj = o.id "
         "WHERE o.state = 1 AND NOT o.directory GROUP BY o.id HAVING count(*) != o.nlink"
@@ -142,7 +142,7 @@ def _links(book: Book) -> Iterator[Fault]:
         yield Fault(Kind.LINKS, obj, text=f"its link count is {nlink}, it has {names} names", seen=(ctime, names))
 
 
-def _indexes(book: Book) -> Iterator[Fault]:
+def _indexes(book: ScanDatabase) -> Iterator[Fault]:
     """Yield the directories whose cookies, entry count or link count disagree with their entries.
 
     Each of these directories was read at a single point in time, so no second walk is needed.
@@ -189,7 +189,7 @@ _INDEX_QUERIES: Final = (
 )
 
 
-def _orphans(book: Book) -> Iterator[Fault]:
+def _orphans(book: ScanDatabase) -> Iterator[Fault]:
     query = (
         "SELECT id, ctime, directory FROM object o WHERE state = 1 AND via = 0 "
         "AND NOT EXISTS (SELECT 1 FROM entry WHERE obj = o.id) ORDER BY id"
@@ -199,11 +199,11 @@ def _orphans(book: Book) -> Iterator[Fault]:
         yield Fault(Kind.ORPHAN, obj, text=text, seen=(ctime,))
 
 
-def _count_below(book: Book, obj: int) -> int:
+def _count_below(book: ScanDatabase, obj: int) -> int:
     return book.number(_BELOW + "SELECT count(*) FROM below", obj, obj) - 1
 
 
-def _cycles(book: Book) -> Iterator[Fault]:
+def _cycles(book: ScanDatabase) -> Iterator[Fault]:
     """Yield one fault for each cycle of directories.
 
     A directory is in or below a cycle unless it is reachable from the root, an orphan or an unreadable directory.
@@ -232,7 +232,7 @@ def _cycles(book: Book) -> Iterator[Fault]:
         book.rows("DELETE FROM loose WHERE id = ?", member)
 
 
-def _cycle_above(book: Book, start: int) -> dict[int, tuple[int, bytes]]:
+def _cycle_above(book: ScanDatabase, start: int) -> dict[int, tuple[int, bytes]]:
     """Follow parents from a directory up to a cycle, and return a map from each member to its parent and name.
 
     The result is empty if the chain of parents ends without a cycle, which damage can cause.

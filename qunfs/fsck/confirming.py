@@ -16,7 +16,7 @@ from qunfs.objects.ids import ROOT, is_directory, is_valid, type_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
-from qunfs.scan.namespace_database import Book
+from qunfs.scan.namespace_database import ScanDatabase
 from qunfs.scan.walk import SUPERUSER, Walk, attributes_in, generation, replies
 
 WALKS_MAX: Final = 3
@@ -93,7 +93,7 @@ class SecondWalk:
         self._core, self._n, self._on_progress = core, n, on_progress
         self.unsettled = self.unread = 0
 
-    async def confirmed(self, first: Book, faults: Iterable[Fault]) -> list[Fault]:
+    async def confirmed(self, first: ScanDatabase, faults: Iterable[Fault]) -> list[Fault]:
         """Return the faults that another walk confirms, as the last walk saw them."""
         suspected = {fault.key: fault for fault in faults if fault.kind in OF_THE_WALK}
         before = {obj: ctime for obj, ctime in await self._ctimes(suspected.values()) if ctime is not None}
@@ -103,7 +103,7 @@ class SecondWalk:
                 return []
             self._on_progress(f"walking again to confirm {len(suspected)} suspected faults")
             moved = await generation(self._core)
-            with Book(self._n) as book:
+            with ScanDatabase(self._n) as book:
                 walk = Walk(self._core, book, self._n, self._on_progress)
                 await walk.from_root()
                 await walk.from_ids(row[0] for row in first.each(_LOOSE))

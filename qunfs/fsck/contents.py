@@ -11,16 +11,16 @@ from itertools import chain, count
 from pathlib import Path
 from typing import Final
 
-from qunfs.fsck.findings import FINDINGS_MAX, Fate, Fault, Kind
+from qunfs.fsck.findings import FINDINGS_MAX, Fault, Kind, RepairStatus
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import is_file
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import QueryUpdate
-from qunfs.scan.namespace_database import Book
+from qunfs.scan.namespace_database import ScanDatabase
 from qunfs.scan.walk import SUPERUSER, attributes_in, replies
-from qunfs.vfs.folder import ContentStore, Found, compare, size_of
+from qunfs.vfs.content_store import ContentState, ContentStore, compare, size_of
 from qunfs.vfs.journal import JournalFile
 
 ASIDE: Final = "lost+found"
@@ -53,7 +53,7 @@ class ContentsCheck:
         """Release the folder's lock."""
         self._store.close()
 
-    async def faults(self, book: Book) -> list[Fault]:
+    async def faults(self, book: ScanDatabase) -> list[Fault]:
         """Return faults for orphaned content files, and for files whose contents are missing or too short."""
         found: list[Fault] = []
         some: list[tuple[int, Path]] = []
@@ -99,7 +99,7 @@ class ContentsCheck:
                 found.append(Fault(Kind.CONTENTS, obj, text=text, path=str(path)))
         return found
 
-    async def _missing(self, book: Book) -> list[Fault]:
+    async def _missing(self, book: ScanDatabase) -> list[Fault]:
         query = "SELECT id, size FROM object WHERE state = 1 AND type = 1 AND size > 0 AND store = ?"
         suspected = [obj for obj, size in book.each(query, self._store.identity) if self._size(obj) < size]
         found = []
@@ -116,9 +116,9 @@ class ContentsCheck:
         """Compare a file's attributes with its content file, and return a fault if data is missing."""
         with self._opened(attributes.fileid) as fd:
             found, size = compare(self._store, attributes, fd)
-        if found is Found.SHORTENED:
+        if found is ContentState.SHORTENED:
             self.shortened.append(attributes.fileid)
-        if found is not Found.DAMAGED:
+        if found is not ContentState.DAMAGED:
             return []
         if fd is None:
             return [
@@ -154,7 +154,7 @@ class ContentsCheck:
             except OSError as error:
                 fault.why = f"it cannot be moved aside: {error.strerror}"
             else:
-                fault.fate, fault.why = Fate.REPAIRED, f"moved to {aside}"
+                fault.fate, fault.why = RepairStatus.REPAIRED, f"moved to {aside}"
 
 
 def _unused_path(path: Path) -> Path:

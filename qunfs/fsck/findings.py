@@ -4,8 +4,11 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
-from qunfs.scan.census import ReplicaState as ReplicaState
-from qunfs.scan.noted import NotedFile
+from qunfs.compat.old_names import attributes_of
+from qunfs.scan.data_loss import FileWithDataLoss
+from qunfs.scan.object_lists import ReplicaState as ReplicaState
+
+__getattr__ = attributes_of(__name__)
 
 FINDINGS_MAX: Final = 10_000
 """Maximum number of faults of one kind that a check handles.  This bounds its memory and its report.
@@ -47,7 +50,7 @@ class Kind(StrEnum):
     """A replica has sent a reply that no correct replica would send."""
 
 
-class Fate(StrEnum):
+class RepairStatus(StrEnum):
     """The repair status of a fault."""
 
     LEFT = "left"
@@ -68,7 +71,7 @@ class Fault:
     keep: tuple[int, bytes] | None = None
     """For a directory with several names, the parent and name to keep."""
     path: str = ""
-    fate: Fate = Fate.LEFT
+    fate: RepairStatus = RepairStatus.LEFT
     why: str = ""
     """Description of what a repair did, or of why it did nothing."""
 
@@ -94,10 +97,10 @@ class Report:
     """Number of objects for which some replicas hold a newer version than a quorum returns."""
     litter: dict[int, int] = field(default_factory=dict)
     """Map from client index to a lower bound on the number of unfinished or useless objects that it left."""
-    lost_bytes: list[NotedFile] = field(default_factory=list)
+    lost_bytes: list[FileWithDataLoss] = field(default_factory=list)
     """Files marked as having lost data.  These are not faults: the namespace is sound, and their users must decide."""
 
     @property
     def left(self) -> int:
         """Number of faults that have not been repaired."""
-        return sum(fault.fate is Fate.LEFT for fault in self.faults)
+        return sum(fault.fate is RepairStatus.LEFT for fault in self.faults)

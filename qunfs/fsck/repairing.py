@@ -7,11 +7,11 @@ and extra names of directories are deleted.  An orphaned object is linked into `
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from qunfs.fsck.findings import Fate, Fault, Kind
+from qunfs.fsck.findings import Fault, Kind, RepairStatus
 from qunfs.nfs.calls import Reply, parse_answer
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_NOREPLACE, ftype3, nfsstat3, sattr3
-from qunfs.objects.checking import lost_name
+from qunfs.objects.fsck_methods import lost_name
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, is_valid, type_of
 from qunfs.protocol.model.errors import OperationRefused, Removed
 from qunfs.protocol.model.operation import Call, QueryUpdate
@@ -81,7 +81,7 @@ class Repairs:
             return
         reply = await self._repair(fault)
         if reply.ok:
-            fault.fate, fault.why = Fate.REPAIRED, _DONE[fault.kind].format(name=lost_name(fault.obj).decode())
+            fault.fate, fault.why = RepairStatus.REPAIRED, _DONE[fault.kind].format(name=lost_name(fault.obj).decode())
         elif reply.status in (nfsstat3.RETRY, nfsstat3.NFS3ERR_STALE):
             fault.why = "it has changed meanwhile: check again"
         else:

@@ -3,11 +3,11 @@
 Start at ``operations``, where :class:`QunfsOperations` has one handler for each FUSE request.
 
 * ``mount``: start a mount, serve it and shut it down
-* ``name_lookup``, ``path_resolver``, ``kernel_names``, ``namespace_updates``: look up, cache and change names
+* ``name_lookup``, ``path_resolver``, ``dentry_cache``, ``namespace_updates``: look up, cache and change names
 * ``attribute_requests``, ``directories``, ``locks``: attributes, directory listings and file locks
 * ``page_cache``, ``revalidation``, ``failed_writes``: keep the kernel's page cache coherent
-* ``prefetch``, ``small_files``: prefetch listings, attributes and small files
-* ``callers``, ``purposes``, ``caller_memory``: find out a caller's credentials, system call and path
+* ``prefetch``, ``file_prefetch``: prefetch listings, attributes and small files
+* ``callers``, ``caller_syscalls``, ``caller_memory``: find out a caller's credentials, system call and path
 * ``binding``: all code that depends on the internals of pyfuse3 and libfuse
 
 Throughout, ``asked`` is the time at which a request was sent to the replicas, and ``who`` is the caller's credentials.

@@ -11,14 +11,14 @@ from typing import Final
 import pyfuse3
 
 from qunfs.fuse_client.binding.attributes import entry_attributes, times_set_to_now
-from qunfs.fuse_client.binding.handlers import Change
+from qunfs.fuse_client.binding.handlers import ContentChange
 from qunfs.fuse_client.callers import SUPERUSER, CredentialCache, owns_by_capability
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, SETXATTRres, fattr3, ftype3, nfsstat3, sattr3, time_how
 from qunfs.objects.codes import TIME_MAX, TIME_MIN
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.files import Files, mode_once_written
+from qunfs.vfs.files import FileTable, mode_once_written
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.namespace import Namespace
 from qunfs.vfs.open_file import Handle, OpenFile
@@ -34,7 +34,7 @@ _XATTR_SPACES: Final = (b"user.", b"trusted.")
 class AttributeReader:
     """The source of attributes for FUSE replies: the attribute cache if it is fresh, otherwise the replicas."""
 
-    def __init__(self, service: MetadataService, files: Files) -> None:
+    def __init__(self, service: MetadataService, files: FileTable) -> None:
         self._service, self._files, self._inodes = service, files, files.inodes
 
     async def get(self, inode: int, credentials: Credentials) -> tuple[fattr3, float]:
@@ -84,7 +84,7 @@ class AttributeWriter:
     def __init__(
         self,
         service: MetadataService,
-        files: Files,
+        files: FileTable,
         credentials: CredentialCache,
         attributes: AttributeReader,
         caches: Namespace,
@@ -163,7 +163,7 @@ class AttributeWriter:
         self._files.check(status, inode)
         self._namespace.attributes_changed(inode, wcc, asked)
 
-    async def clear_set_id(self, handle: Handle, request: Change) -> None:
+    async def clear_set_id(self, handle: Handle, request: ContentChange) -> None:
         """Clear the set-id bits that the writing user may not keep, if the descriptor was opened by user 0.
 
         Replicas normally clear these bits when a write is committed.  But a commit uses the credentials of the open,

@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from qunfs.fuse_client.purposes import path_address
+from qunfs.fuse_client.caller_syscalls import path_address
 
 _PATH_MAX: Final = 4096
 _BLOCKING_S: Final = 0.002

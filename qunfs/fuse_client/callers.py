@@ -24,11 +24,11 @@ from typing import Any, Final, NamedTuple, cast
 
 import pyfuse3
 
-from qunfs.base.recent import remember
+from qunfs.base.bounded_dict import remember
 from qunfs.fuse_client.binding import KERNEL_RELEASE
 from qunfs.fuse_client.binding.attributes import in_kernel, times_set_to_now
 from qunfs.fuse_client.binding.handlers import FORBIDDEN, Answer, P, T
-from qunfs.host.threads import PROC, Capability, held_by, status_of
+from qunfs.host.thread_status import PROC, Capability, held_by, status_of
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.ids import is_directory
@@ -37,7 +37,7 @@ from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.files import Files
+from qunfs.vfs.files import FileTable
 from qunfs.vfs.open_file import SUPERUSER as SUPERUSER
 
 GROUPS_LIFETIME_S: Final = 1.0
@@ -153,7 +153,7 @@ def owns_by_capability(context: pyfuse3.RequestContext | AsSuperuser, attributes
 # --- the kernel's permission checks -----------------------------------------------------------------------------------
 
 
-class Need(NamedTuple):
+class AccessCheck(NamedTuple):
     """One permission check on an object that the caller must have passed in the kernel."""
 
     obj: int
@@ -192,7 +192,7 @@ class Need(NamedTuple):
         return gid if self.group is None or self.group == _ITS_GROUP else self.group
 
 
-class Unbinding(NamedTuple):
+class EntryRemoval(NamedTuple):
     """The removal of a directory entry.  The checks on its object are known only after the name is looked up."""
 
     directory: int
@@ -201,17 +201,17 @@ class Unbinding(NamedTuple):
     """True if the object moves to another directory."""
 
 
-Needs = Iterable[Need | Unbinding]
+Needs = Iterable[AccessCheck | EntryRemoval]
 
 
 def to_have(wanted: int) -> Callable[..., Needs]:
     """Return a ``needs`` function which requires these permission bits on the handler's first argument."""
-    return lambda obj, *_: [Need(obj, wanted)]
+    return lambda obj, *_: [AccessCheck(obj, wanted)]
 
 
 def to_open(obj: int, flags: int) -> Needs:
     """Return the kernel's permission checks for an open."""
-    return [Need(obj, EXECUTE if flags & _FMODE_EXEC else needed_to_open(flags))]
+    return [AccessCheck(obj, EXECUTE if flags & _FMODE_EXEC else needed_to_open(flags))]
 
 
 def needed_to_open(flags: int) -> int:
@@ -228,18 +228,18 @@ def to_create(directory: int, _name: bytes, mode: int, _flags: int) -> Needs:
     """
     inherits = in_kernel.of.get(directory, (0,))[0] & mode & stat.S_ISGID
     is_member = inherits and mode & stat.S_IXGRP and KERNEL_RELEASE >= (6, 0)
-    needs = [Need(directory, WRITE | SEARCH)]
-    return [*needs, Need(directory, SEARCH, group=_ITS_GROUP)] if is_member else needs
+    needs = [AccessCheck(directory, WRITE | SEARCH)]
+    return [*needs, AccessCheck(directory, SEARCH, group=_ITS_GROUP)] if is_member else needs
 
 
 def to_link(_obj: int, directory: int, _name: bytes) -> Needs:
     """Return the kernel's permission checks for creating a hard link."""
-    return [Need(directory, WRITE | SEARCH)]
+    return [AccessCheck(directory, WRITE | SEARCH)]
 
 
 def to_remove(directory: int, name: bytes, moves: bool = False) -> Needs:
     """Return the kernel's permission checks for an unlink or rmdir."""
-    return [Need(directory, WRITE | SEARCH), Unbinding(directory, name, moves)]
+    return [AccessCheck(directory, WRITE | SEARCH), EntryRemoval(directory, name, moves)]
 
 
 def to_rename(source: int, name: bytes, target: int, new_name: bytes, flags: int) -> Needs:
@@ -254,26 +254,26 @@ def to_set(obj: int, new: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields
     A mode that comes together with a size or an owner only clears set-id bits, so it adds no check.
     """
     if fields.update_size:
-        return [Need(obj, WRITE)] if fh is None else []
+        return [AccessCheck(obj, WRITE)] if fh is None else []
     if fields.update_uid or fields.update_gid:
         _, uid, gid = in_kernel.of.get(obj, (0, None, None))
         keeps_owner = not fields.update_uid or new.st_uid == uid
         group = new.st_gid if fields.update_gid and new.st_gid != gid else None
-        return [Need(obj, 0, keeps_owner, Capability.CHOWN, group)]
+        return [AccessCheck(obj, 0, keeps_owner, Capability.CHOWN, group)]
     if fields.update_mode:
-        return [Need(obj, 0, True, Capability.FOWNER, _ITS_GROUP if new.st_mode & stat.S_ISGID else None)]
-    return [Need(obj, WRITE if all(times_set_to_now(new)) else 0, True, Capability.FOWNER)]
+        return [AccessCheck(obj, 0, True, Capability.FOWNER, _ITS_GROUP if new.st_mode & stat.S_ISGID else None)]
+    return [AccessCheck(obj, WRITE if all(times_set_to_now(new)) else 0, True, Capability.FOWNER)]
 
 
 def require_listable(context: object, directory: int) -> None:
     """Raise EACCES at opendir if the replicas would refuse the readdir, whose request does not identify the caller."""
     known = in_kernel.of.get(directory)
-    if isinstance(context, Caller) and known and not Need(directory, READ).is_met(*known, context.credentials):
+    if isinstance(context, Caller) and known and not AccessCheck(directory, READ).is_met(*known, context.credentials):
         raise StatusError(nfsstat3.NFS3ERR_ACCES)
 
 
 def checked(needs: Callable[..., Needs]) -> Callable[[Callable[P, Answer[T]]], Callable[P, Answer[T]]]:
-    """Declare the kernel's permission checks for a handler, and run non-root requests through :class:`Callers`.
+    """Declare the kernel's permission checks for a handler, and run non-root requests through :class:`NonRootRunner`.
 
     ``needs`` is called with the handler's arguments, without ``self`` and the request context.
     """
@@ -285,7 +285,7 @@ def checked(needs: Callable[..., Needs]) -> Callable[[Callable[P, Answer[T]]], C
         def as_caller(*args: Any) -> Answer[T]:
             context = args[-1]
             if context.uid and isinstance(context, pyfuse3.RequestContext):
-                return cast(Callers, args[0].callers).run(body, args[:-1], context, needs)
+                return cast(NonRootRunner, args[0].callers).run(body, args[:-1], context, needs)
             return unchecked(*args)
 
         return cast(Callable[P, Answer[T]], as_caller)
@@ -293,10 +293,10 @@ def checked(needs: Callable[..., Needs]) -> Callable[[Callable[P, Answer[T]]], C
     return decorate
 
 
-class Callers:
+class NonRootRunner:
     """The runner of requests from non-root users, which accounts for their supplementary groups and capabilities."""
 
-    def __init__(self, service: MetadataService, files: Files, credentials: CredentialCache) -> None:
+    def __init__(self, service: MetadataService, files: FileTable, credentials: CredentialCache) -> None:
         self._service, self._files, self._credentials = service, files, credentials
 
     async def run(
@@ -341,9 +341,11 @@ class Callers:
         held = held_by(thread) if lacking else None
         return who, held is not None and all(held.over(now, need.overridden_by()) for need, now in lacking)
 
-    async def _with_attributes(self, need: Need | Unbinding, who: Credentials) -> list[tuple[Need, fattr3]]:
+    async def _with_attributes(
+        self, need: AccessCheck | EntryRemoval, who: Credentials
+    ) -> list[tuple[AccessCheck, fattr3]]:
         """Fetch current attributes for a check, since the kernel's may be stale.  Return (check, attributes) pairs."""
-        if isinstance(need, Need):
+        if isinstance(need, AccessCheck):
             attributes = (await self._service.getattr(who, need.obj)).obj_attributes
             return [] if attributes is None else [(need, attributes)]
         found = await self._service.lookup(who, need.directory, need.name)
@@ -353,9 +355,9 @@ class Callers:
         if parent is None or child is None:
             return []
         if parent.mode & stat.S_ISVTX and parent.uid != who.uid:
-            needs.append(Need(child.fileid, 0, True, Capability.FOWNER, by_name=True))
+            needs.append(AccessCheck(child.fileid, 0, True, Capability.FOWNER, by_name=True))
         if need.moves and is_directory(child.fileid):
-            needs.append(Need(child.fileid, WRITE))
+            needs.append(AccessCheck(child.fileid, WRITE))
         return [(each, child) for each in needs]
 
     def _require_known_to_kernel(self, objects: list[fattr3], asked: float) -> None:
@@ -374,12 +376,12 @@ class Callers:
 def _with_groups(who: Credentials, needs: Needs) -> Credentials:
     """Add the groups without which the kernel would have refused a hidden caller."""
     for need in needs:
-        if isinstance(need, Need) and need.obj in in_kernel.of and not _is_inconclusive(need, who):
+        if isinstance(need, AccessCheck) and need.obj in in_kernel.of and not _is_inconclusive(need, who):
             who = need.explained(*in_kernel.of[need.obj], who)
     return who
 
 
-def _is_inconclusive(need: Need, who: Credentials) -> bool:
+def _is_inconclusive(need: AccessCheck, who: Credentials) -> bool:
     """Return whether the kernel may have checked a hidden caller against another object or outdated permissions."""
     if need.by_name:
         return True

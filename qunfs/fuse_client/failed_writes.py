@@ -13,17 +13,17 @@ from contextlib import suppress
 import pyfuse3
 
 from qunfs.fuse_client.binding.handlers import Answer, T, Write
-from qunfs.fuse_client.page_cache import KernelCaches, KernelPages
-from qunfs.fuse_client.purposes import Purpose, wait_for_purpose
+from qunfs.fuse_client.caller_syscalls import SyscallKind, wait_for_purpose
+from qunfs.fuse_client.page_cache import KernelCaches, PageCacheIO
 from qunfs.vfs.errors import FAILURES
-from qunfs.vfs.files import Files
+from qunfs.vfs.files import FileTable
 from qunfs.vfs.open_file import Handle, OpenFile
 
 
 class FailedWrites:
     """A wrapper for requests that change file contents, which cleans up the kernel's caches if they fail."""
 
-    def __init__(self, files: Files, kernel: KernelCaches, pages: KernelPages) -> None:
+    def __init__(self, files: FileTable, kernel: KernelCaches, pages: PageCacheIO) -> None:
         self._files, self._kernel, self._pages = files, kernel, pages
         self._failed: set[Handle] = set()
         """The handles whose last write was a direct write that failed."""
@@ -92,11 +92,11 @@ class FailedWrites:
         if not self._may_be_kernels_size(file, size):
             return False
         purpose = await wait_for_purpose(thread)
-        if purpose is Purpose.UNKNOWN and has_failed:
+        if purpose is SyscallKind.UNKNOWN and has_failed:
             await self._pages.fetch(handle)
             if file.size == size:
                 return True
-        elif purpose is not Purpose.WRITES:
+        elif purpose is not SyscallKind.WRITES:
             return False
         raise pyfuse3.FUSEError(errno.EIO)
 

@@ -9,9 +9,9 @@ from typing import Any, Final
 import pyfuse3
 import trio
 
-from qunfs.fuse_client.binding.handlers import Conflict, LockRequest
-from qunfs.fuse_client.kernel_names import Dentries
-from qunfs.fuse_client.purposes import call_of
+from qunfs.fuse_client.binding.handlers import LockConflict, LockRequest
+from qunfs.fuse_client.caller_syscalls import call_of
+from qunfs.fuse_client.dentry_cache import DentryTracker
 from qunfs.locks.errors import Deadlock
 from qunfs.locks.ranges import END, Kind, Lock
 from qunfs.locks.table import Request
@@ -37,7 +37,7 @@ _Owner = tuple[int, Kind]
 class MountLocks:
     """The handler of a mount's file lock requests."""
 
-    def __init__(self, locks: FileLocks, handles: Mapping[int, Handle], dentries: Dentries) -> None:
+    def __init__(self, locks: FileLocks, handles: Mapping[int, Handle], dentries: DentryTracker) -> None:
         self._locks, self._locker, self._handles, self._dentries = locks, locks.locker, handles, dentries
         self.owners: Final[dict[int, dict[_Owner, int]]] = {}
         """For each file, a map from each possible lock owner to the handle that the owner last locked through."""
@@ -63,13 +63,13 @@ class MountLocks:
         self.owners.setdefault(lock.obj, {})[owner] = request.fh
         return True
 
-    async def getlk(self, request: LockRequest) -> Conflict | None:
+    async def getlk(self, request: LockRequest) -> LockConflict | None:
         test = self._locker.test(self._lock_of(request), self._handles[request.fh].credentials)
         conflict = await self._outcome(test, request)
         if conflict is None:
             return None
         kind = fcntl.F_WRLCK if conflict.exclusive else fcntl.F_RDLCK
-        return Conflict(kind, conflict.start, conflict.end, 0 if conflict.owner is None else conflict.pid)
+        return LockConflict(kind, conflict.start, conflict.end, 0 if conflict.owner is None else conflict.pid)
 
     async def setlk(self, request: LockRequest) -> None:
         lock = self._lock_of(request)

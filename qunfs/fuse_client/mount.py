@@ -17,7 +17,7 @@ from typing import Final
 import trio
 
 from qunfs.delegation.holder import Mode
-from qunfs.driver.holder import HoldingClient
+from qunfs.driver.holder import LeaseHoldingClient
 from qunfs.fuse_client.binding import interrupts, session
 from qunfs.fuse_client.binding.notifications import to_kernel
 from qunfs.fuse_client.callers import CredentialCache
@@ -29,11 +29,11 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.belonging import open_folder
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.locking import running_locker, seat_of_mount
 from qunfs.vfs.replication import BlockAccess, replicating
-from qunfs.vfs.roots import outbox_of
+from qunfs.vfs.root_hashes import outbox_of
+from qunfs.vfs.store_ownership import open_folder
 from qunfs.vfs.write_back import writing_back
 
 log = logging.getLogger(__name__)
@@ -78,7 +78,7 @@ class MountOptions:
     fsname: str = "qunfs"
     """The device name shown in the mount table."""
     delegations: Mode = Mode.WRITE_THROUGH
-    """The delegation mode.  Delegations need a :class:`HoldingClient`, and are off if either cache timeout is 0."""
+    """The delegation mode.  Delegations need a :class:`LeaseHoldingClient`, and are off if a cache timeout is 0."""
     flags: frozenset[str] = frozenset()
     """Mount options that are passed to the kernel, such as ``ro``."""
     patience: float = math.inf
@@ -86,7 +86,7 @@ class MountOptions:
     subdir: str = ""
     """The path, within the file system, of the directory to mount."""
     local_locks: bool = False
-    """Whether file locks apply only within this mount.  Without a :class:`HoldingClient`, they always do."""
+    """Whether file locks apply only within this mount.  Without a :class:`LeaseHoldingClient`, they always do."""
 
     def fuse_options(self) -> set[str]:
         """Return the options for libfuse."""
@@ -107,7 +107,7 @@ async def serve(
     options: MountOptions = MountOptions(),
     on_ready: Callable[[], None] = lambda: None,
     give_up: Callable[[trio.lowlevel.Task], bool] = lambda _: False,
-    client: HoldingClient | None = None,
+    client: LeaseHoldingClient | None = None,
     blocks: BlockAccess | None = None,
     gauges: dict[str, Callable[[], int]] | None = None,
 ) -> None:

@@ -25,20 +25,20 @@ from typing import Final
 import pyfuse3
 import trio
 
-from qunfs.base.recent import remember
+from qunfs.base.bounded_dict import remember
 from qunfs.fuse_client.binding import KERNEL_RELEASE
 from qunfs.fuse_client.binding.handlers import Answer, Write
 from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
-from qunfs.fuse_client.purposes import FULL_BYTES, Part, may_be_halved
+from qunfs.fuse_client.caller_syscalls import FULL_BYTES, AppendPart, may_be_halved
 from qunfs.nfs.types import nfsstat3
 from qunfs.vfs.change_check import may_have_changed
 from qunfs.vfs.cheap_lock import may_give_up
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.files import Files, Kernel
-from qunfs.vfs.inodes import Inode, Inodes, Size
+from qunfs.vfs.files import FileTable, KernelHooks
+from qunfs.vfs.inodes import Inode, Inodes, KernelFileState
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import Handle, OpenFile
-from qunfs.vfs.roots import is_replicated, root_ctime
+from qunfs.vfs.root_hashes import is_replicated, root_ctime
 
 _DROPS_BEFORE_DIRECT_WRITES: Final = KERNEL_RELEASE >= (6, 6)
 _FIRST_POLL_S: Final = 0.6
@@ -47,7 +47,7 @@ _DROP_S: Final = 0.2
 
 
 @dataclass(slots=True)
-class Watch:
+class WatchedFile:
     """The state of an open file whose cached pages the mount has to revalidate."""
 
     confirmed: float
@@ -58,7 +58,7 @@ class Watch:
     """The lease under which the file was delegated to this mount when it was last confirmed."""
 
 
-class KernelCaches(Kernel):
+class KernelCaches(KernelHooks):
     """The mount's model of the file sizes and pages that the kernel caches.
 
     The file layer calls its methods, which never block.
@@ -75,7 +75,7 @@ class KernelCaches(Kernel):
         without checking attributes, and the mount polls for changes (see ``revalidation``).
         """
         self._invalidate, self._inodes, self._shared, self.watches = void, inodes, shared, watches
-        self.watched: dict[OpenFile, Watch] = {}
+        self.watched: dict[OpenFile, WatchedFile] = {}
         self._idle = trio.lowlevel.ParkingLot()
         self.bypassing: list[tuple[int, int, bytes]] = []
         """Direct writes, as (file, offset, data), whose stale pages the kernel has not dropped yet."""
@@ -84,14 +84,14 @@ class KernelCaches(Kernel):
 
     # --- attributes and sizes -----------------------------------------------------------------------------------------
 
-    def size_of(self, obj: int) -> Size:
+    def size_of(self, obj: int) -> KernelFileState:
         """Return the record of the kernel's cached size for a replicated file, creating it if necessary."""
         inode = self._inodes.use(obj)
         if inode.size is None:
-            inode.size = Size(0, 0)
+            inode.size = KernelFileState(0, 0)
         return inode.size
 
-    def disturbed(self, had: Size) -> None:
+    def disturbed(self, had: KernelFileState) -> None:
         """Record a write or invalidation of a file, which makes the kernel ignore attribute replies in flight."""
         had.generation = self.generation = self.generation + 1
 
@@ -120,7 +120,7 @@ class KernelCaches(Kernel):
     def _note_size(self, obj: int, inode: Inode, size: int, file: OpenFile | None) -> bool:
         """Record a size that is being sent to the kernel.  Return whether the kernel may cache the attributes."""
         if inode.size is None and (file is None or not file.handles or not size):
-            inode.size = Size(size, size, size)
+            inode.size = KernelFileState(size, size, size)
             return True
         had = self.size_of(obj)
         had.lower(size)
@@ -173,7 +173,7 @@ class KernelCaches(Kernel):
             watch.used = now
         elif self.watches:
             fresh = None if is_write else self._inodes.fresh(file.object)
-            self.watched[file] = Watch(now if fresh is None else fresh[1], now)
+            self.watched[file] = WatchedFile(now if fresh is None else fresh[1], now)
             if self._idle:
                 self._idle.unpark()
 
@@ -236,10 +236,10 @@ def reader_of(thread: int, fh: int) -> int:
     return thread or -fh
 
 
-class KernelPages:
+class PageCacheIO:
     """The handler of reads and writes, which makes the kernel drop pages and update sizes in a safe order."""
 
-    def __init__(self, kernel: KernelCaches, files: Files, layer: FileLayer) -> None:
+    def __init__(self, kernel: KernelCaches, files: FileTable, layer: FileLayer) -> None:
         self._kernel, self._files, self.layer = kernel, files, layer
         self._threads: OrderedDict[tuple[int, int], tuple[int, int | None]] = OrderedDict()
         """Map from (file, thread) to the last reply's generation and size, if the kernel's size may be too large."""
@@ -247,7 +247,7 @@ class KernelPages:
         """Map from a thread to the generation at which its last lock request returned."""
         self.unpaged: set[OpenFile] = set()
         """Local files with no pages in the kernel's cache, so that a direct write has none to drop."""
-        self._parts: dict[OpenFile, Part] = {}
+        self._parts: dict[OpenFile, AppendPart] = {}
         """The latest WRITE request of each file's append, while more requests from the same system call may follow."""
 
     # --- sizes --------------------------------------------------------------------------------------------------------
@@ -356,7 +356,7 @@ class KernelPages:
         first.
         """
         async with nullcontext() if file.replicated is None else file.replicated.dropping:
-            had = Size(0, 0) if file.replicated is None else self._kernel.size_of(file.object)
+            had = KernelFileState(0, 0) if file.replicated is None else self._kernel.size_of(file.object)
             given, rebases = had.given, file.rebases
             if then or not had.is_uncached:
                 self._kernel.invalidate(file.object)
@@ -370,7 +370,7 @@ class KernelPages:
 
     @contextmanager
     def _dropping(self, file: OpenFile) -> Iterator[None]:
-        had = Size(0, 0) if file.replicated is None else self._kernel.size_of(file.object)
+        had = KernelFileState(0, 0) if file.replicated is None else self._kernel.size_of(file.object)
         had.drops += 1
         try:
             with may_give_up():
@@ -521,7 +521,7 @@ class KernelPages:
         halved = appends and may_be_halved(offset, len(data), direct=direct or tries_pages)
         part, before, ends_call = None, None, False
         if halved or (appends and file in self._parts):
-            part = Part.of(handle, request.thread, len(data))
+            part = AppendPart.of(handle, request.thread, len(data))
             before = await self._before_part(part, tries_pages)
             if ends_call := part.must_end_call():
                 data, halved = data[: -mmap.PAGESIZE], False
@@ -539,7 +539,7 @@ class KernelPages:
             await self.drop_written(file, offset, offset + len(data))
         return written
 
-    async def _after_direct_append(self, file: OpenFile, had: Size, offset: int, size: int) -> None:
+    async def _after_direct_append(self, file: OpenFile, had: KernelFileState, offset: int, size: int) -> None:
         """Drop the page at the old end of file.  The kernel did so before the WRITE, but a reader may reload it."""
         has_others = file.handles > 1
         may_be_cached = had.is_read and (has_others or not _DROPS_BEFORE_DIRECT_WRITES)
@@ -552,7 +552,7 @@ class KernelPages:
             with self._dropping(file):
                 await to_kernel.send(drop_pages(file.object, offset - offset % mmap.PAGESIZE))
 
-    async def _before_part(self, part: Part, tries_pages: bool) -> Callable[[], None] | None:
+    async def _before_part(self, part: AppendPart, tries_pages: bool) -> Callable[[], None] | None:
         """Prepare for one WRITE request of an append.
 
         If it starts a new system call, end the previous append and return None.  Otherwise return a function which

@@ -9,16 +9,16 @@ from collections import OrderedDict
 from functools import partial
 from typing import Final, NamedTuple
 
-from qunfs.base.recent import remember
+from qunfs.base.bounded_dict import remember
 from qunfs.fuse_client.caller_memory import path_of_open
-from qunfs.fuse_client.kernel_names import together
-from qunfs.fuse_client.purposes import is_read_only
+from qunfs.fuse_client.caller_syscalls import is_read_only
+from qunfs.fuse_client.dentry_cache import run_concurrently
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import LOOKUP3res, fattr3, nfsstat3
 from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import is_directory
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.files import Files
+from qunfs.vfs.files import FileTable
 from qunfs.vfs.namespace import Name
 
 _CONCLUSIVE: Final = (nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_NOENT)
@@ -26,7 +26,7 @@ _DEPTH_MAX: Final = 64
 """Maximum number of further path components that are looked up at once."""
 
 
-class Step(NamedTuple):
+class ResolvedComponent(NamedTuple):
     """A path component that the replicas have resolved during a system call."""
 
     directory: int
@@ -38,7 +38,7 @@ class Step(NamedTuple):
     path: bytes
 
 
-def cache_lookup(files: Files, name: bytes, result: LOOKUP3res, asked: float) -> None:
+def cache_lookup(files: FileTable, name: bytes, result: LOOKUP3res, asked: float) -> None:
     """Cache the attributes and the name from a LOOKUP result."""
     files.learn(result.dir_attributes, asked)
     files.learn(result.obj_attributes, asked)
@@ -49,11 +49,11 @@ def cache_lookup(files: Files, name: bytes, result: LOOKUP3res, asked: float) ->
 class PathResolver:
     """A resolver that looks up path components before the kernel requests them, and keeps the results per thread."""
 
-    def __init__(self, service: MetadataService, files: Files) -> None:
+    def __init__(self, service: MetadataService, files: FileTable) -> None:
         self._service, self._files = service, files
-        self._ahead: OrderedDict[int, list[Step]] = OrderedDict()
+        self._ahead: OrderedDict[int, list[ResolvedComponent]] = OrderedDict()
 
-    def next_step(self, thread: int, directory: int, name: bytes) -> Step | None:
+    def next_step(self, thread: int, directory: int, name: bytes) -> ResolvedComponent | None:
         """Pop a thread's next pre-resolved component, or return None if it is not this name.
 
         Call this for every LOOKUP, because an unexpected name must discard the remaining components.
@@ -66,8 +66,8 @@ class PathResolver:
         return steps[0]
 
     async def resolve(
-        self, thread: int, call: bytes, who: Credentials, directory: int, name: bytes, step: Step | None
-    ) -> Step | None:
+        self, thread: int, call: bytes, who: Credentials, directory: int, name: bytes, step: ResolvedComponent | None
+    ) -> ResolvedComponent | None:
         """Resolve a name together with the rest of an open's path.  Return None if an ordinary LOOKUP is needed.
 
         ``step`` is the result of :meth:`next_step`.  It is used only if it belongs to this call, since it may be left
@@ -86,7 +86,7 @@ class PathResolver:
             return None
         asked = inodes.now()
         objects = await self._look_up(names, who, asked)
-        steps = [Step(*each, obj, asked, call, path) for each, obj in zip(names, objects, strict=False)]
+        steps = [ResolvedComponent(*each, obj, asked, call, path) for each, obj in zip(names, objects, strict=False)]
         remember(self._ahead, thread, steps)
         return self.next_step(thread, directory, name)
 
@@ -139,7 +139,7 @@ class PathResolver:
                 cache_lookup(self._files, each[1], result, asked)
                 results[each] = result
 
-        await together(*[partial(ask, batch) for batch in self._service.batches(dict(names))])
+        await run_concurrently(*[partial(ask, batch) for batch in self._service.batches(dict(names))])
         objects: list[int] = []
         for each, known in zip(names, before, strict=True):
             result = results[each]

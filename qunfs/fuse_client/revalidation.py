@@ -11,12 +11,12 @@ from typing import Final
 
 import trio
 
-from qunfs.fuse_client.page_cache import KernelCaches, KernelPages, Watch
+from qunfs.fuse_client.page_cache import KernelCaches, PageCacheIO, WatchedFile
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
 from qunfs.vfs.change_check import ChangeCheck, may_have_changed
 from qunfs.vfs.errors import FAILURES
-from qunfs.vfs.files import Files
+from qunfs.vfs.files import FileTable
 from qunfs.vfs.open_file import OpenFile
 
 TIMEOUT_MIN_S: Final = 1.0
@@ -33,7 +33,7 @@ class Revalidator:
     """The background task that polls the files in ``KernelCaches.watched``."""
 
     def __init__(
-        self, service: MetadataService, files: Files, kernel: KernelCaches, pages: KernelPages, timeout_s: float
+        self, service: MetadataService, files: FileTable, kernel: KernelCaches, pages: PageCacheIO, timeout_s: float
     ) -> None:
         self._service, self._files, self._kernel, self._pages = service, files, kernel, pages
         self._timeout_s, self._now = timeout_s, files.inodes.now
@@ -68,7 +68,7 @@ class Revalidator:
         lease = self._files.write_back.lease_on(file.object)
         return bool(lease) and lease == self._kernel.watched[file].lease
 
-    def _has_expired(self, file: OpenFile, watch: Watch, now: float) -> bool:
+    def _has_expired(self, file: OpenFile, watch: WatchedFile, now: float) -> bool:
         is_idle = now > watch.used + IDLE_S + file.known.size / _IDLE_BYTES_PER_S
         is_late = now + TICK_S >= watch.confirmed + self._timeout_s
         return is_idle or (is_late and not self._files.write_back.lease_on(file.object))

@@ -4,7 +4,7 @@
 view: :mod:`.problems` derives a list of :class:`.codes.Problem`, and :mod:`.guard` decides from those whether a server
 can be spared.  Read :mod:`.codes` first.
 
-* ``asking.py`` and ``dial.py`` fetch the replicas' status replies.
+* ``status_queries.py`` and ``direct_queries.py`` fetch the replicas' status replies.
 * ``replicas.py`` interprets them.
 * ``probe.py`` tests a real read and write.
 """

@@ -10,14 +10,14 @@ import trio
 from qunfs.base.exception_groups import main_error
 from qunfs.blocks import messages
 from qunfs.blocks.client import BlockClient
-from qunfs.blocks.sealing import Seal
+from qunfs.blocks.encryption import ContentsCipher
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client
 from qunfs.driver.registers import open_registers
-from qunfs.health import dial
+from qunfs.health import direct_queries
 from qunfs.health.probe import run_probe
 from qunfs.health.replicas import CLOSED, SEALED, ClusterStatus, cut_off, what_is_missing
-from qunfs.health.view import BlockServer, ClusterView, Probe, Records, Resize, Stage
+from qunfs.health.view import BlockServerStatus, ClusterView, ProbeResult, RegisterRecords, ResizeProgress, ResizeStage
 from qunfs.host import mounts
 from qunfs.net.tls import TlsIdentity
 from qunfs.objects import REGISTRY
@@ -26,7 +26,7 @@ from qunfs.protocol.model.errors import LocalError, MalformedMessage, QunfsError
 from qunfs.protocol.model.protocols import RESIZING
 from qunfs.snapshots.catalog import SKEW_NS, Head, Listing, parse_head_untrusted
 from qunfs.snapshots.schedule import has_never_had_files
-from qunfs.upkeep import collecting, notices, presence, records, scrubbing
+from qunfs.upkeep import garbage_collection, job_records, notices, presence, scrubbing
 from qunfs.upkeep.schedule import jobs_on
 
 
@@ -37,46 +37,49 @@ def collect(cluster: Cluster, client: str | None = None, seconds: float = 0.0, p
     """
     if client is None and not cluster.client_directory(cluster.client().name).is_dir():
         for servers in cluster.sets():
-            if dial.server_keys(servers) is not None:
+            if direct_queries.server_keys(servers) is not None:
                 view = collect_servers(servers, None, seconds)
-                view.has_client_keys, view.resize = False, Resize(Stage.UNKNOWN, []) if cluster.resize else None
+                view.has_client_keys, view.resize = (
+                    False,
+                    ResizeProgress(ResizeStage.UNKNOWN, []) if cluster.resize else None,
+                )
                 return view
     new = None if cluster.resize is None else new_servers(cluster, client, seconds)
     switched = new if new is not None and new.is_believed(new.replicas) else None
-    view = ClusterView(switched or ClusterStatus(cluster, ()), time.time(), probe=Probe() if probe else None)
+    view = ClusterView(switched or ClusterStatus(cluster, ()), time.time(), probe=ProbeResult() if probe else None)
     _fill(view, view.cluster.client_tls(client), seconds, cluster.client(client).name)
     if new is not None:
         is_sealed = view.status.is_believed(one for one in view.status.silent() if view.status.cause(one) == SEALED)
-        stage = Stage.SWITCHED if switched else Stage.SEALED if is_sealed else Stage.COPYING
-        view.resize = Resize(stage, [server for server in new.silent() if new.cause(server) != CLOSED])
+        stage = ResizeStage.SWITCHED if switched else ResizeStage.SEALED if is_sealed else ResizeStage.COPYING
+        view.resize = ResizeProgress(stage, [server for server in new.silent() if new.cause(server) != CLOSED])
     return view
 
 
 def collect_servers(cluster: Cluster, client: str | None = None, seconds: float = 0.0) -> ClusterView:
     """Return the part of :func:`collect` that needs no quorum, for one server set.  This is enough for the guard."""
     view = ClusterView(ClusterStatus(cluster, ()), time.time())
-    _fill(view, dial.keys_here(cluster, client), seconds, None)
+    _fill(view, direct_queries.keys_here(cluster, client), seconds, None)
     return view
 
 
 def new_servers(cluster: Cluster, client: str | None = None, seconds: float = 0.0) -> ClusterStatus:
     """Return the status of the new servers of a resize.  They reply to a client only after the switch."""
     new = cluster.sets()[-1]
-    return dial.status_as(new, new.client_tls(client), range(new.n), seconds)
+    return direct_queries.status_as(new, new.client_tls(client), range(new.n), seconds)
 
 
 def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | None) -> None:
     """Query the servers, and fill in ``view``.  If ``client`` is None, skip the registers and the snapshot checks."""
-    cluster, seconds = view.cluster, seconds or dial.TIMEOUT_S
+    cluster, seconds = view.cluster, seconds or direct_queries.TIMEOUT_S
     if view.probe and cluster.client(client).rights != "rw":
         raise LocalError(f"{client} may only read: check with a --client that may write")
 
     def ask_replicas() -> None:
         if not view.status.replicas:
-            view.status = dial.status_as(cluster, keys, range(cluster.n), seconds)
+            view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
         # Query again: a client that seems cut off may have been exiting.
         if any(cut_off(view.status)) and not view.probe:
-            view.status = dial.status_as(cluster, keys, range(cluster.n), seconds)
+            view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
 
     async def ask_blocks() -> None:
         view.blocks = await trio.to_thread.run_sync(block_servers, cluster, keys, seconds, abandon_on_cancel=True)
@@ -108,7 +111,7 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
     view.killed_mounts = [(record, mounts.ending(Path(record.mountpoint))) for record in killed]
 
 
-def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> dict[int, BlockServer]:
+def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> dict[int, BlockServerStatus]:
     """Ask each block server for its usage, losses and snapshots."""
     verbs, question = messages.STATUS_VERBS, messages.pack_question()
 
@@ -118,14 +121,14 @@ def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> 
             raise MalformedMessage(f"the reply to a status query is {messages.Status(status).name}")
         return messages.parse_answer_untrusted(verbs[len(calls.replies[server])], question, body)
 
-    def result(server: int) -> BlockServer:
+    def result(server: int) -> BlockServerStatus:
         if len(calls.replies[server]) == len(verbs):
             usage, condition, catalog = calls.replies[server]
-            return BlockServer(True, None, usage, condition.losses, catalog)
+            return BlockServerStatus(True, None, usage, condition.losses, catalog)
         has_hung_up = server in calls.connected_at and server in calls.why and "malformed" not in calls.why[server]
-        return BlockServer(has_hung_up and keys.peer.kind == "server", calls.why.get(server))
+        return BlockServerStatus(has_hung_up and keys.peer.kind == "server", calls.why.get(server))
 
-    calls = dial.Calls([bytes((messages.QUESTION, verb)) + question for verb in verbs], parse, seconds)
+    calls = direct_queries.RequestBatch([bytes((messages.QUESTION, verb)) + question for verb in verbs], parse, seconds)
     calls.run(cluster, keys, range(cluster.n), to_blocks=True)
     return {server: result(server) for server in range(cluster.n)}
 
@@ -135,8 +138,8 @@ async def _inspect_snapshots(view: ClusterView, client: str, listings: list[List
 
     The namespace counts as lost if the replicas have never had a file, but a snapshot has some.
     """
-    blocks, seal = BlockClient(view.cluster, client), Seal(view.cluster.contents_key(client))
-    blocks.wait_for_no_last_copy()
+    blocks, seal = BlockClient(view.cluster, client), ContentsCipher(view.cluster.contents_key(client))
+    blocks.fail_fast()
 
     async def head_of(listing: Listing) -> Head | None:
         with suppress(OSError):  # A scrub reports snapshots whose head block is lost.
@@ -157,7 +160,7 @@ async def _inspect_snapshots(view: ClusterView, client: str, listings: list[List
                 return
 
 
-async def _read_records(cluster: Cluster, client: str, seconds: float, found: Records, is_check: bool) -> None:
+async def _read_records(cluster: Cluster, client: str, seconds: float, found: RegisterRecords, is_check: bool) -> None:
     """Read the registers with the scrub, gc, upkeep and mount records into ``found``.
 
     With ``is_check``, skip the mounts, and create the record of each upkeep job that has none, starting its first
@@ -178,12 +181,12 @@ async def _read_records(cluster: Cluster, client: str, seconds: float, found: Re
         with suppress(QunfsError):
             if scrub := await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0}):
                 found.scrub = {**scrub, "suspects": presence.suspects_in(scrub, cluster.n)}
-            found.gc = await notices.read(registers, collecting.REGISTER, collecting.NOTICE) or None
+            found.gc = await notices.read(registers, garbage_collection.REGISTER, garbage_collection.NOTICE) or None
             for job in jobs_on(cluster):
-                if (record := await records.read(registers, job)) and record.at:
+                if (record := await job_records.read(registers, job)) and record.at:
                     found.upkeep[job] = record
             found.is_complete, found.is_scrub_unverified = scrub != {}, scrub == {}
             for job in set(jobs_on(cluster)).difference(found.upkeep) if is_check else ():
-                await records.current(registers, job, client)
+                await job_records.current(registers, job, client)
     found.has_all_mounts = not unread
     found.mounts.sort(key=lambda mount: (mount["host"], mount["mountpoint"]))

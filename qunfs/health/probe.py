@@ -14,7 +14,7 @@ from qunfs.cluster.credentials import credentials_of
 from qunfs.cluster.model import is_keeper
 from qunfs.driver.client import QuClient, open_client
 from qunfs.health.replicas import cause_of
-from qunfs.health.view import Probe
+from qunfs.health.view import ProbeResult
 from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE, RESERVED_MAX, ROOT
@@ -27,7 +27,7 @@ COUNTER: Final = RESERVED_MAX
 _BLOCK: Final = b"qunfs status --check"
 
 
-async def run_probe(cluster: Cluster, client: Client, seconds: float, result: Probe) -> None:
+async def run_probe(cluster: Cluster, client: Client, seconds: float, result: ProbeResult) -> None:
     """Probe the replicas and the block servers concurrently, and store the outcome in ``result``."""
 
     async def blocks() -> None:

@@ -8,12 +8,12 @@ from dataclasses import replace
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from qunfs.base.words import counted, named
+from qunfs.base.formatting import counted, named
 from qunfs.blocks.placing import copies, share_of
 from qunfs.health import replicas
 from qunfs.health.codes import CRITICAL, UNKNOWN, WARNING, Code, Problem
 from qunfs.health.replicas import REMEDIES, ClusterStatus
-from qunfs.health.view import ClusterView, Stage, level_of
+from qunfs.health.view import ClusterView, ResizeStage, level_of
 from qunfs.host.mounts import EXPIRED, REFUSED
 from qunfs.protocol.model.evidence import Ground
 from qunfs.protocol.model.quorum import mask_of, servers_of
@@ -91,11 +91,11 @@ def _of_resize(view: ClusterView) -> Iterator[Problem]:
         return
     (stage, absent), (old, new) = view.resize, map(level_of, view.cluster.sets())
     what = "names and contents have" if view.cluster.replicates_contents else "names have"
-    if stage is Stage.SWITCHED:
+    if stage is ResizeStage.SWITCHED:
         text = "this machine lacks the last cluster.toml of a resize, so upkeep and commands fail"
         detail = f"a resize has switched to the new servers, so {what} {new}; {text}"
         yield Problem(Code.RESIZE_UNFINISHED, None, text, detail)
-    elif stage is Stage.SEALED and (view.probe is None or view.probe.failure):
+    elif stage is ResizeStage.SEALED and (view.probe is None or view.probe.failure):
         text = f"the servers are sealed for a resize to {new}, and all operations wait"
         yield Problem(Code.RESIZE_PAUSED, None, text)
     else:

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from qunfs.base.words import named
-from qunfs.cluster import Cluster, gate
+from qunfs.base.formatting import named
+from qunfs.cluster import Cluster, resize_gate
 from qunfs.cluster.history import link_of
 from qunfs.host.mounts import MountRecord
 from qunfs.host.processes import replica_pid
@@ -47,8 +47,8 @@ SEALED: Final = "sealed"
 CLOSED: Final = "not open yet"
 _OTHER: Final = "unreachable"
 _CAUSE_PATTERNS: Final = {
-    SEALED: gate.SEALED,
-    CLOSED: gate.CLOSED,
+    SEALED: resize_gate.SEALED,
+    CLOSED: resize_gate.CLOSED,
     "refused": os.strerror(errno.ECONNREFUSED),
     "time-out": "no answer|timed out",
     "wrong certificate": "certificate verify failed|shows the certificate of|certificate is not in the cluster",
@@ -229,7 +229,7 @@ def is_upgrading(status: ClusterStatus) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class Older:
+class OutdatedConfig:
     """A machine, mount, replica or client with an outdated cluster.toml.  ``version`` is None if it is unknown."""
 
     who: str
@@ -252,29 +252,29 @@ def forked(status: ClusterStatus) -> list[int]:
     )
 
 
-def older_here(status: ClusterStatus, records: Sequence[MountRecord]) -> list[Older]:
+def older_here(status: ClusterStatus, records: Sequence[MountRecord]) -> list[OutdatedConfig]:
     """Return this machine and its mounts, if their cluster.toml is outdated.  Skip the mounts of removed clients."""
     cluster, names = status.cluster, {client.name for client in status.cluster.clients}
     users = [("this machine", cluster.version, f"{cluster.directory} has")]
     users += [(one.mountpoint, one.file_version, f"{one.mountpoint} uses") for one in records if one.client in names]
-    return [Older(who, has, f"{text} version {has}") for who, has, text in users if has < newest(status)]
+    return [OutdatedConfig(who, has, f"{text} version {has}") for who, has, text in users if has < newest(status)]
 
 
-def older(status: ClusterStatus, records: Sequence[MountRecord]) -> list[Older]:
+def older(status: ClusterStatus, records: Sequence[MountRecord]) -> list[OutdatedConfig]:
     """Return entries for the machine, mounts, replicas and clients whose cluster.toml is outdated or forked."""
     latest, forks, found = newest(status), forked(status), older_here(status, records)
     for server, one in status.replicas.items():
         version = one.file_version
         if server in forks:
             text = f"replica {server} has another version {version}, a fork: first compare with qunfs client list"
-            found.append(Older(f"replica {server}", version, text))
+            found.append(OutdatedConfig(f"replica {server}", version, text))
         elif version is not None and version < latest:
-            found.append(Older(f"replica {server}", version, f"replica {server} uses version {version}"))
+            found.append(OutdatedConfig(f"replica {server}", version, f"replica {server} uses version {version}"))
     for client, missed in cut_off(status):
         text = (
             f"client {client} does not reach {named('replica', servers_of(missed))}, as if its cluster.toml were older"
         )
-        found.append(Older(f"client {client}", None, text))
+        found.append(OutdatedConfig(f"client {client}", None, text))
     return found
 
 

@@ -4,26 +4,26 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from qunfs.base.words import counted
-from qunfs.blocks.messages import Entered, Usage
+from qunfs.base.formatting import counted
+from qunfs.blocks.messages import CatalogRow, Usage
 from qunfs.blocks.names import SEALED_BYTES_MAX
 from qunfs.cluster import Cluster
 from qunfs.health.replicas import ClusterStatus
 from qunfs.host.mounts import MountRecord
 from qunfs.snapshots.catalog import Listing, believed
 from qunfs.upkeep.notices import Notice
-from qunfs.upkeep.schedule import Record
+from qunfs.upkeep.schedule import JobRecord
 
 
 @dataclass
-class BlockServer:
+class BlockServerStatus:
     """The status of a block server.  Up to protocol 13, it accepts a server's keys but reports nothing to them."""
 
     is_up: bool
     reason: str | None = None
     usage: Usage | None = None
     losses: int | None = None
-    catalog: list[Entered] | None = None
+    catalog: list[CatalogRow] | None = None
 
     @property
     def is_full(self) -> bool:
@@ -32,7 +32,7 @@ class BlockServer:
 
 
 @dataclass
-class Records:
+class RegisterRecords:
     """The scrub, gc, upkeep and mount records that clients keep in registers.  Only a client can read them."""
 
     is_complete: bool = False
@@ -40,14 +40,14 @@ class Records:
     scrub: Notice | None = None
     is_scrub_unverified: bool = False
     gc: Notice | None = None
-    upkeep: dict[str, Record] = field(default_factory=dict)
+    upkeep: dict[str, JobRecord] = field(default_factory=dict)
     mounts: list[Notice] = field(default_factory=list)
     """The mounts of other machines."""
     has_all_mounts: bool = False
 
 
 @dataclass
-class Probe:
+class ProbeResult:
     """The failures of a test read and write, and the servers that were proven to lie during it."""
 
     failure: str | None = None
@@ -55,7 +55,7 @@ class Probe:
     liars: set[int] = field(default_factory=set)
 
 
-class Stage(StrEnum):
+class ResizeStage(StrEnum):
     """The stage of a resize, as a client sees it."""
 
     COPYING = "copying"
@@ -65,10 +65,10 @@ class Stage(StrEnum):
     UNKNOWN = "unknown"
 
 
-class Resize(NamedTuple):
+class ResizeProgress(NamedTuple):
     """The progress of a resize.  ``absent`` lists the new servers that cannot be reached."""
 
-    stage: Stage
+    stage: ResizeStage
     absent: list[int]
 
 
@@ -80,14 +80,14 @@ class ClusterView:
     now: float
     rows: list[dict[str, Any]] = field(default_factory=list)
     """A row for each replica in ``status --json`` form, including its local process."""
-    blocks: dict[int, BlockServer] = field(default_factory=dict)
+    blocks: dict[int, BlockServerStatus] = field(default_factory=dict)
     mounts: list[MountRecord] = field(default_factory=list)
     killed_mounts: list[tuple[MountRecord, str]] = field(default_factory=list)
     """The killed mounts of this machine, each with the command that unmounts it."""
     has_client_keys: bool = True
-    records: Records = field(default_factory=Records)
-    resize: Resize | None = None
-    probe: Probe | None = None
+    records: RegisterRecords = field(default_factory=RegisterRecords)
+    resize: ResizeProgress | None = None
+    probe: ProbeResult | None = None
     inconsistent_snapshot: Listing | None = None
     """The newest snapshot, if it is not crash-consistent."""
     has_lost_namespace: bool = False

@@ -2,9 +2,9 @@
 
 Start with `processes`, which starts, finds and stops replicas through pid files.
 
-* `units` does the same through systemd, and `notifying` reports readiness to it.
+* `systemd_units` does the same through systemd, and `systemd_notify` reports readiness to it.
 * `mounts` lists and unmounts mounts, and `fuse_checks` checks that FUSE is usable.
-* `reloading` makes replicas reload cluster.toml.  `whereabouts` ties a process to its cluster directory.
+* `reloading` makes replicas reload cluster.toml.  `directory_tracking` ties a process to its cluster directory.
 * `log_file`, `throttle`, `task_dump` and `metrics_channel` provide logs and diagnostics.
-* `threads` reads the state of other programs' threads from /proc.
+* `thread_status` reads the state of other programs' threads from /proc.
 """

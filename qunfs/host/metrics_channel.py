@@ -17,7 +17,7 @@ ANSWER_S: Final = 4.0
 _BYTES_MAX: Final = 128 * 1024
 
 
-class Line:
+class MetricsChannel:
     """A channel for requesting metrics from an event loop, for one requester at a time.
 
     The loop must call :func:`answer` when ``far_end`` is readable.

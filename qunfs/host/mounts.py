@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from qunfs.base.paths import read_small, replacing, write_draft
-from qunfs.host import whereabouts
+from qunfs.host import directory_tracking
 from qunfs.host.fuse_checks import fusermount, require_fusermount
 from qunfs.host.processes import arguments_of, canonical, followed, path_in, wait_gone, works_in
 from qunfs.protocol.model.errors import LocalError
@@ -244,7 +244,7 @@ def _read_record(path: Path) -> MountRecord:
 
 
 def _record_file(cluster: "Cluster", pid: int) -> Path:
-    return whereabouts.now(cluster.run_directory) / f"mount-{pid}.json"
+    return directory_tracking.now(cluster.run_directory) / f"mount-{pid}.json"
 
 
 def _mount_table() -> Iterator[tuple[str, str]]:

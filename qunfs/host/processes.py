@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 from qunfs.base.paths import absolute, make_folder, open_log, read_small, replacing, write_draft
 from qunfs.base.system_errors import process_remedy
-from qunfs.host import whereabouts
+from qunfs.host import directory_tracking
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -116,7 +116,7 @@ def names_path(pid: int, path: Path) -> bool:
 
 def works_in(pid: int, cluster: "Cluster") -> bool:
     """Return whether a process listed in ``DIR/run`` belongs to this cluster directory, even after a move or copy."""
-    held = whereabouts.holds(pid, cluster.run_directory)
+    held = directory_tracking.holds(pid, cluster.run_directory)
     return names_path(pid, cluster.directory) if held is None else held
 
 
@@ -358,7 +358,7 @@ def listens(pid: int, port: int) -> bool:
 
     Reading the socket tables takes milliseconds, so it is skipped while the process has no socket.
     """
-    held = {target for _, target in whereabouts.open_files(pid)}
+    held = {target for _, target in directory_tracking.open_files(pid)}
     return any(link.startswith("socket:") for link in held) and any(link in held for link in _listening(port))
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from qunfs.base.paths import read_small, replacing, write_draft
-from qunfs.host import processes, whereabouts
+from qunfs.host import directory_tracking, processes
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ RELOAD_SECONDS_MAX: Final = 30.0
 
 
 @dataclass(frozen=True, slots=True)
-class Word:
+class ReloadReport:
     """A replica's report of which version of cluster.toml it uses."""
 
     pid: int
@@ -33,7 +33,7 @@ class Word:
     """The reason for which the replica rejected the file that it last read, or None."""
 
 
-def give_word(cluster: "Cluster", server: int, word: Word) -> None:
+def write_reload_report(cluster: "Cluster", server: int, word: ReloadReport) -> None:
     """Write this replica's report of which cluster.toml version it uses.  Raises OSError."""
     path = _report_file(cluster, server)
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -41,16 +41,16 @@ def give_word(cluster: "Cluster", server: int, word: Word) -> None:
         write_draft(draft, json.dumps(asdict(word)))
 
 
-def last_word(cluster: "Cluster", server: int, pid: int) -> Word | None:
+def read_reload_report(cluster: "Cluster", server: int, pid: int) -> ReloadReport | None:
     """Return the latest report of the replica process ``pid``, or None if it wrote none, as in older releases."""
     try:
-        word = Word(**json.loads(read_small(_report_file(cluster, server))))
+        word = ReloadReport(**json.loads(read_small(_report_file(cluster, server))))
     except (OSError, ValueError, TypeError, RecursionError):
         return None
     return word if word.pid == pid else None
 
 
-def reload(cluster: "Cluster", server: int, seconds_max: float = RELOAD_SECONDS_MAX) -> Word | None:
+def reload(cluster: "Cluster", server: int, seconds_max: float = RELOAD_SECONDS_MAX) -> ReloadReport | None:
     """Make a replica reload cluster.toml and return its report, or None if it is not running on this machine.
 
     Raises LocalError if the replica exits or does not report in time.
@@ -65,10 +65,10 @@ def reload(cluster: "Cluster", server: int, seconds_max: float = RELOAD_SECONDS_
     return _await_report(cluster, server, pid, before.reads, cluster.version, end)
 
 
-def _await_report(cluster: "Cluster", server: int, pid: int, reads: int, version: int, end: float) -> Word:
+def _await_report(cluster: "Cluster", server: int, pid: int, reads: int, version: int, end: float) -> ReloadReport:
     """Wait for a report with more than ``reads`` reads that shows at least ``version``, or a rejection."""
     while True:
-        word = last_word(cluster, server, pid)
+        word = read_reload_report(cluster, server, pid)
         if word is not None and word.reads > reads and (word.refused or word.version >= version):
             return word
         if not processes.arguments_of(pid):
@@ -81,4 +81,4 @@ def _await_report(cluster: "Cluster", server: int, pid: int, reads: int, version
 
 
 def _report_file(cluster: "Cluster", server: int) -> Path:
-    return whereabouts.now(cluster.run_directory) / f"server-{cluster.label(server)}.json"
+    return directory_tracking.now(cluster.run_directory) / f"server-{cluster.label(server)}.json"

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from qunfs.base.recent import remember
+from qunfs.base.bounded_dict import remember
 
 log = logging.getLogger(__name__)
 

@@ -10,7 +10,7 @@ from qunfs.delegation.copies import split_report
 from qunfs.locks.ranges import Span
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import type_of
-from qunfs.objects.lock_names import badge_of, bell_of, client_of, ledger_of
+from qunfs.objects.lock_names import badge_of, client_of, mailbox_of, revocation_list_of
 from qunfs.objects.locks import ASK, HEAR, LABEL_BYTES_MAX, LOOK, PUBLISH, REVOKE
 from qunfs.objects.state import ACCESS
 from qunfs.protocol.model.errors import OperationRefused
@@ -44,7 +44,7 @@ class Claim(NamedTuple):
         return client_of(self.name)
 
 
-class View(NamedTuple):
+class FileClaims(NamedTuple):
     """The claims on a file after a lock method has run.
 
     The status is STALE if the file is removed and has no claims left.
@@ -60,7 +60,7 @@ class View(NamedTuple):
         return next((claim for claim in self.claims if claim.name == name), None)
 
 
-class Rings(NamedTuple):
+class MailboxReply(NamedTuple):
     """The result of polling a recall mailbox: the total number of notifications, and the newly notified files."""
 
     total: int
@@ -71,17 +71,17 @@ class Rings(NamedTuple):
     """True if ``files`` is complete.  A mailbox remembers only a limited number of files."""
 
 
-class Claims:
+class ClaimClient:
     """One client's stub for the replicas' lock methods.  Calls carry a pseudo-lease that identifies the client."""
 
     def __init__(self, core: QueryUpdate, client: int) -> None:
         self._core, self._client = core, client
 
-    async def look_at(self, objects: Sequence[int], who: Credentials) -> list[View]:
+    async def look_at(self, objects: Sequence[int], who: Credentials) -> list[FileClaims]:
         calls = [Call(LOOK, ((obj, type_of(obj)),), NO_ARGUMENT, who) for obj in objects]
         return [_view(answer.value) for answer in await self._core.query(*calls)]
 
-    async def look(self, obj: int, who: Credentials) -> View:
+    async def look(self, obj: int, who: Credentials) -> FileClaims:
         return (await self.look_at([obj], who))[0]
 
     async def publish(
@@ -93,7 +93,7 @@ class Claims:
         is_greedy: bool = False,
         *,
         keeps_all: bool = False,
-    ) -> View:
+    ) -> FileClaims:
         """Create or replace a claim at the replicas.
 
         ``keeps_all`` means that the claim gives up no span.  The update then bypasses the write-back queue, which may
@@ -104,20 +104,20 @@ class Claims:
         argument = (*head, claim.held, claim.wanted, claim.queued)
         return await self._update(PUBLISH, obj, argument, who, is_urgent=keeps_all)
 
-    async def ask(self, obj: int, claim: Claim, who: Credentials) -> View:
+    async def ask(self, obj: int, claim: Claim, who: Credentials) -> FileClaims:
         """Recall another locker's claim: ask its holder to publish which ranges it really has locked."""
-        return await self._update(ASK, obj, claim.name, who, (bell_of(claim.client),))
+        return await self._update(ASK, obj, claim.name, who, (mailbox_of(claim.client),))
 
-    async def revoke(self, obj: int, claim: Claim, who: Credentials, unless_answered: int = 0) -> View:
+    async def revoke(self, obj: int, claim: Claim, who: Credentials, unless_answered: int = 0) -> FileClaims:
         """Revoke a claim, unless ``unless_answered`` is the number of a recall that its holder has answered by now."""
-        beside = (bell_of(claim.client), ledger_of(claim.client))
+        beside = (mailbox_of(claim.client), revocation_list_of(claim.client))
         return await self._update(REVOKE, obj, (claim.name, unless_answered), who, beside)
 
-    async def hear(self, total: int, who: Credentials) -> Rings:
+    async def hear(self, total: int, who: Credentials) -> MailboxReply:
         """Return the notifications in this client's recall mailbox after the first ``total``."""
-        call = Call(HEAR, ((bell_of(self._client), LEASE_TYPE),), pack(total), who, lease=badge_of(self._client))
+        call = Call(HEAR, ((mailbox_of(self._client), LEASE_TYPE),), pack(total), who, lease=badge_of(self._client))
         (answer,) = await self._core.query(call)
-        return Rings(*msgpack.unpackb(answer.value))
+        return MailboxReply(*msgpack.unpackb(answer.value))
 
     async def _update(
         self,
@@ -128,7 +128,7 @@ class Claims:
         beside: Sequence[int] = (),
         *,
         is_urgent: bool = False,
-    ) -> View:
+    ) -> FileClaims:
         """Send a lock update.  If access is denied, retry as the file's owner and then as root.
 
         The retries are needed because open descriptors and claims survive a chmod or a chown.
@@ -136,7 +136,7 @@ class Claims:
         objects = ((obj, type_of(obj)), *[(other, LEASE_TYPE) for other in beside])
         update = getattr(self._core, "update_ahead", self._core.update) if is_urgent else self._core.update
 
-        async def send(user: Credentials) -> View:
+        async def send(user: Credentials) -> FileClaims:
             call = Call(method, objects, pack(argument), user, obj, lease=badge_of(self._client))
             return _view(split_report(await update(call))[0])
 
@@ -149,9 +149,9 @@ class Claims:
         return view
 
 
-def _view(answer: bytes) -> View:
+def _view(answer: bytes) -> FileClaims:
     status, access, changed_ns, rows = msgpack.unpackb(answer, use_list=False)
-    return View(nfsstat3(status), access, changed_ns, tuple(_claim(name, row) for name, row in rows))
+    return FileClaims(nfsstat3(status), access, changed_ns, tuple(_claim(name, row) for name, row in rows))
 
 
 def _claim(name: bytes, row: bytes) -> Claim:

@@ -3,7 +3,7 @@
 import errno
 
 
-class NoLocks(OSError):
+class LocksUnavailable(OSError):
     """Raised (ENOLCK) when this client cannot obtain a claim on the file, or a limit on locks is reached."""
 
     def __init__(self, why: str) -> None:

@@ -11,14 +11,14 @@ import math
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
 
-from qunfs.locks.claims import Claim, View
-from qunfs.locks.errors import LockLost, NoLocks
+from qunfs.locks.claim_validity import ClaimObservation, ClaimValidity
+from qunfs.locks.claims import Claim, FileClaims
+from qunfs.locks.competing_claims import CompetingClaims
+from qunfs.locks.errors import LockLost, LocksUnavailable
+from qunfs.locks.interfaces import ClockReading
+from qunfs.locks.locker_state import LockerState
 from qunfs.locks.ranges import EVERYTHING, Lock, Span, covers, distinct, including, outline
-from qunfs.locks.reliance import Reliance, Sight
-from qunfs.locks.rivals import Rivals
-from qunfs.locks.shared import Shared
-from qunfs.locks.surroundings import Moment
-from qunfs.locks.table import Request, Table
+from qunfs.locks.table import LockTable, Request
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.locks import HELD_MAX, WANTED_MAX
 from qunfs.protocol.model.errors import QunfsError
@@ -44,12 +44,12 @@ _REFUSALS: Final = {
 }
 
 
-class Keeper:
+class ClaimKeeper:
     """The manager of one file's local locks and claim.  It exists while the file has a claim, a lock or a request."""
 
-    def __init__(self, obj: int, shared: Shared, who: Credentials) -> None:
+    def __init__(self, obj: int, shared: LockerState, who: Credentials) -> None:
         self.obj: Final = obj
-        self.table: Final = Table()
+        self.table: Final = LockTable()
         self.claim: Claim | None = None
         """The locker's own claim, as the replicas last reported it."""
         self.users: set[int] = set()
@@ -62,7 +62,7 @@ class Keeper:
         self._accepted_credentials = who
         """The last credentials that the replicas accepted from this client."""
         self._claims = shared.claims
-        self._rivals = Rivals(self.table)
+        self._rivals = CompetingClaims(self.table)
         self._inherited: tuple[Span, ...] = ()
         self._spent: tuple[Span, ...] = ()
         """Spans of the claim that local owners have already had.  Once unlocked, they are not granted again."""
@@ -70,7 +70,7 @@ class Keeper:
         self._must_withdraw = self._spares_file = False
         self._discards = 0
         """Number of pending requests to discard uncommitted writes."""
-        self._reliance = Reliance(shared.bell, self._runtime.now())
+        self._reliance = ClaimValidity(shared.bell, self._runtime.now())
         self._used, self._contended_at = self._runtime.now().monotonic, -math.inf
         self._poll_s = POLL_FIRST_S
         self._wake = self._runtime.signal()
@@ -127,7 +127,7 @@ class Keeper:
         self._shared.troubled.add(self.obj)
         self.wake()
 
-    def is_reliable(self, now: Moment) -> bool:
+    def is_reliable(self, now: ClockReading) -> bool:
         """Return whether it is certain that no correct client has revoked the claim."""
         return self._reliance.holds(now)
 
@@ -196,7 +196,7 @@ class Keeper:
         self._discards += 1
         self._shared.troubled.add(self.obj)
 
-    def _serve(self, claimed: Sequence[Span], now: Moment) -> None:
+    def _serve(self, claimed: Sequence[Span], now: ClockReading) -> None:
         """Grant or refuse the requests that can be decided from the local lock table.
 
         Ranges within ``claimed`` may be granted, because the file was refreshed after they were claimed.
@@ -234,7 +234,7 @@ class Keeper:
             try:
                 may_pause = await self._step()
             except QunfsError as error:
-                self._refuse(self._free_requests(), NoLocks(f"no lock can be had ({error}); {_REMEDY}"))
+                self._refuse(self._free_requests(), LocksUnavailable(f"no lock can be had ({error}); {_REMEDY}"))
                 self._who = self._accepted_credentials
                 if self.claim is not None or self._reliance.is_rung():
                     await self._runtime.signal().wait(RETRY_S)
@@ -392,7 +392,7 @@ class Keeper:
         await self._shared.bell.catch_up()
         error = await self._run_with_keepalive(lambda: self._shared.cached.refresh(self.obj))
         if error is not None:
-            self._refuse(grantable, NoLocks(f"cannot refresh the file before locking it: {error}"))
+            self._refuse(grantable, LocksUnavailable(f"cannot refresh the file before locking it: {error}"))
         return error is None
 
     def _unspent(self, claim: Claim) -> list[Span]:
@@ -434,18 +434,22 @@ class Keeper:
 
     # --- replies from the replicas ------------------------------------------------------------------------------------
 
-    async def _send_and_grant(self, operation: Coroutine[Any, Any, View], published: Claim | None = None) -> View:
+    async def _send_and_grant(
+        self, operation: Coroutine[Any, Any, FileClaims], published: Claim | None = None
+    ) -> FileClaims:
         """Run a lock operation, and grant or refuse requests according to its reply."""
         view = await self._send_and_record(operation, published)
         if view.status is nfsstat3.NFS3ERR_STALE and self._shared.has_removed(self.obj):
             self._is_alone = await self._refresh(self._free_requests())  # No other locker can claim a removed file.
             self._serve((), self._runtime.now())
         elif view.status in _REFUSALS:
-            self._refuse(self._free_requests(), NoLocks(_REFUSALS[view.status]))
+            self._refuse(self._free_requests(), LocksUnavailable(_REFUSALS[view.status]))
         await self._grant_new_spans()
         return view
 
-    async def _send_and_record(self, operation: Coroutine[Any, Any, View], published: Claim | None = None) -> View:
+    async def _send_and_record(
+        self, operation: Coroutine[Any, Any, FileClaims], published: Claim | None = None
+    ) -> FileClaims:
         """Run a lock operation, and record the claims in its reply.
 
         If this locker's claim has disappeared without being released, its locks are lost.
@@ -460,13 +464,13 @@ class Keeper:
         if own is None and self.claim is not None and not is_published:
             self.lose()
         self.claim, self._must_withdraw = own, self._must_withdraw and own is not None
-        self._reliance.confirm(Sight(sent, rings, 0 if own is None else own.asked), own)
+        self._reliance.confirm(ClaimObservation(sent, rings, 0 if own is None else own.asked), own)
         if own is None and self._shared.in_grace:
             self._inherit(view)
         self._note_others([claim for claim in view.claims if claim is not self.claim])
         return view
 
-    def _inherit(self, view: View) -> None:
+    def _inherit(self, view: FileClaims) -> None:
         """Adopt the claim that this locker left before its restart, if any, so that its locks can be reclaimed."""
         self.claim = next(filter(self._shared.is_predecessor, view.claims), None)
         self._inherited = () if self.claim is None else self.claim.held

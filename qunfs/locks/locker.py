@@ -4,13 +4,13 @@ from collections.abc import Callable, Hashable, Sequence
 from itertools import count
 from typing import Final
 
-from qunfs.locks.bell import RELY_S, Bell
-from qunfs.locks.claims import Claim, Claims
+from qunfs.locks.claims import Claim, ClaimClient
 from qunfs.locks.errors import Deadlock, LockLost
-from qunfs.locks.keeper import Keeper
+from qunfs.locks.interfaces import FileCache, Runtime
+from qunfs.locks.keeper import ClaimKeeper
+from qunfs.locks.locker_state import LockerState
 from qunfs.locks.ranges import Kind, Lock
-from qunfs.locks.shared import Shared
-from qunfs.locks.surroundings import Cached, Runtime
+from qunfs.locks.recall_mailbox import RELY_S, RecallMailbox
 from qunfs.locks.table import Request
 from qunfs.objects.lock_names import CLIENT_BYTES
 from qunfs.objects.revocations import guard_of
@@ -36,20 +36,20 @@ class Locker:
         self,
         core: QueryUpdate,
         runtime: Runtime,
-        cached: Cached,
+        cached: FileCache,
         client: int,
         place: bytes,
         run: bytes,
         label: str,
         has_removed: Callable[[int], bool] = lambda _: False,
     ) -> None:
-        self.keepers: Final[dict[int, Keeper]] = {}
+        self.keepers: Final[dict[int, ClaimKeeper]] = {}
         self.on_lost: Final[list[Callable[[list[Lock]], None]]] = []
         self._runtime = runtime
         self._place = client.to_bytes(CLIENT_BYTES, "big") + place[:PLACE_BYTES]
-        claims, numbers = Claims(core, client), count()
-        self.bell: Final = Bell(claims, runtime, self._rung)
-        self._shared = Shared(
+        claims, numbers = ClaimClient(core, client), count()
+        self.bell: Final = RecallMailbox(claims, runtime, self._rung)
+        self._shared = LockerState(
             claims,
             runtime,
             cached,
@@ -149,7 +149,7 @@ class Locker:
         tables = [keeper.table for keeper in self.keepers.values()]
         return [request for table in tables for request in (*table.requests, *table.offers) if request.waits]
 
-    def _of(self, obj: int | None) -> list[Keeper]:
+    def _of(self, obj: int | None) -> list[ClaimKeeper]:
         if obj is None:
             return list(self.keepers.values())
         return [self.keepers[obj]] if obj in self.keepers else []
@@ -259,10 +259,10 @@ class Locker:
         while self.keepers:
             await self._runtime.signal().wait(_POLL_S / 4)
 
-    def _keeper(self, obj: int, who: Credentials) -> Keeper:
+    def _keeper(self, obj: int, who: Credentials) -> ClaimKeeper:
         keeper = self.keepers.get(obj)
         if keeper is None:
-            keeper = self.keepers[obj] = Keeper(obj, self._shared, who)
+            keeper = self.keepers[obj] = ClaimKeeper(obj, self._shared, who)
             self.bell.listen(who, self._must_listen)
             self._runtime.spawn(lambda: self._keep(obj))
         return keeper
@@ -292,7 +292,7 @@ class Locker:
         return claim.name.startswith(self._place)
 
 
-def _after_unlocking(keeper: Keeper, losers: set[int]) -> None:
+def _after_unlocking(keeper: ClaimKeeper, losers: set[int]) -> None:
     if losers:
         keeper.forgive(losers)
     keeper.changed()

@@ -4,8 +4,8 @@ import math
 from collections.abc import Callable, Iterator
 from dataclasses import KW_ONLY, dataclass, field
 
+from qunfs.locks.interfaces import Signal
 from qunfs.locks.ranges import Lock, Span, distinct, including, without
-from qunfs.locks.surroundings import Signal
 from qunfs.protocol.model.operation import Credentials
 
 
@@ -49,7 +49,7 @@ class Request:
         return self.obstacle
 
 
-class Table:
+class LockTable:
     """The local locks, lost locks, offers and pending requests on one file.
 
     An *offer* is a reserved lock: it blocks other owners, but changes its own owner's locks only when it is accepted.

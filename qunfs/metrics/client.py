@@ -9,13 +9,13 @@ from prometheus_client import Histogram, Metric
 
 from qunfs.driver.client import QuClient
 from qunfs.host.mounts import MountRecord
-from qunfs.metrics import address, page
+from qunfs.metrics import address, endpoint
 
 _STALE_S: Final = 15.0
 """Age at which the status record counts as stale.  It is refreshed every second unless the process hangs."""
 _BUCKETS_S: Final = (0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0, 30.0)
 _LOCAL_COUNTERS: Final = {"query": "queries answered here", "update": "updates gathered"}
-_COUNTERS: Final[page.Table] = {
+_COUNTERS: Final[endpoint.Table] = {
     "round_trips_total": ("round_trips", "Rounds of requests to replicas."),
     "retries_total": ("retries", "Updates retried."),
     "repairs_total": ("repairs", "Repairs of objects."),
@@ -35,14 +35,14 @@ class ClientMetrics:
     def __init__(self, core: QuClient, record: MountRecord, where: str) -> None:
         self._core = core
         mount = os.fsencode(record.mountpoint).decode(errors="backslashreplace")
-        self._make = page.Families("qunfs_client", core.cluster.identity, client=record.client, mount=mount)
+        self._make = endpoint.MetricFactory("qunfs_client", core.cluster.identity, client=record.client, mount=mount)
         labels, about = self._make.labels, "Latency of operations. Those served locally count as instant."
         self._seconds = Histogram(
             "qunfs_client_operation_seconds", about, [*labels, "kind"], registry=None, buckets=_BUCKETS_S
         )
         self._kinds = {kind: self._seconds.labels(**labels, kind=kind) for kind in _LOCAL_COUNTERS}
         self.note(record)
-        if page.serve(*address.parse(where), self._collect):
+        if endpoint.serve(*address.parse(where), self._collect):
             core.on_waited = self._observe
 
     def note(self, record: MountRecord) -> None:
@@ -63,7 +63,7 @@ class ClientMetrics:
 
     def _collect(self) -> Iterator[Metric]:
         if time.monotonic() - self._recorded_at > _STALE_S:
-            raise page.NoFigures
+            raise endpoint.MetricsUnavailable
         record, make, servers = self._record, self._make, range(self._core.cluster.n)
         yield from make.of(_COUNTERS, record.statistics)
         yield from self._durations()

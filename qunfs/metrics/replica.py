@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Final
 from prometheus_client import Metric
 
 from qunfs.cluster import Cluster
-from qunfs.host.metrics_channel import Line, answer
-from qunfs.metrics import address, page
+from qunfs.host.metrics_channel import MetricsChannel, answer
+from qunfs.metrics import address, endpoint
 from qunfs.scan.replica_status import ReplicaStatus
 
 if TYPE_CHECKING:
     from qunfs.server.service import Service
 
-_REPLICA: Final[page.Table] = {
+_REPLICA: Final[endpoint.Table] = {
     "queries_total": ("queries", "Queries answered."),
     "outdated_requests_total": ("fails", "Requests rejected because a later one had been accepted."),
     "object_syncs_total": ("syncs", "Versions fetched from other replicas."),
@@ -38,7 +38,7 @@ _REPLICA: Final[page.Table] = {
     "protocol": ("protocol", "The protocol of its cluster.toml."),
     "newest_protocol": ("newest_protocol", "The latest protocol that its release speaks."),
 }
-_BLOCKS: Final[page.Table] = {
+_BLOCKS: Final[endpoint.Table] = {
     "stored": ("blocks", "Blocks on the disk."),
     "stored_bytes": ("bytes", "Disk space of the blocks."),
     "free_bytes": ("free", "Free space for blocks, excluding the reserve."),
@@ -54,12 +54,12 @@ class ReplicaMetrics:
     """
 
     def __init__(self, cluster: Cluster, server: int, where: str) -> None:
-        self._line, self.blocks = Line(), Line()
+        self._line, self.blocks = MetricsChannel(), MetricsChannel()
         self._server = server
         self._service: Service | None = None
-        self._of_replica = page.Families("qunfs_replica", cluster.identity, server=str(server))
-        self._of_blocks = page.Families("qunfs_blocks", cluster.identity, server=str(server))
-        page.serve(*address.parse(where, server), self._collect)
+        self._of_replica = endpoint.MetricFactory("qunfs_replica", cluster.identity, server=str(server))
+        self._of_blocks = endpoint.MetricFactory("qunfs_blocks", cluster.identity, server=str(server))
+        endpoint.serve(*address.parse(where, server), self._collect)
 
     def follow(self, service: "Service") -> None:
         """Take the replica's statistics from ``service`` from now on."""
@@ -69,7 +69,7 @@ class ReplicaMetrics:
     def _collect(self) -> Iterator[Metric]:
         figures, make = self._line.ask(), self._of_replica
         if figures is None or self._service is None:
-            raise page.NoFigures
+            raise endpoint.MetricsUnavailable
         cluster, status = self._service.cluster, ReplicaStatus(figures)
         yield from make.of(_REPLICA, figures)
         yield make.one("updates_total", "Updates run.", figures.get("method", 0) + figures.get("answered", 0))

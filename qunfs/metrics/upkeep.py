@@ -6,16 +6,16 @@ from collections.abc import Callable, Iterator, Mapping
 from prometheus_client import Metric
 
 from qunfs.cluster import Cluster
-from qunfs.metrics import address, page
-from qunfs.upkeep.schedule import Record
+from qunfs.metrics import address, endpoint
+from qunfs.upkeep.schedule import JobRecord
 
 
-def serve(cluster: Cluster, where: str, jobs: Callable[[], Mapping[str, tuple[Record, float, bool]]]) -> None:
+def serve(cluster: Cluster, where: str, jobs: Callable[[], Mapping[str, tuple[JobRecord, float, bool]]]) -> None:
     """Serve the upkeep metrics at the address ``where``.
 
     ``jobs`` returns, for each task, its status record, its period in seconds, and whether this machine fails to run it.
     """
-    make = page.Families("qunfs_upkeep", cluster.identity)
+    make = endpoint.MetricFactory("qunfs_upkeep", cluster.identity)
 
     def collect() -> Iterator[Metric]:
         failing, late, ended, took = {}, {}, {}, {}
@@ -27,4 +27,4 @@ def serve(cluster: Cluster, where: str, jobs: Callable[[], Mapping[str, tuple[Re
         yield make.by("task", "last_success_seconds", "Time of the last successful run on any machine, or 0.", ended)
         yield make.by("task", "duration_seconds", "How long the last run took.", took)
 
-    page.serve(*address.parse(where), collect)
+    endpoint.serve(*address.parse(where), collect)

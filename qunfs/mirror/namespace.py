@@ -8,12 +8,12 @@ from typing import Final, Protocol
 import msgpack
 import trio
 
-from qunfs.mirror.listener import Listener
-from qunfs.mirror.notes import UNCOPIED, Notes
+from qunfs.mirror.change_feed import ChangeFeedReader
+from qunfs.mirror.copy_progress import UNCOPIED, CopyProgress
 from qunfs.mirror.passes import FIRST, Copier, Page, Position, Source
 from qunfs.objects.codes import REPLICATED, ftype3
 from qunfs.objects.ids import RESERVED_MAX, ROOT, is_directory, is_valid
-from qunfs.objects.moving import READ_NAMESPACE
+from qunfs.objects.resize_methods import READ_NAMESPACE
 from qunfs.objects.state import ATTRIBUTES_ROW, ENTRY_ROWS, VERIFIER_ROW, Attributes, unpack_attributes, unpack_entry
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.lease import leases_in, object_of
@@ -72,7 +72,7 @@ class Mirror(Copier):
     needs_all_pages = True
 
     def __init__(self, quorums: QuorumSystem, show: Callable[[str], None], path: str = "") -> None:
-        super().__init__(quorums, Notes(path, is_durable=False), show)
+        super().__init__(quorums, CopyProgress(path, is_durable=False), show)
         self._db = self._notes.db
         self._db.executescript(_SCHEMA)
         self.totals: Counter[str] = Counter()
@@ -190,7 +190,7 @@ class Mirror(Copier):
             self._notes.forget()
             self._db.executescript("DELETE FROM row; DELETE FROM span")
             self._bases, self._leases, self.totals = {}, {}, Counter()
-            self.listener = Listener(self._quorums, self._notes.take_listed, self.who)
+            self.listener = ChangeFeedReader(self._quorums, self._notes.take_listed, self.who)
             await super()._listen(source, patience_s, rests)
         self._notes.forget_listed(ROOT + 1, RESERVED_MAX)
         self._notes.forget_listed(1 << 63, (1 << 64) - 1)  # These ids belong to lease objects.

@@ -14,9 +14,9 @@ from typing import Any, Final, NamedTuple, Protocol
 import msgpack
 import trio
 
-from qunfs.mirror.listener import Listener
-from qunfs.mirror.notes import UNCOPIED, Notes
-from qunfs.objects.moving import PAGE_BYTES
+from qunfs.mirror.change_feed import ChangeFeedReader
+from qunfs.mirror.copy_progress import UNCOPIED, CopyProgress
+from qunfs.objects.resize_methods import PAGE_BYTES
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.recheck import KeptAnswer
 from qunfs.protocol.model.history import unpack_timestamp
@@ -25,7 +25,7 @@ from qunfs.protocol.model.news import DEAD, News
 from qunfs.protocol.model.operation import FINAL_KEY, Call
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
-from qunfs.scan.pace import Pace
+from qunfs.scan.throttle import Throttle
 from qunfs.scan.walk import SUPERUSER
 
 Position = tuple[bytes, int]
@@ -78,9 +78,9 @@ class Copier(ABC):
     needs_all_pages = False
     """True to copy the rest of an object even after its pages have turned out to be of different versions."""
 
-    def __init__(self, quorums: QuorumSystem, notes: Notes, show: Callable[[str], None]) -> None:
+    def __init__(self, quorums: QuorumSystem, notes: CopyProgress, show: Callable[[str], None]) -> None:
         self._quorums, self._notes, self._show = quorums, notes, show
-        self.listener = Listener(quorums, notes.take_listed, self.who)
+        self.listener = ChangeFeedReader(quorums, notes.take_listed, self.who)
         self._bases: dict[int, bytes] = {}
         """Map from each large object to the exact version of its copy.  After a crash, ``_notes`` may lag behind."""
 
@@ -99,7 +99,7 @@ class Copier(ABC):
     async def one_pass(self, source: Source, patience_s: float = 0.0, rests: float = 0.0) -> int:
         """Run one pass, and return the number of objects that had changed."""
         await self._listen(source, patience_s, rests)
-        candidates, pace, changed = array("Q", self._notes.pending(self._is_due)), Pace(rests), 0
+        candidates, pace, changed = array("Q", self._notes.pending(self._is_due)), Throttle(rests), 0
         for done in range(0, len(candidates), _BATCH):
             self._show(f"{done:,} of {len(candidates):,} objects copied")
             await pace.step()

@@ -2,8 +2,8 @@
 
 Start with `reactor`, whose ``Reactor`` is the epoll event loop that owns all connections of a process.
 
-* `handshake` sets up a connection, using `tls` for authentication and `introductions` to agree on a protocol.
+* `handshake` sets up a connection, using `tls` for authentication and `version_negotiation` to agree on a protocol.
 * `connection` sends and receives `frames` on an established ``Connection``.
-* `tcp` and `local` have the code that is specific to each of the two socket types.
-* `limits`, `certificates` and `stopping` have the resource limits, key generation and signal handling.
+* `tcp` and `unix_sockets` have the code that is specific to each of the two socket types.
+* `limits`, `certificates` and `stop_signals` have the resource limits, key generation and signal handling.
 """

@@ -11,10 +11,10 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from qunfs.net.frames import FrameDecoder, frame_header
-from qunfs.net.introductions import Caller
 from qunfs.net.limits import NetworkLimits
 from qunfs.net.tcp import CUT, is_cut
 from qunfs.net.tls import Peer, TlsChannel
+from qunfs.net.version_negotiation import PeerVersions
 from qunfs.protocol.model.errors import MalformedMessage
 
 RECEIVE: Final = select.EPOLLIN
@@ -98,7 +98,7 @@ class Connection:
         self.bytes_out = 0
         self.sharers = 1
         """Number of connections that this peer has.  They share the per-peer limits."""
-        self.caller: Caller | None = None
+        self.caller: PeerVersions | None = None
         """The peer's self-reported versions, on an inbound connection."""
         self.protocol = 0
         """The protocol number in the peer's greeting on an outbound connection, and 0 on an inbound one."""

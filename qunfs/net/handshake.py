@@ -18,8 +18,8 @@ from typing import Any, Final, NamedTuple, Protocol
 from qunfs.net import tcp
 from qunfs.net.connection import RECEIVE, RECEIVE_AND_SEND, Connection, Owner
 from qunfs.net.frames import FrameDecoder, frame_header
-from qunfs.net.introductions import greeted_untrusted, greeting
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel
+from qunfs.net.version_negotiation import greeted_untrusted, greeting
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.protocols import PROTOCOL
 

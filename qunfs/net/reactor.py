@@ -30,8 +30,8 @@ from typing import Final, Protocol
 from qunfs.net.connection import RECEIVE, Connection, call_back, flush_each
 from qunfs.net.handshake import Address, Dialled, Handshake
 from qunfs.net.limits import DEFAULT_NETWORK_LIMITS, NetworkLimits
-from qunfs.net.local import LocalListener, call_locally, is_trusted
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel, TlsIdentity, make_contexts
+from qunfs.net.unix_sockets import LocalListener, call_locally, is_trusted
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
-from qunfs.net.introductions import Caller, caller_untrusted, name_to_call
+from qunfs.net.version_negotiation import PeerVersions, caller_untrusted, name_to_call
 from qunfs.protocol.model.errors import LocalError, MalformedMessage
 from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
 
@@ -156,7 +156,7 @@ class TlsChannel:
         caller = self.caller_untrusted()
         return None if caller is None else caller.file_version
 
-    def caller_untrusted(self) -> Caller | None:
+    def caller_untrusted(self) -> PeerVersions | None:
         """Return the versions that the connecting peer reports.  Valid only after the handshake."""
         return caller_untrusted(vars(self._tls).get("called_as") or "")
 

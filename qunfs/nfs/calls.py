@@ -9,7 +9,7 @@ from typing import Any, Final, Self
 
 from msgpack import unpackb
 
-from qunfs.nfs.beliefs import Beliefs
+from qunfs.nfs.name_cache_waits import NameCacheWaits
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
 from qunfs.objects import receipts
 from qunfs.objects.codes import HOLE_BYTES
@@ -179,7 +179,7 @@ class Procedures:
         """Function that returns the cached attribute row of an object that is delegated to this client, or None."""
         self.on_root: Callable[[fattr3, Credentials, bytes], None] | None = None
         """Callback for each root hash received from the replicas, with the file's attributes and the user."""
-        self._beliefs = Beliefs()
+        self._name_cache_waits = NameCacheWaits()
         self._full: dict[int, None] = {}
         """Directories that had at least NEAR_MAX subdirectories when last seen, oldest first."""
         self._receipt: tuple[bytes, int] | None = None
@@ -222,7 +222,7 @@ class Procedures:
     async def _named(self, directory: int, name: bytes, obj: int, reply: Reply) -> None:
         """After giving an object a name, wait until no mount has that name cached with another file type."""
         if not self._is_queued(obj):
-            await self._beliefs.outlast_type(directory, name, reply.attributes(obj))
+            await self._name_cache_waits.wait_out_cached_type(directory, name, reply.attributes(obj))
 
     def _attributes_with_root(self, cred: Credentials, obj: int, reply: Reply) -> fattr3 | None:
         """Return the attributes in a reply to GETATTR or CONTENTS, and pass the reply's root hash to ``on_root``."""

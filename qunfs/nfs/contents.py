@@ -5,7 +5,7 @@ from typing import NamedTuple
 from qunfs.nfs.calls import Procedures, changes_of
 from qunfs.nfs.types import GETATTR3res, SETATTR3res, fattr3, nfs_fh3, nfsstat3, sattr3
 from qunfs.objects.contents import COMMIT, PUSH
-from qunfs.objects.notes import NOTE
+from qunfs.objects.writer_notes import NOTE
 from qunfs.protocol.model.operation import Credentials
 
 
@@ -58,7 +58,7 @@ class ContentsProcedures(Procedures):
     async def note(
         self, cred: Credentials, file: nfs_fh3, *, loss: int | None = None, author: int = 0, pause_ms: int = 0
     ) -> GETATTR3res:
-        """Set or clear a file's data-loss and pause notes (qunfs/objects/notes.py).  This needs write permission."""
+        """Set or clear a file's data-loss and pause notes (objects/writer_notes.py).  Needs write permission."""
         reply = await self._update(cred, NOTE, (file,), (loss, author, pause_ms), home=file)
         return GETATTR3res(reply.status, reply.attributes(file))
 

@@ -231,7 +231,7 @@ class NamingProcedures(Procedures):
                 obj = found.result[0]
             reply = await self._update(cred, method, (dir, obj), (dir, name, obj), home=dir)
             if reply.ok:
-                self._beliefs.name_taken(dir, name, reply.attributes(obj))
+                self._name_cache_waits.name_taken(dir, name, reply.attributes(obj))
             if reply.status is not nfsstat3.RETRY:
                 return reply
             obj = reply.result[0]

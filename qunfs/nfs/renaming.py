@@ -83,7 +83,7 @@ class RenameProcedures(Procedures):
         it takes that name from another object.
 
         The call takes 55 ms longer if a directory is renamed or a name changes its file type: see
-        :mod:`qunfs.nfs.beliefs`.
+        :mod:`qunfs.nfs.name_cache_waits`.
         """
         move = _RenameState(from_dir, from_name, to_dir, to_name, flags, hint, to_hint, before_naming=before_naming)
         refused = _refuse(move)
@@ -102,10 +102,10 @@ class RenameProcedures(Procedures):
     async def _wait_out_name_caches(self, move: _RenameState, reply: Reply) -> None:
         """Wait until no mount can act on a stale cache entry for either of the two names."""
         moved, replaced = reply.result
-        self._beliefs.name_taken(move.from_dir, move.from_name, reply.attributes(moved))
-        self._beliefs.name_taken(move.to_dir, move.to_name, reply.attributes(replaced))
+        self._name_cache_waits.name_taken(move.from_dir, move.from_name, reply.attributes(moved))
+        self._name_cache_waits.name_taken(move.to_dir, move.to_name, reply.attributes(replaced))
         if (is_directory(moved) or is_directory(replaced)) and not self._is_queued(moved):
-            await self._beliefs.outlast_path()
+            await self._name_cache_waits.wait_out_cached_path()
         await self._named(move.to_dir, move.to_name, moved, reply)
         if move.flags == RENAME_EXCHANGE:
             await self._named(move.from_dir, move.from_name, replaced, reply)

@@ -84,7 +84,7 @@ class fattr3(NamedTuple):
 
     @property
     def loss(self) -> int:
-        """The error status with which written data of this file was lost, or 0 (qunfs/objects/notes.py)."""
+        """The error status with which written data of this file was lost, or 0 (qunfs/objects/writer_notes.py)."""
         return self.rdev[0] & 0xFF if self.type is ftype3.NF3REG else 0
 
     @property

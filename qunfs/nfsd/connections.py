@@ -17,15 +17,18 @@ from typing import Final
 
 import trio
 
+from qunfs.compat.old_names import attributes_of
 from qunfs.nfsd.admission import Admission, address_of
-from qunfs.nfsd.arrival import Arrival, Arrivals, Late
-from qunfs.nfsd.crowd import Crowd
-from qunfs.nfsd.records import DATA_BYTES_MAX, RecordDecoder, marked
-from qunfs.nfsd.room import Room
+from qunfs.nfsd.arrival_times import ArrivalTime, CallExpired, TimestampingReader
+from qunfs.nfsd.eviction import EvictionOrder
+from qunfs.nfsd.memory_budget import MemoryBudget
+from qunfs.nfsd.record_marking import DATA_BYTES_MAX, RecordDecoder, marked
 from qunfs.nfsd.rpc import Address, Dispatcher, Peer
-from qunfs.nfsd.xdr import Garbage
+from qunfs.nfsd.xdr import DecodeError
 
-__all__ = ["DEFAULT_BOUNDS", "Bounds", "Connections", "address_of"]
+__getattr__ = attributes_of(__name__)
+
+__all__ = ["DEFAULT_BOUNDS", "ConnectionLimits", "Connections", "address_of"]
 
 log = logging.getLogger("qunfs.nfs")
 
@@ -45,7 +48,7 @@ callbacks.
 
 
 @dataclass(frozen=True, slots=True)
-class Bounds:
+class ConnectionLimits:
     """Limits on the resources that clients can make the server use."""
 
     connections: int = 4096
@@ -67,14 +70,14 @@ class Bounds:
         """The smaller connection limit that applies to refused clients and to the portmapper."""
         return max(self.connections // 16, 2)
 
-    def within(self, descriptors: int) -> "Bounds":
+    def within(self, descriptors: int) -> "ConnectionLimits":
         """Return these limits, reduced to fit a process that may open ``descriptors`` file descriptors."""
         quarter = descriptors // 4
         connections = min(self.connections, max(descriptors - _DESCRIPTORS_RESERVED, quarter))
         return replace(self, connections=connections, calls=min(self.calls, quarter))
 
 
-DEFAULT_BOUNDS: Final = Bounds()
+DEFAULT_BOUNDS: Final = ConnectionLimits()
 
 
 class _Stalled(Exception):
@@ -84,23 +87,25 @@ class _Stalled(Exception):
 class _AddressState:
     """State shared by the connections from one address.  It lives as long as any of them or of their calls."""
 
-    def __init__(self, size: int, parent: Room) -> None:
-        self.budgets = Room(size, parent), Room(size, parent)
+    def __init__(self, size: int, parent: MemoryBudget) -> None:
+        self.budgets = MemoryBudget(size, parent), MemoryBudget(size, parent)
         """Budgets for unprivileged and privileged ports, so that a user cannot stall the machine's NFS mounts."""
         self.calls = 0
 
 
 class _Connection:
-    def __init__(self, sock: socket.socket, peer: Peer, source: _AddressState, admitted: bool, bounds: Bounds) -> None:
+    def __init__(
+        self, sock: socket.socket, peer: Peer, source: _AddressState, admitted: bool, bounds: ConnectionLimits
+    ) -> None:
         self.socket, self.peer, self.source, self.admitted = sock, peer, source, admitted
         self.decoder = RecordDecoder()
-        self.arrivals = Arrivals(sock)
-        self.records: deque[tuple[bytes, int, Arrival]] = deque()
+        self.arrivals = TimestampingReader(sock)
+        self.records: deque[tuple[bytes, int, ArrivalTime]] = deque()
         """Calls about to start, with their reserved bytes and arrival times.
 
         The queue keeps them in order: trio starts tasks in any order, but an UNLOCK must follow its LOCK.
         """
-        self.budget = Room(bounds.buffered_bytes // 32, source.budgets[peer.is_privileged])
+        self.budget = MemoryBudget(bounds.buffered_bytes // 32, source.budgets[peer.is_privileged])
         self.slots = trio.Semaphore(bounds.calls_of_connection)
         self.sending = trio.StrictFIFOLock()
         self.scope = trio.CancelScope()
@@ -123,7 +128,7 @@ class _Transfer:
         """
         if self.moved >= _PROGRESS_BYTES:
             self._since, self.moved = trio.current_time(), 0
-        elif trio.current_time() - self._since > self._stalled_s and self._connection.budget.is_wanted_around:
+        elif trio.current_time() - self._since > self._stalled_s and self._connection.budget.blocks_others:
             raise _Stalled("it has nearly stopped reading or sending while other clients wait for its memory")
         with trio.move_on_after(self._stalled_s / 4):
             await until_ready(self._connection.socket)
@@ -140,15 +145,15 @@ class Connections:
         self,
         dispatcher: Dispatcher,
         admits: Callable[[Address], bool],
-        bounds: Bounds = DEFAULT_BOUNDS,
+        bounds: ConnectionLimits = DEFAULT_BOUNDS,
         users: Collection[int] = (),
     ) -> None:
         self._dispatcher, self._admission, self._bounds = dispatcher, Admission(admits, users), bounds
-        self._clients: Crowd[Address, _Connection] = Crowd()
-        self._strangers: Crowd[Address, _Connection] = Crowd()
-        self._budget = Room(bounds.buffered_bytes)
+        self._clients: EvictionOrder[Address, _Connection] = EvictionOrder()
+        self._strangers: EvictionOrder[Address, _Connection] = EvictionOrder()
+        self._budget = MemoryBudget(bounds.buffered_bytes)
         self._sources: weakref.WeakValueDictionary[Address, _AddressState] = weakref.WeakValueDictionary()
-        self._refused_state = _AddressState(bounds.buffered_bytes, Room(bounds.buffered_bytes // 32))
+        self._refused_state = _AddressState(bounds.buffered_bytes, MemoryBudget(bounds.buffered_bytes // 32))
         self._running = trio.Semaphore(bounds.calls)
         self._activity = select.epoll()
 
@@ -216,7 +221,7 @@ class Connections:
                     # Wait for running calls, so that a client that has half-closed still gets its replies.
                     for _ in range(self._bounds.calls_of_connection):
                         await _acquire(connection.slots)
-            except (Garbage, _Stalled) as error:
+            except (DecodeError, _Stalled) as error:
                 self._drop(connection, str(error))
             finally:
                 self._drop(connection)
@@ -252,7 +257,7 @@ class Connections:
         transfer = _Transfer(connection, self._bounds.stalled_s)
         await _acquire(connection.slots)
         if reserved:
-            await connection.budget.take(reserved)
+            await connection.budget.acquire(reserved)
         try:
             if record is None and (record := await self._read_remainder(connection, transfer)) is None:
                 connection.slots.release()
@@ -262,7 +267,7 @@ class Connections:
             reserved = 0
         finally:
             if reserved:
-                connection.budget.give(reserved)
+                connection.budget.release(reserved)
         if connection.is_open:
             connection.calls += 1
             connection.source.calls += 1
@@ -299,17 +304,17 @@ class Connections:
                 self._running.release()
             del record
             if reserved > len(reply):
-                connection.budget.give(reserved - len(reply))
+                connection.budget.release(reserved - len(reply))
                 reserved = len(reply)
             await self._send(connection, memoryview(reply))
-        except (Garbage, Late, _Stalled) as error:
+        except (DecodeError, CallExpired, _Stalled) as error:
             self._drop(connection, str(error))
         except (OSError, trio.ClosedResourceError):
             self._drop(connection)
         finally:
             connection.slots.release()
             if reserved:
-                connection.budget.give(reserved)
+                connection.budget.release(reserved)
 
     async def _send(self, connection: _Connection, data: memoryview) -> None:
         await _acquire(connection.sending)
@@ -327,7 +332,7 @@ class Connections:
         finally:
             connection.sending.release()
 
-    def _eviction_order_of(self, connection: _Connection) -> Crowd[Address, _Connection]:
+    def _eviction_order_of(self, connection: _Connection) -> EvictionOrder[Address, _Connection]:
         return self._clients if connection.admitted else self._strangers
 
     def _mark_used(self, connection: _Connection) -> None:

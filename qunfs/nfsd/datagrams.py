@@ -9,9 +9,9 @@ from typing import Final
 import trio
 
 from qunfs.nfsd.admission import Admission, address_of
-from qunfs.nfsd.arrival import Late
+from qunfs.nfsd.arrival_times import CallExpired
 from qunfs.nfsd.rpc import Address, Dispatcher
-from qunfs.nfsd.xdr import Garbage
+from qunfs.nfsd.xdr import DecodeError
 
 log = logging.getLogger("qunfs.nfs")
 
@@ -58,7 +58,7 @@ async def serve_datagrams(
 
     async def answer(task_status: trio.TaskStatus[None]) -> None:
         task_status.started()
-        with contextlib.suppress(OSError, Garbage, Late):
+        with contextlib.suppress(OSError, DecodeError, CallExpired):
             message, ancillary, _, sender = sock.recvmsg(_DATAGRAM_BYTES_MAX, _ANCILLARY_BYTES)
             (peer, refusal), (local, source) = admission.judge(sock, sender), _destination(sock, ancillary)
             if refusal:

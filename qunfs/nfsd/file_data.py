@@ -20,20 +20,20 @@ from qunfs.nfs.calls import ATTEMPTS
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
 from qunfs.nfsd.access import require_any
-from qunfs.nfsd.bases import Bases, basis_of, begin_write, require_kept
+from qunfs.nfsd.base_versions import BaseVersions, basis_of, begin_write, require_kept
+from qunfs.nfsd.keyed_locks import KeyedLocks
 from qunfs.nfsd.statuses import EXPECTED, status_of
-from qunfs.nfsd.turns import Turns
 from qunfs.objects.codes import FILE_BYTES_MAX, VERIFIER_BYTES
 from qunfs.objects.ids import is_file
 from qunfs.objects.permissions import EXECUTE, READ, WRITE
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.errors import GONE, StatusError, check
-from qunfs.vfs.files import Files
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.files import FileTable
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.namespace import Namespace
-from qunfs.vfs.open_file import Basis, Handle, OpenFile
+from qunfs.vfs.open_file import BaseVersion, Handle, OpenFile
 from qunfs.vfs.replication import Replication
 from qunfs.vfs.write_back import WriteBack
 from qunfs.vfs.write_errors import Range, joined
@@ -56,7 +56,7 @@ In a busy directory the guard might never hold.  By then, the replicas have just
 
 Permit = Callable[[Credentials, fattr3], None]
 Check = Callable[[], None]
-"""A callback that raises `Late` if a call may no longer start a change, for example because it is too old."""
+"""A callback that raises `CallExpired` if a call may no longer start a change, for example because it is too old."""
 
 
 def _never_late() -> None:
@@ -77,15 +77,15 @@ class FileData:
         # Clients do the caching.  This table only serves to tell older attributes from newer ones.
         self._inodes = Inodes(0.0, capacity=_ATTRIBUTES_KEPT)
         step_ns = 1 + secrets.randbelow(_STEP_MAX_NS)
-        self._files = Files(contents, self._inodes, write_back=gathering, replication=replication, step_ns=step_ns)
+        self._files = FileTable(contents, self._inodes, write_back=gathering, replication=replication, step_ns=step_ns)
         self._layer = FileLayer(service, contents, self._files, on_lost_writes=self._fail)
         self.namespace: Final = Namespace(self._files, self.before_naming)
         self._unstable: dict[OpenFile, float] = {}
         """Map from a file with unstable writes to the time of the first one."""
         self._written: dict[OpenFile, list[Range]] = {}
         """Map from a file to the byte ranges of its unstable writes."""
-        self._bases = Bases(self._files.errors)
-        self._setattr_locks = Turns()
+        self._bases = BaseVersions(self._files.errors)
+        self._setattr_locks = KeyedLocks()
         """Per-object SETATTR locks.  New writes wait, or a stream of them would make its ctime guard fail forever."""
         self._failures = self._discards = 0
         self._first_verifier = secrets.randbits(8 * VERIFIER_BYTES - 1)
@@ -124,7 +124,7 @@ class FileData:
     async def write(
         self, who: Credentials, obj: int, offset: int, data: bytes, stable: bool, require_wanted: Check = _never_late
     ) -> tuple[bool, wcc_data]:
-        """Write data.  Return whether it is on stable storage, and the wcc data.  May also raise `Late`."""
+        """Write data.  Return whether it is on stable storage, and the wcc data.  May also raise `CallExpired`."""
         if offset + len(data) > FILE_BYTES_MAX:
             raise StatusError(nfsstat3.NFS3ERR_FBIG)
 
@@ -145,7 +145,7 @@ class FileData:
         raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
 
     async def _write(
-        self, handle: Handle, basis: Basis | None, offset: int, data: bytes, stable: bool
+        self, handle: Handle, basis: BaseVersion | None, offset: int, data: bytes, stable: bool
     ) -> tuple[bool, wcc_data]:
         file = handle.file
         before, discards = file.known, self._discards
@@ -193,7 +193,7 @@ class FileData:
     async def setattr(
         self, who: Credentials, obj: int, new: sattr3, guard: int | None = None, require_wanted: Check = _never_late
     ) -> wcc_data:
-        """Run SETATTR on an object of any type.  May also raise `Late`."""
+        """Run SETATTR on an object of any type.  May also raise `CallExpired`."""
         async with self._setattr_locks.taken(obj):
             with self._files.using(obj) as file:
                 for attempt in range(ATTEMPTS):

@@ -5,18 +5,21 @@ import os
 from collections import OrderedDict
 from typing import Final
 
-from qunfs.base.recent import remember
+from qunfs.base.bounded_dict import remember
+from qunfs.compat.old_names import attributes_of
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.nfsd.access import Access
 from qunfs.nfsd.exports import PATH_BYTES_MAX, joined, names_in
-from qunfs.nfsd.records import DATA_BYTES_MAX
+from qunfs.nfsd.record_marking import DATA_BYTES_MAX
 from qunfs.nfsd.rpc import AUTH_SYS, Address, Program, RpcCall
 from qunfs.nfsd.statuses import EXPECTED, status_of
 from qunfs.nfsd.xdr import linked, opaque, uint, uints
 from qunfs.objects.ids import ROOT, is_directory
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import StatusError, check
+
+__getattr__ = attributes_of(__name__)
 
 log = logging.getLogger("qunfs.nfs")
 
@@ -37,7 +40,7 @@ _MOUNTSTAT3: Final = (
 )
 
 
-class Mounts:
+class MountProgram:
     """The MOUNT procedures, and the list of current mounts.
 
     Export roots are looked up as ``own``, the server's user, so clients need no search permission above them.

@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from qunfs.nfsd.arrival import RECENT_S
+from qunfs.nfsd.arrival_times import RECENT_S
 from qunfs.nfsd.rpc import Address
 
 log = logging.getLogger("qunfs.nfs")
@@ -22,7 +22,7 @@ _GROUPS: Final = 0x10 | 0x100
 _NOTICE_BYTES: Final = 8192
 
 
-class NewAddresses:
+class AddressWatcher:
     """A netlink watcher for newly added IP addresses.  At startup, all but loopback addresses count as new."""
 
     def __init__(self) -> None:

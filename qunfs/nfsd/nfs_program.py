@@ -7,14 +7,14 @@ from typing import Final
 from qunfs.locks.errors import LockLost
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import Access
-from qunfs.nfsd.arrival import Late
-from qunfs.nfsd.duplicates import Duplicates
+from qunfs.nfsd.arrival_times import CallExpired
 from qunfs.nfsd.file_data import FileData
-from qunfs.nfsd.hints import Hints
 from qunfs.nfsd.locks.manager import LockManager
+from qunfs.nfsd.name_hints import NameHints
 from qunfs.nfsd.nfs_queries import Queries
 from qunfs.nfsd.nfs_updates import Updates
-from qunfs.nfsd.records import DATA_BYTES_MAX
+from qunfs.nfsd.record_marking import DATA_BYTES_MAX
+from qunfs.nfsd.reply_cache import ReplyCache
 from qunfs.nfsd.rpc import Procedure, Program, RpcCall
 from qunfs.nfsd.statuses import EXPECTED, status_of
 from qunfs.nfsd.structures import TEXT_BYTES_MAX, read_handle
@@ -50,7 +50,7 @@ def nfs_program(service: MetadataService, access: Access, data: FileData, locks:
     The table lists the procedures in the order of RFC 1813, each with the bytes that follow the status in an error
     reply.
     """
-    hints, once = Hints(), Duplicates().once
+    hints, once = NameHints(), ReplyCache().once
     queries, updates = Queries(service, access, data, hints, locks), Updates(service, access, data, hints, locks)
     table: list[tuple[Procedure, bytes]] = [
         (queries.getattr, b""),
@@ -85,6 +85,6 @@ async def _with_error_reply(procedure: Procedure, failed: bytes, call: RpcCall) 
         return await procedure(call)
     # The locker fences by user only.  Force a retransmission, which is also checked by client address.
     except LockLost:
-        raise Late("a lock of that user was lost during a change") from None
+        raise CallExpired("a lock of that user was lost during a change") from None
     except EXPECTED as error:
         return uint(status_of(error)) + failed

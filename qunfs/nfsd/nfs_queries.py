@@ -6,9 +6,9 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ACCESS3_DELETE, ACCESS3_EXTEND, ACCESS3_MODIFY, COOKIE_VERIFIER, fattr3, nfsstat3
 from qunfs.nfsd.access import Access, Grant
 from qunfs.nfsd.file_data import FileData
-from qunfs.nfsd.hints import Hints
 from qunfs.nfsd.locks.manager import LockManager
-from qunfs.nfsd.records import DATA_BYTES_MAX
+from qunfs.nfsd.name_hints import NameHints
+from qunfs.nfsd.record_marking import DATA_BYTES_MAX
 from qunfs.nfsd.rpc import RpcCall
 from qunfs.nfsd.structures import pack_fattr, pack_post_op, read_handle, read_place
 from qunfs.nfsd.xdr import FALSE, TRUE, UNIT, Reader, hyper, linked, opaque, uint, uints
@@ -26,7 +26,12 @@ class Queries:
     """Handlers of the read-only NFS procedures.  Each public method is named after its procedure."""
 
     def __init__(
-        self, service: MetadataService, access: Access, data: FileData, hints: Hints, locks: LockManager | None = None
+        self,
+        service: MetadataService,
+        access: Access,
+        data: FileData,
+        hints: NameHints,
+        locks: LockManager | None = None,
     ) -> None:
         self._service, self._access, self._data, self._hints, self._locks = service, access, data, hints, locks
 

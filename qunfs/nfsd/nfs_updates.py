@@ -9,15 +9,15 @@ from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import NO_CHANGE, CREATE3res, createmode3, ftype3, nfsstat3, sattr3
 from qunfs.nfsd.access import Access, Grant
-from qunfs.nfsd.arrival import Late
-from qunfs.nfsd.duplicates import tag_of
+from qunfs.nfsd.arrival_times import CallExpired
 from qunfs.nfsd.file_data import Check, FileData
-from qunfs.nfsd.hints import Hints
 from qunfs.nfsd.locks.manager import LockManager
-from qunfs.nfsd.records import DATA_BYTES_MAX
+from qunfs.nfsd.name_hints import NameHints
+from qunfs.nfsd.record_marking import DATA_BYTES_MAX
+from qunfs.nfsd.reply_cache import tag_of
 from qunfs.nfsd.rpc import RpcCall
 from qunfs.nfsd.structures import TEXT_BYTES_MAX, pack_post_op, pack_wcc, read_handle, read_place, read_sattr, read_time
-from qunfs.nfsd.xdr import TRUE, Garbage, opaque, uint, uints
+from qunfs.nfsd.xdr import TRUE, DecodeError, opaque, uint, uints
 from qunfs.objects.codes import VERIFIER_BYTES
 from qunfs.objects.rename import HIDDEN
 from qunfs.protocol.model.operation import Credentials
@@ -39,13 +39,18 @@ class Updates:
     """Handlers of the modifying NFS procedures.  Each public method is named after its procedure."""
 
     def __init__(
-        self, service: MetadataService, access: Access, data: FileData, hints: Hints, locks: LockManager | None = None
+        self,
+        service: MetadataService,
+        access: Access,
+        data: FileData,
+        hints: NameHints,
+        locks: LockManager | None = None,
     ) -> None:
         self._service, self._access, self._data, self._hints, self._locks = service, access, data, hints, locks
         self._namespace = data.namespace
 
     def _check(self, call: RpcCall) -> Check:
-        """Return a function that raises `Late` if the call gets too old or its client loses a lock meanwhile.
+        """Return a function that raises `CallExpired` if the call gets too old or its client loses a lock meanwhile.
 
         The client then retransmits the call, which is checked afresh.
         """
@@ -57,7 +62,7 @@ class Updates:
         def check() -> None:
             call.arrival.require_recent()
             if (now := lost()) and now != at_first:
-                raise Late("a lock of that client was lost during a change")
+                raise CallExpired("a lock of that client was lost during a change")
 
         return check
 
@@ -88,7 +93,7 @@ class Updates:
         handle, offset, count, how = read_handle(reader), reader.hyper(), reader.uint(), reader.enum(stable_how)
         data = reader.opaque(DATA_BYTES_MAX)
         if len(data) != count:
-            raise Garbage("count and data differ")
+            raise DecodeError("count and data differ")
         grant = await self._grant(call, handle)
         # Read the verifier first, or it could vouch for a write that is lost during this call.
         verifier = self._data.verifier

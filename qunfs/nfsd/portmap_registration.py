@@ -9,7 +9,7 @@ import trio
 
 from qunfs.nfsd.locks.wire import NLM_PROGRAM, NSM_PROGRAM
 from qunfs.nfsd.portmap import DUMP, PORTMAP_PROGRAM, RPCBIND_V3, SET, UNSET, Entry, read_entry
-from qunfs.nfsd.records import RECORD_BYTES_MAX
+from qunfs.nfsd.record_marking import RECORD_BYTES_MAX
 from qunfs.nfsd.rpc_client import FAILURES, NotRun, RpcClient, reason
 from qunfs.protocol.model.errors import LocalError
 

@@ -8,8 +8,8 @@ from ipaddress import IPv4Address, IPv6Address
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
-from qunfs.nfsd.arrival import NEVER_LATE, Arrival, Late
-from qunfs.nfsd.xdr import Garbage, Reader, uints
+from qunfs.nfsd.arrival_times import NEVER_LATE, ArrivalTime, CallExpired
+from qunfs.nfsd.xdr import DecodeError, Reader, uints
 from qunfs.protocol.model.operation import Credentials
 
 log = logging.getLogger("qunfs.nfs")
@@ -73,7 +73,7 @@ class RpcCall(NamedTuple):
     credentials: Credentials | None
     """The identity that the client claims, unverified.  None for AUTH_NONE."""
     arguments: Reader
-    arrival: Arrival = NEVER_LATE
+    arrival: ArrivalTime = NEVER_LATE
 
     @property
     def uid(self) -> int | None:
@@ -84,7 +84,7 @@ class RpcCall(NamedTuple):
 Procedure = Callable[[RpcCall], Awaitable[bytes]]
 """An RPC handler, which returns the encoded result.
 
-It must decode all its arguments, which may raise `Garbage`, before it has any effect.
+It must decode all its arguments, which may raise `DecodeError`, before it has any effect.
 """
 
 
@@ -119,31 +119,31 @@ class Dispatcher:
             skip_verifier(reader)  # Skip the credential, which has the same layout as a verifier.
             skip_verifier(reader)
             return program.long_replies[procedure](reader)
-        except Garbage:
+        except DecodeError:
             return 0
 
     async def answer_untrusted(
-        self, record: bytes, peer: Peer, admitted: bool = True, arrival: Arrival | None = None
+        self, record: bytes, peer: Peer, admitted: bool = True, arrival: ArrivalTime | None = None
     ) -> bytes:
         """Run the call in a record and return the encoded reply.  ``arrival`` defaults to now.
 
-        Raises `Late` if the call must be retransmitted, and `Garbage` if the record is not an RPC call.
+        Raises `CallExpired` if the call must be retransmitted, and `DecodeError` if the record is not an RPC call.
         """
         reader = Reader(record)
         xid = reader.uint()
         if reader.uint() != CALL:
-            raise Garbage("not an RPC call")
+            raise DecodeError("not an RPC call")
         if reader.uint() != VERSION:
             return uints(xid, REPLY, _MSG_DENIED, _RPC_MISMATCH, VERSION, VERSION)
         number, version, procedure = reader.uint(), reader.uint(), reader.uint()
         try:
             machine, credentials = _caller(reader)
-        except Garbage:
+        except DecodeError:
             return uints(xid, REPLY, _MSG_DENIED, _AUTH_ERROR, _AUTH_BADCRED)
         # NULL is open to all: it reveals nothing, and a client whose NULL is denied may not report the cause.
         if procedure and not admitted:
             return self._refusal(xid, number, version, procedure)
-        call = RpcCall(peer, xid, procedure, machine, credentials, reader, arrival or Arrival.now())
+        call = RpcCall(peer, xid, procedure, machine, credentials, reader, arrival or ArrivalTime.now())
         status, result = await self._run(number, version, call)
         return uints(xid, REPLY, _MSG_ACCEPTED, AUTH_NONE, 0, status) + result
 
@@ -166,9 +166,9 @@ class Dispatcher:
             return accept_stat.PROC_UNAVAIL if call.procedure else accept_stat.SUCCESS, b""
         try:
             return accept_stat.SUCCESS, await procedure(call)
-        except Garbage:
+        except DecodeError:
             return accept_stat.GARBAGE_ARGS, b""
-        except Late:
+        except CallExpired:
             raise
         except Exception:  # A bug should fail one call, not crash the server.
             log.exception("procedure %d of program %d failed", call.procedure, number)

@@ -5,16 +5,16 @@ from typing import Final
 
 import trio
 
-from qunfs.nfsd.records import RecordDecoder, marked
+from qunfs.nfsd.record_marking import RecordDecoder, marked
 from qunfs.nfsd.rpc import AUTH_NONE, CALL, REPLY, VERSION, accept_stat, skip_verifier
-from qunfs.nfsd.xdr import Garbage, Reader, uints
+from qunfs.nfsd.xdr import DecodeError, Reader, uints
 
 
 class NotRun(Exception):
     """The remote side has definitely not executed the call."""
 
 
-FAILURES: Final = (NotRun, Garbage, OSError, trio.BrokenResourceError, trio.TooSlowError)
+FAILURES: Final = (NotRun, DecodeError, OSError, trio.BrokenResourceError, trio.TooSlowError)
 
 
 def reason(error: Exception) -> str:
@@ -42,13 +42,13 @@ class RpcClient:
         xid, decoder = await self.send(procedure, arguments), RecordDecoder()
         while (record := decoder.take_untrusted()) is None:
             if decoder.held >= self._reply_bytes_max:
-                raise Garbage("the reply is too long")
+                raise DecodeError("the reply is too long")
             if not (data := await self.stream.receive_some(self._reply_bytes_max)):
-                raise Garbage("the connection ends without a reply")
+                raise DecodeError("the connection ends without a reply")
             decoder.feed(bytes(data))
         reply = Reader(record)
         if (reply.uint(), reply.uint()) != (xid, REPLY):
-            raise Garbage("the reply does not match the call")
+            raise DecodeError("the reply does not match the call")
         if reply.boolean():
             raise NotRun("the call is denied")
         skip_verifier(reply)

@@ -11,13 +11,13 @@ import trio
 
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import Access
-from qunfs.nfsd.connections import DEFAULT_BOUNDS, Bounds, Connections
+from qunfs.nfsd.connections import DEFAULT_BOUNDS, ConnectionLimits, Connections
 from qunfs.nfsd.datagrams import report_destinations, serve_datagrams
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.locks.manager import LockManager
 from qunfs.nfsd.locks.programs import LockPrograms
-from qunfs.nfsd.mount_program import Mounts
-from qunfs.nfsd.new_addresses import NewAddresses
+from qunfs.nfsd.mount_program import MountProgram
+from qunfs.nfsd.new_addresses import AddressWatcher
 from qunfs.nfsd.nfs_program import nfs_program
 from qunfs.nfsd.portmap import PORTMAP_PORT, Entry, Portmapper, entries_of
 from qunfs.nfsd.portmap_registration import keep_registered
@@ -52,14 +52,14 @@ class NfsServer:
         access: Access,
         data: FileData,
         own: Credentials,
-        bounds: Bounds = DEFAULT_BOUNDS,
+        bounds: ConnectionLimits = DEFAULT_BOUNDS,
         locks: LockManager | None = None,
         lock_programs: Sequence[Program] = (),
     ) -> None:
         self._data, self._locks, self._admits = data, locks, access.exports.admits
         self._users = access.exports.users
-        self._portmap_bounds = Bounds(connections=bounds.few, buffered_bytes=_PORTMAP_BYTES)
-        self.mounts: Final = Mounts(service, access, own)
+        self._portmap_bounds = ConnectionLimits(connections=bounds.few, buffered_bytes=_PORTMAP_BYTES)
+        self.mounts: Final = MountProgram(service, access, own)
         self._lock_programs = LockPrograms(service, access, locks).programs if locks else list(lock_programs)
         self._programs = [nfs_program(service, access, data, locks), self.mounts.program, *self._lock_programs]
         self.dispatcher: Final = Dispatcher(self._programs)
@@ -71,7 +71,7 @@ class NfsServer:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._data.report_idle)
-                addresses = NewAddresses()
+                addresses = AddressWatcher()
                 await nursery.start(addresses.watch)
                 if self._locks:
                     nursery.start_soon(self._locks.run, self._admits, addresses.old_at)

@@ -4,6 +4,10 @@ import struct
 from enum import IntEnum
 from typing import Final, TypeVar
 
+from qunfs.compat.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
+
 E = TypeVar("E", bound=IntEnum)
 
 UNIT: Final = 4
@@ -14,12 +18,12 @@ uint: Final = struct.Struct(">I").pack
 hyper: Final = struct.Struct(">Q").pack
 
 
-class Garbage(Exception):
+class DecodeError(Exception):
     """The input is not a valid XDR value or RPC message."""
 
 
 class Reader:
-    """A sequential XDR decoder for untrusted bytes.  On bad input its methods raise only `Garbage`."""
+    """A sequential XDR decoder for untrusted bytes.  On bad input its methods raise only `DecodeError`."""
 
     __slots__ = ("_at", "_data")
 
@@ -31,7 +35,7 @@ class Reader:
         start = self._at
         self._at = start + length + -length % UNIT
         if self._at > len(self._data):
-            raise Garbage("cut short")
+            raise DecodeError("cut short")
         return self._data[start : start + length]
 
     def uint(self) -> int:
@@ -44,7 +48,7 @@ class Reader:
         """Read an unsigned integer, such as a length, that must not exceed ``most``."""
         number = self.uint()
         if number > most:
-            raise Garbage(f"{number} where at most {most} is allowed")
+            raise DecodeError(f"{number} where at most {most} is allowed")
         return number
 
     def boolean(self) -> bool:
@@ -54,7 +58,7 @@ class Reader:
         try:
             return kind(self.uint())
         except ValueError as error:
-            raise Garbage(str(error)) from None
+            raise DecodeError(str(error)) from None
 
     def opaque(self, most: int) -> bytes:
         """Read variable-length opaque data or a string of at most ``most`` bytes."""

@@ -11,9 +11,9 @@ from typing import Any, Final
 from qunfs.objects.argument_types import NO_ARGUMENT, Shapes, shape_of
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import ATTRIBUTES_TYPE, DIRECTORY_TYPE, is_directory, is_file, is_valid
-from qunfs.objects.nameless import end_unless_claimed
 from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import AFTER_RECEIPT_ROWS, ATTRIBUTES_ROW, RECEIPTS_ROW, Attributes, unpack_attributes
+from qunfs.objects.unlinked_files import end_unless_claimed
 from qunfs.protocol.model.lease import MARK_KEY
 from qunfs.protocol.model.operation import (
     FIRST_ROW,

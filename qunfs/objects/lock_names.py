@@ -23,14 +23,14 @@ def badge_of(client: int) -> bytes:
     return new_lease(client, BELL_TAG, 0)
 
 
-def bell_of(client: int) -> int:
+def mailbox_of(client: int) -> int:
     """Return the id of a client's recall mailbox, which is a lease object."""
     return object_of(badge_of(client))
 
 
-def ledger_of(client: int) -> int:
+def revocation_list_of(client: int) -> int:
     """Return the id of the object that lists a client's revoked claims."""
-    return bell_of(CLIENTS_END | client)
+    return mailbox_of(CLIENTS_END | client)
 
 
 def client_of(name: bytes) -> int:

@@ -20,11 +20,11 @@ from qunfs.objects.argument_types import NO_ARGUMENT, Shapes, fields, one_of, sh
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import COMMIT
 from qunfs.objects.ids import is_valid
-from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, bell_of, client_of, ledger_of
-from qunfs.objects.nameless import end_unless_claimed, last_of
+from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, client_of, mailbox_of, revocation_list_of
 from qunfs.objects.registry import REGISTRY, register_variant
 from qunfs.objects.revocations import door_of, note_revocation
 from qunfs.objects.state import AFTER_CLAIM_ROWS, ATTRIBUTES_ROW, BELL_ROW, CLAIM_ROWS, unpack_attributes
+from qunfs.objects.unlinked_files import end_unless_claimed, last_of
 from qunfs.protocol.model.lease import holder_of
 from qunfs.protocol.model.operation import Context, MethodBody, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
@@ -212,7 +212,7 @@ def ask(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFail
     if name not in file.claims:
         return file.refusal(nfsstat3.RETRY)
     file.claims[name].asked += 1
-    _ring(views[bell_of(client_of(name))], context.objects[0], 0)
+    _ring(views[mailbox_of(client_of(name))], context.objects[0], 0)
     return file.write(context.client_time)
 
 
@@ -231,11 +231,11 @@ def revoke(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodF
         return file.refusal(nfsstat3.NFS3ERR_ACCES)
     if name not in file.claims or (number and file.claims[name].answered >= number):
         return file.refusal(nfsstat3.RETRY)
-    if not note_revocation(views[ledger_of(client_of(name))], name, file.claims[name].access, context):
+    if not note_revocation(views[revocation_list_of(client_of(name))], name, file.claims[name].access, context):
         return file.refusal(nfsstat3.NFS3ERR_ACCES)  # The file's owner and root can still revoke the claim.
     file.drop(name)
     file.serve(name)
-    _ring(views[bell_of(client_of(name))], context.objects[0], 1)
+    _ring(views[mailbox_of(client_of(name))], context.objects[0], 1)
     return file.write(context.client_time)
 
 
@@ -245,7 +245,7 @@ def hear(views: Mapping[int, ObjectView], context: Context) -> bytes:
 
     Return (current count, number of revocations, files notified since, whether that list is complete).
     """
-    if not context.lease or context.objects[0] != bell_of(holder_of(context.lease)):
+    if not context.lease or context.objects[0] != mailbox_of(holder_of(context.lease)):
         raise ValueError("not the caller's bell")
     count, forgotten, revoked, rings = msgpack.unpackb(
         _first(views, context, _NUMBER, 1).get(BELL_ROW) or _EMPTY_MAILBOX

@@ -11,10 +11,10 @@ from qunfs.objects.attributes import new_attributes, parse_changes, parse_verifi
 from qunfs.objects.codes import LINK_MAX, PATH_MAX, ftype3, nfsstat3
 from qunfs.objects.directory import Directory, is_dot, open_directory, parse_name, start_directory
 from qunfs.objects.invocation import Invocation, Node, Refusal, update
-from qunfs.objects.notes import require_whole
 from qunfs.objects.permissions import SEARCH, WRITE, is_superuser, require, require_unlink
 from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import ENTRY_ROWS, TARGET_ROW, VERIFIER_ROW, Entry
+from qunfs.objects.writer_notes import require_whole
 from qunfs.protocol.model.operation import AGO_MAX_NS
 
 CREATE: Final = "dir.create"

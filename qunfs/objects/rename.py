@@ -8,10 +8,10 @@ from qunfs.objects.directory import Directory, is_dot, open_directory, parse_nam
 from qunfs.objects.ids import TOPOLOGY, is_directory
 from qunfs.objects.invocation import Invocation, Node, Refusal, update
 from qunfs.objects.naming import require_new
-from qunfs.objects.notes import require_whole
 from qunfs.objects.permissions import WRITE, require, require_unlink
 from qunfs.objects.state import Entry
 from qunfs.objects.topology import bump
+from qunfs.objects.writer_notes import require_whole
 
 NOREPLACE: Final = 1
 EXCHANGE: Final = 2

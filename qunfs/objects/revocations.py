@@ -18,7 +18,7 @@ import msgpack
 
 from qunfs.objects import attributes  # noqa: F401 - must register attr.setattr first
 from qunfs.objects.codes import nfsstat3
-from qunfs.objects.lock_names import NAME_BYTES, ledger_of
+from qunfs.objects.lock_names import NAME_BYTES, revocation_list_of
 from qunfs.objects.permissions import READ, WRITE, granted, in_group
 from qunfs.objects.receipts import METHODS
 from qunfs.objects.registry import register_variant
@@ -127,7 +127,7 @@ def _expire(ledger: ObjectView, expired: int, now: int) -> int:
 
 
 def _ledger_for(lease: bytes) -> int:
-    return ledger_of(holder_of(lease))
+    return revocation_list_of(holder_of(lease))
 
 
 def _counts(ledger: ObjectView) -> tuple[int, int]:

@@ -5,7 +5,7 @@ call first runs as a query, the *trial*, which stores nothing and returns a dige
 are changes, the client sends an update with that digest, the *commit*.  A replica accepts the commit only if it
 computes the same digest.  So whatever a method does, replicas with the same version of an object have the same rows.
 
-Read ``object_type`` first: users declare types with its :class:`ObjectType`.  ``running`` runs trials and commits in a
-replica, and ``installed`` copies the types' source files to servers and loads them.  The client side is in
+Read ``object_type`` first: users declare types with its :class:`ObjectType`.  ``execution`` runs trials and commits in
+a replica, and ``installed`` copies the types' source files to servers and loads them.  The client side is in
 :mod:`qunfs.api.client`.
 """

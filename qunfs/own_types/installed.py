@@ -15,8 +15,8 @@ from types import ModuleType
 
 from qunfs.base.paths import creating, read_small, replacing, sync_directory
 from qunfs.cluster import Cluster
+from qunfs.own_types.execution import register
 from qunfs.own_types.object_type import ObjectType
-from qunfs.own_types.running import register
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Registry
 

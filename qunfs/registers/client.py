@@ -17,7 +17,6 @@ from qunfs.protocol.client.state_machine import Completion, Output
 from qunfs.protocol.model.errors import LocalError, OperationRefused, QunfsError
 from qunfs.protocol.model.messages import Type
 from qunfs.registers.channels import ReliableChannels
-from qunfs.registers.choosing import record_read, time_to_exceed
 from qunfs.registers.limits import (
     BACKLOG_BYTES_MAX,
     OPERATIONS_AT_ONCE,
@@ -30,6 +29,7 @@ from qunfs.registers.limits import (
 from qunfs.registers.messages import OK, READ, TIMESTAMP, pack_question, pack_store, parse_reply_untrusted
 from qunfs.registers.records import Signer, head_bytes, key_of, new_record, time_of
 from qunfs.registers.rounds import Round
+from qunfs.registers.value_selection import record_read, time_to_exceed
 from qunfs.registers.variants import Variant
 
 _STATUS_NOTICE: Final = int(Type.LIVES_REPLY)

@@ -18,15 +18,15 @@ import trio
 
 from qunfs.blocks import placing
 from qunfs.blocks.client import BlockClient
-from qunfs.blocks.messages import NAMES_MAX, NEWS_ROW_BYTES, PROMISE, Entered, Promise, Status
+from qunfs.blocks.encryption import ContentsCipher, Damaged
+from qunfs.blocks.messages import NAMES_MAX, NEWS_ROW_BYTES, PROMISE, BlockMetadata, CatalogRow, Status
 from qunfs.blocks.names import NAME_BYTES
-from qunfs.blocks.sealing import Damaged, Seal
-from qunfs.mirror.listener import Listener
+from qunfs.mirror.change_feed import ChangeFeedReader
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.news import News
-from qunfs.scan.pace import Pace
+from qunfs.scan.throttle import Throttle
 from qunfs.snapshots.catalog import ID_DIGITS, Catalog, Listing
-from qunfs.upkeep.holders import READ_TOGETHER, Copies, Holders
+from qunfs.upkeep.server_group import READ_TOGETHER, BlockServerGroup, Copies
 
 _PAGE: Final = NAMES_MAX // 2
 """Number of blocks per batch.  Each block takes the space of two names in a request."""
@@ -43,11 +43,11 @@ _GONE: Final = placing.error_of(Status.MISSING).args
 
 _BYTES_PER_S: Final = 8 << 20
 
-Told = Mapping[bytes, Mapping[int, Promise]]
+BlockReports = Mapping[bytes, Mapping[int, BlockMetadata]]
 """The owner and pin that each server reports for a block, by block name and then by server."""
 
 
-class _NewHolders(Holders):
+class _NewHolders(BlockServerGroup):
     """The new block servers.  Errors say "new" to distinguish them from the servers in use."""
 
     def require_enough(self) -> None:
@@ -61,12 +61,12 @@ class BlockMover:
     It keeps no state between runs, because it can query the new servers for the blocks that they have.
     """
 
-    def __init__(self, new: BlockClient, seal: Seal, show: Callable[[str], None]) -> None:
+    def __init__(self, new: BlockClient, seal: ContentsCipher, show: Callable[[str], None]) -> None:
         self._new, self._seal, self._show = _NewHolders(new), seal, show
         self._b = (old := new.cluster.sets()[0]).b
         self._db = sqlite3.connect("")
         self._db.executescript(_SCHEMA)
-        self.listener: Final = Listener(old.quorums, self._take_listed)
+        self.listener: Final = ChangeFeedReader(old.quorums, self._take_listed)
         self._entered: set[Listing] = set()
         self._began_ns: dict[int, int] = {}
         self._unread: dict[int, str] = {}
@@ -84,7 +84,7 @@ class BlockMover:
 
     async def one_pass(self, old: BlockClient, patience_s: float = 0.0, rests: float = 0.0) -> int:
         """Copy the blocks that were stored or pinned since the last pass, and return how many were listed."""
-        holders = Holders(old)
+        holders = BlockServerGroup(old)
         try:
             return await self._pass(holders, patience_s, rests)
         finally:
@@ -92,29 +92,31 @@ class BlockMover:
 
     async def finish(self, sealed: BlockClient, patience_s: float) -> None:
         """Run the last pass.  Clients are blocked meanwhile, so it waits only for the servers that it needs."""
-        holders, self._is_last = Holders(sealed), True
+        holders, self._is_last = BlockServerGroup(sealed), True
         for some in (holders, self._new):
             some.hurry(patience_s)
         await self._pass(holders, patience_s, 0.0)
 
-    async def _pass(self, old: Holders, patience_s: float, rests: float) -> int:
+    async def _pass(self, old: BlockServerGroup, patience_s: float, rests: float) -> int:
         async def ask(server: int, cursor: bytes) -> News | None:
             self._show("listing blocks")
             with suppress(OSError):
                 return await old.blocks.news(server, cursor)
             return None
 
-        old.blocks.wait_for_no_last_copy()
+        old.blocks.fail_fast()
         is_first = not self._began_ns
         if is_first:
             await self._new.each(self._read_clock)
         await self.listener.listen(ask, patience_s, rests)
-        pace, done = Pace(rests), 0
+        pace, done = Throttle(rests), 0
         (total,) = self._db.execute("SELECT count(DISTINCT name) FROM listed").fetchone()
         while rows := self._db.execute(_NEXT, (_PAGE,)).fetchall():
             self._show(f"{done:,} of {total:,} blocks copied")
             by_name = groupby(rows, key=lambda row: row[0])
-            reports = {name: {s: Promise(*PROMISE.unpack(packed)) for _, s, packed in some} for name, some in by_name}
+            reports = {
+                name: {s: BlockMetadata(*PROMISE.unpack(packed)) for _, s, packed in some} for name, some in by_name
+            }
             await self._copy(old, reports, pace)
             self._db.execute("DELETE FROM listed WHERE name <= ?", (rows[-1][0],))
             done += len(reports)
@@ -141,7 +143,7 @@ class BlockMover:
         listed = [(rows[at : at + NAME_BYTES], server, rows[at + NAME_BYTES : at + NEWS_ROW_BYTES]) for at in starts]
         self._db.executemany("INSERT OR REPLACE INTO listed VALUES (?, ?, ?)", listed)
 
-    async def _copy(self, old: Holders, reports: Told, pace: Pace) -> None:
+    async def _copy(self, old: BlockServerGroup, reports: BlockReports, pace: Throttle) -> None:
         """Copy a batch of blocks with their owners, pins and gc marks.  Retry if a new server fails meanwhile."""
         new, gone = self._new, set[bytes]()
         found = await new.claims(list(reports))
@@ -181,7 +183,7 @@ class BlockMover:
                 raise
             raise OSError("its disk is too small: add space there") from error
 
-    async def _carry(self, promises: Mapping[bytes, Promise]) -> list[Copies]:
+    async def _carry(self, promises: Mapping[bytes, BlockMetadata]) -> list[Copies]:
         """Send each block's owner, pin and gc mark to the new servers, and return which servers hold each block."""
         found = [Copies(name) for name in promises]
 
@@ -193,7 +195,7 @@ class BlockMover:
         self._new.require_enough()
         return found
 
-    async def _fetch(self, old: Holders, reports: Told) -> dict[bytes, bytes]:
+    async def _fetch(self, old: BlockServerGroup, reports: BlockReports) -> dict[bytes, bytes]:
         """Fetch blocks from the old servers, omitting those that were deleted meanwhile or invented by a lying server.
 
         If a quorum lacks a block, it was not stored recently.  But an older block may be down to its last copy, so the
@@ -220,7 +222,7 @@ class BlockMover:
             return False
         return True
 
-    def _believed(self, by_server: Mapping[int, Promise], is_new: bool) -> Promise:
+    def _believed(self, by_server: Mapping[int, BlockMetadata], is_new: bool) -> BlockMetadata:
         """Combine the old servers' reports on a block into the owner, pin and gc mark to set at the new servers.
 
         One server's report suffices for a pin, just as any admin client's request does.  Changing the owner or setting
@@ -233,9 +235,9 @@ class BlockMover:
         ends = [one.until_ns if place >= self._b else min(one.until_ns, latest_ns) for place, one in enumerate(pins)]
         since_ns = min((one.since_ns for one in pins), default=0)
         is_condemned = sum(one.is_condemned for one in reports) > self._b
-        return Promise(owner if is_new or votes > self._b else 0, since_ns, max(ends, default=0), is_condemned)
+        return BlockMetadata(owner if is_new or votes > self._b else 0, since_ns, max(ends, default=0), is_condemned)
 
-    async def _copy_catalog(self, old: Holders) -> None:
+    async def _copy_catalog(self, old: BlockServerGroup) -> None:
         """Copy the snapshot catalog to the new servers, with each snapshot's clients, time and expiry date."""
         listings = [one for one in await Catalog(old, self._seal).listings() if one not in self._entered]
         own = old.blocks.cluster.client().index
@@ -243,7 +245,7 @@ class BlockMover:
         async def enter(server: int) -> None:
             for one in listings:
                 for taker in one.takers or [own]:
-                    row = Entered(one.name, taker, not one.takers, one.at_ns, one.until_ns)
+                    row = CatalogRow(one.name, taker, not one.takers, one.at_ns, one.until_ns)
                     if not await self._new.blocks.carry_row(server, row):
                         raise OSError(
                             f"its catalog has no space for snapshot {one.name.hex()[:ID_DIGITS]}: "

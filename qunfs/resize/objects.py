@@ -10,10 +10,10 @@ from typing import Final
 import msgpack
 import trio
 
-from qunfs.mirror.notes import UNCOPIED, Notes
+from qunfs.mirror.copy_progress import UNCOPIED, CopyProgress
 from qunfs.mirror.passes import FIRST, Copier, Page, Source
 from qunfs.objects.ids import COUNTER_TYPE, RESERVED_MAX
-from qunfs.objects.moving import PAGE_BYTES, PUT, READ
+from qunfs.objects.resize_methods import PAGE_BYTES, PUT, READ
 from qunfs.protocol.model.errors import LocalError, OutcomeUnknown, Removed
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, QueryUpdate
@@ -42,7 +42,7 @@ class ObjectMover(Copier):
         self,
         quorums: QuorumSystem,
         new: QueryUpdate,
-        notes: Notes,
+        notes: CopyProgress,
         show: Callable[[str], None],
         protocol: int = PROTOCOL,
     ) -> None:

@@ -18,8 +18,8 @@ from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object
 from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
-from qunfs.scan.census import Census
 from qunfs.scan.histories import TOGETHER, Replicas, histories_of
+from qunfs.scan.object_lists import Census
 from qunfs.scan.walk import SUPERUSER
 
 _AT_ONCE: Final = 16
@@ -32,7 +32,7 @@ Due = dict[int, int]
 """Map from object id to the bitmap of the replicas that should have its newest version but do not."""
 
 
-class Lagging:
+class LaggingReplicas:
     """Rechecks and repairs for the objects on which a :class:`Census` has found replicas to be behind."""
 
     def __init__(self, core: QueryUpdate, replicas: Replicas, quorums: QuorumSystem, census: Census) -> None:

@@ -13,7 +13,7 @@ from typing import Any, Final, Self
 from qunfs.nfs.types import fattr3
 from qunfs.objects.ids import ROOT, is_directory, is_valid
 from qunfs.objects.state import Attributes, DirectoryHeader, Entry
-from qunfs.scan.noted import NotedFile
+from qunfs.scan.data_loss import FileWithDataLoss
 
 CACHE_KIB: Final = 64 * 1024
 """Size of SQLite's page cache.  The rest of the database is in a temporary file that ends with the process."""
@@ -52,7 +52,7 @@ def signed(word: int) -> int:
     return word - (1 << 64) if word >> 63 else word
 
 
-class Book:
+class ScanDatabase:
     """A scan's database of objects, directory entries and readdir cookies, as read from quorums.
 
     An object's ``via`` is the directory through which it was first reached, or 0 if it has not been reached from the
@@ -174,10 +174,10 @@ class Book:
         objects = "SELECT count(*) FROM object WHERE state = 1 AND directory = ?"
         return self.number(objects, True), self.number(objects, False), self.number("SELECT count(*) FROM entry")
 
-    def noted_files(self, most: int) -> list[NotedFile]:
+    def noted_files(self, most: int) -> list[FileWithDataLoss]:
         """Return up to ``most`` of the files that are flagged as having lost data, sorted by path."""
         rows = self.rows("SELECT id, loss FROM object WHERE loss LIMIT ?", most)
-        return sorted((NotedFile(obj, self.path(obj), loss) for obj, loss in rows), key=lambda file: file.path)
+        return sorted((FileWithDataLoss(obj, self.path(obj), loss) for obj, loss in rows), key=lambda file: file.path)
 
     def path(self, obj: int) -> str:
         """Return a printable path of an object, from the root or else from the nearest ancestor without a name."""

@@ -30,9 +30,9 @@ from qunfs.objects.state import (
 )
 from qunfs.protocol.model.errors import OperationRefused, WrongType
 from qunfs.protocol.model.operation import Answer, Call, Credentials, QueryUpdate
-from qunfs.scan.litter import SAMPLE
-from qunfs.scan.namespace_database import Book, State
-from qunfs.scan.pace import Pace
+from qunfs.scan.abandoned_records import SAMPLE
+from qunfs.scan.namespace_database import ScanDatabase, State
+from qunfs.scan.throttle import Throttle
 
 SUPERUSER: Final = Credentials(0, 0)
 
@@ -51,10 +51,10 @@ _READINGS_MAX: Final = 4
 class Walk:
     """A traversal that reads the queued objects of a scan database, and all objects reachable from them."""
 
-    def __init__(self, core: QueryUpdate, book: Book, n: int, on_progress: Callable[[str], None]) -> None:
+    def __init__(self, core: QueryUpdate, book: ScanDatabase, n: int, on_progress: Callable[[str], None]) -> None:
         self._core, self._database, self._n, self._on_progress = core, book, n, on_progress
         self._seen = self._files = 0
-        self.pace = Pace()
+        self.pace = Throttle()
         self.mistyped: list[int] = []
         """A sample of the unreachable objects whose type does not match their id."""
 
@@ -155,7 +155,7 @@ class Walk:
 class _DirectoryReader:
     """One attempt to read a directory, page by page."""
 
-    def __init__(self, book: Book, obj: int, via: int) -> None:
+    def __init__(self, book: ScanDatabase, obj: int, via: int) -> None:
         self._database, self._obj, self._via = book, obj, via
         self.ctimes: set[int] = set()
         self._attributes: Attributes | None = None

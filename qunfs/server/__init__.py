@@ -4,8 +4,9 @@ Start at :mod:`service`, whose ``Service`` handles a batch of messages, commits,
 
 - Storage: :mod:`store` opens the data directory.  :mod:`disk_rows` combines a write-ahead log (:mod:`journal`) with an
   LMDB database (:mod:`lmdb_rows`).
-- Background work: :mod:`checkpoints` times the checkpoints, :mod:`sweep` prunes old versions of idle objects, and
-  :mod:`compaction` and :mod:`rewriting` shrink the database file.
-- Network: :mod:`turns` schedules incoming messages fairly, and :mod:`links` keeps the connections to other replicas.
+- Background work: :mod:`checkpoints` times the checkpoints, :mod:`version_pruner` prunes old versions of idle objects,
+  and :mod:`compaction` and :mod:`database_rewrite` shrink the database file.
+- Network: :mod:`fair_scheduler` schedules incoming messages fairly, and :mod:`peer_links` keeps the connections to
+  other replicas.
 - :mod:`registers` serves the read/write registers from a separate database.
 """

@@ -18,7 +18,7 @@ _FILL_MIN: Final = 0.5
 """Minimum fill level of the log before a checkpoint is scheduled.  Each costs two flushes, however little it writes."""
 
 
-class Checkpoints:
+class CheckpointScheduler:
     """The checkpoint scheduler of one replica's store."""
 
     def __init__(self, store: ReplicaStore, wall_ns: Callable[[], int] = time.time_ns) -> None:

@@ -6,8 +6,8 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
+from qunfs.server.database_rewrite import Rewrite, RewriteAborted
 from qunfs.server.lmdb_rows import RESERVE_BYTES
-from qunfs.server.rewriting import NotRewritten, Rewrite
 from qunfs.server.store import ReplicaStore
 
 log = logging.getLogger("qunfs.server")
@@ -26,7 +26,7 @@ _WINDOW_S_MIN: Final = 2.0
 """Minimum length of a server's time window for rewrites.  It must exceed the interval between calls to ``look``."""
 
 
-class Compaction:
+class CompactionScheduler:
     """The scheduler of one replica's database rewrites.  Times come from ``clock`` unless named as wall-clock times."""
 
     def __init__(self, store: ReplicaStore, server: int, n: int, clock: Callable[[], float] = time.monotonic) -> None:
@@ -81,7 +81,7 @@ class Compaction:
             elif self._rewrite.step():
                 self._finish()
                 return
-        except NotRewritten as error:
+        except RewriteAborted as error:
             self._abort(str(error))
             return
         # Pause for as long as the slice took, so that requests get at least half of the time.

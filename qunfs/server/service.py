@@ -15,16 +15,16 @@ from qunfs import native
 from qunfs.base import garbage_collection
 from qunfs.base.system_errors import explained
 from qunfs.cluster import FILE_NAME, Cluster
-from qunfs.cluster.gate import Gate
 from qunfs.cluster.history import link_of
+from qunfs.cluster.resize_gate import ResizeGate
 from qunfs.cluster.successor import renewed_servers
-from qunfs.cluster.watcher import Watcher
-from qunfs.host.reloading import Word, give_word
+from qunfs.cluster.watcher import ConfigWatcher
+from qunfs.host.reloading import ReloadReport, write_reload_report
 from qunfs.net.connection import Connection
-from qunfs.net.introductions import RELEASE
 from qunfs.net.reactor import Reactor
-from qunfs.net.stopping import Stopping, finish_requests_first
+from qunfs.net.stop_signals import Stopping, finish_requests_first
 from qunfs.net.tls import Peer
+from qunfs.net.version_negotiation import RELEASE
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.protocol.model.authenticator import Authenticator
@@ -36,15 +36,15 @@ from qunfs.protocol.replica.admission import Rights
 from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.registers.messages import is_about_registers
-from qunfs.server.checkpoints import Checkpoints
-from qunfs.server.compaction import Compaction
-from qunfs.server.links import QUEUED_FOR_PEER_MAX as QUEUED_FOR_PEER_MAX
-from qunfs.server.links import Links
+from qunfs.server.checkpoints import CheckpointScheduler
+from qunfs.server.compaction import CompactionScheduler
+from qunfs.server.fair_scheduler import Turns
 from qunfs.server.lmdb_rows import Durability
+from qunfs.server.peer_links import QUEUED_FOR_PEER_MAX as QUEUED_FOR_PEER_MAX
+from qunfs.server.peer_links import PeerLinks
 from qunfs.server.registers import RegisterService
 from qunfs.server.store import ACCEPTED_LOSS, ReplicaStore, open_store, set_aside
-from qunfs.server.sweep import Sweep
-from qunfs.server.turns import Turns
+from qunfs.server.version_pruner import VersionPruner
 
 log = logging.getLogger("qunfs.server")
 
@@ -103,13 +103,13 @@ class Service:
         self._shunned = shunned
         self._types = " ".join(sorted([path.stem for path in cluster.types_directory(server).glob("*.py")]))
         self.on_reload: Callable[[Cluster], None] | None = None
-        self.sweep = Sweep(store, cluster.limits)
-        self._checkpoints = Checkpoints(store)
+        self.sweep = VersionPruner(store, cluster.limits)
+        self._checkpoints = CheckpointScheduler(store)
         self._turns = Turns(self)
         self._reactor = Reactor(self._turns, cluster.server_tls(server), cluster.peers)
         self._rights: dict[int, Rights] = {}
         self._links: dict[int, Connection] = {}
-        self._gate = Gate(cluster, server)
+        self._gate = ResizeGate(cluster, server)
         self._use_gate()
         self._authenticator = Authenticator(server, cluster.pair_keys(server))
         self._replica = factory(
@@ -123,21 +123,21 @@ class Service:
             describe=self._describe,
         )
         self.registers = RegisterService(cluster, server, durability)
-        self.compaction = Compaction(store, server, cluster.n)
+        self.compaction = CompactionScheduler(store, server, cluster.n)
         self._replica.on_chore = self._schedule_maintenance
         self._lost = self._replica.patience.lost
         """Clients that cause too much wasted work and are to be throttled.  The replica adds to this set."""
-        self._watcher = Watcher(f"server {server}", log, self._apply_cluster)
+        self._watcher = ConfigWatcher(f"server {server}", log, self._apply_cluster)
         self.reads = reads
         """Number of times this process has been told to reload cluster.toml."""
         self._origins: dict[Connection, Origin] = {}
         self._next_link = 1
-        self._others = Links([other for other in range(cluster.n) if other != server], self._dial)
+        self._others = PeerLinks([other for other in range(cluster.n) if other != server], self._dial)
         self._started = time.monotonic()
         self._stopping = Stopping()
         self._complained: dict[Peer, float] = {}
         """Map from peer to the time of the last warning logged about it."""
-        self._damaged_told = 0
+        self._damaged_logged = 0
         """Number of damaged objects that have been reported in the log."""
         self._last_tick = 0.0
         self._next_check = 0.0
@@ -191,7 +191,7 @@ class Service:
         """Serve until SIGTERM or SIGINT.  Raises StorageError."""
         self._store.wait_for_room(self._wait_for_room)
         busy = self._replica.busy()
-        collector = garbage_collection.Collector(time.monotonic())
+        collector = garbage_collection.GcSchedule(time.monotonic())
         with self._stopping.waking(self._reactor):
             while self._stopping.signal is None:
                 now = time.monotonic()
@@ -200,7 +200,7 @@ class Service:
                 # Run this before the periodic checks, because a checkpoint uses disk space.
                 wait_s = self._checkpoints.step()
                 if now >= self._next_check or self._store.checkpoints != self._checkpoints_seen:
-                    self._look_around()
+                    self._run_periodic_checks()
                 if self._stopping.hung_up:
                     self._stopping.hung_up = False
                     self._reload()
@@ -224,7 +224,7 @@ class Service:
         self.sweep.step(self._replica.room is Room.ENOUGH)
         return max(0.0, self.sweep.due - time.monotonic())
 
-    def _look_around(self) -> None:
+    def _run_periodic_checks(self) -> None:
         """Run the periodic checks and maintenance that are not needed on every iteration of the loop."""
         self._checkpoints_seen = self._store.checkpoints
         self._check_free_space()
@@ -298,7 +298,7 @@ class Service:
         # If this server's own keys changed, drop every connection: all peers connected with the old keys and would send
         # MACs that it can no longer verify.
         self._reactor.renew(new.server_tls(self._server), new.peers, everyone=self._server in renewed)
-        self._gate = Gate(new, self._server)
+        self._gate = ResizeGate(new, self._server)
         self._use_gate()
         if renewed:
             self._authenticator.use(pair_keys)
@@ -338,7 +338,9 @@ class Service:
     def _report_reload(self, refused: str | None = None) -> None:
         """Report the result of a reload to the process that sent SIGHUP."""
         try:
-            give_word(self._cluster, self._server, Word(os.getpid(), self.reads, self._cluster.version, refused))
+            write_reload_report(
+                self._cluster, self._server, ReloadReport(os.getpid(), self.reads, self._cluster.version, refused)
+            )
         except OSError as error:
             log.warning("%s: cannot write there: %s", self._cluster.run_directory, error.strerror)
 
@@ -453,9 +455,9 @@ class Service:
             for connection in self._origins:
                 if connection.peer.kind == "client":
                     connection.send(news)
-        if len(self._store.damaged) > self._damaged_told:
+        if len(self._store.damaged) > self._damaged_logged:
             self._log_damage()
-        self._damaged_told = len(self._store.damaged)  # The count drops when a damaged object is reaped.
+        self._damaged_logged = len(self._store.damaged)  # The count drops when a damaged object is reaped.
 
     def _log_damage(self) -> None:
         damaged = sorted(self._store.damaged)

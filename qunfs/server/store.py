@@ -22,9 +22,9 @@ from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.protocol.replica.startup import HAS_PAST, Outdated, is_unused
 from qunfs.protocol.store.versions import Genesis, VersionStore
+from qunfs.server.database_rewrite import remove_leftovers
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability
-from qunfs.server.rewriting import remove_leftovers
 
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 ACCEPTED_LOSS: Final = b"accepted loss"

@@ -11,15 +11,15 @@ from typing import Final, NamedTuple
 
 import trio
 
-from qunfs.blocks.sealing import Seal
-from qunfs.blocks.vault import Servers
+from qunfs.blocks.encrypted_store import Servers
+from qunfs.blocks.encryption import ContentsCipher
 from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.objects import state
 from qunfs.objects.codes import ftype3
 from qunfs.objects.ids import ROOT, is_directory, new_id
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.catalog import Snapshot
-from qunfs.snapshots.table import ID_BYTES, Forged, Frozen, Node, NodeSource, Row, TableView
+from qunfs.snapshots.table import ID_BYTES, MalformedSnapshot, Node, NodeSource, Row, SnapshotReader, TableView
 
 log = logging.getLogger("qunfs.mount")
 
@@ -91,13 +91,13 @@ class _RenumberedView(TableView):
                 yield key, value
 
 
-class AllSnapshots(Frozen):
+class AllSnapshots(SnapshotReader):
     """A read-only file system with one directory per snapshot.  All snapshots share one node cache.
 
     Objects of a snapshot that is no longer shown become stale.
     """
 
-    def __init__(self, servers: Servers, seal: Seal) -> None:
+    def __init__(self, servers: Servers, seal: ContentsCipher) -> None:
         super().__init__(servers, seal, 0, b"")
         self._inodes, self._cookies, self._changed_ns = _InodeMap(), count(state.FIRST_COOKIE), 0
         self._build_root({})
@@ -126,10 +126,10 @@ class AllSnapshots(Frozen):
     async def _read_root(self, snapshot: Snapshot) -> bytes:
         call = query_call(SUPERUSER, "fsck.rows", ROOT, (b"", 1))
         with trio.fail_after(_OPEN_S):
-            reply = parse_answer((await Frozen(self._servers, self._seal, *snapshot.top).query(call))[0].value)
+            reply = parse_answer((await SnapshotReader(self._servers, self._seal, *snapshot.top).query(call))[0].value)
         row: bytes | None = dict(reply.result[0]).get(state.ATTRIBUTES_ROW) if reply.ok else None
         if not row or not state.unpack_attributes(row).is_directory:
-            raise Forged
+            raise MalformedSnapshot
         return row
 
     def _build_root(self, shown: dict[int, _VisibleSnapshot]) -> None:

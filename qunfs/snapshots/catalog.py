@@ -11,14 +11,14 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from statistics import median_low
 from typing import Final, NamedTuple
 
-from qunfs.base.words import counted, moment_text
-from qunfs.blocks.messages import Entered
-from qunfs.blocks.sealing import Damaged, Seal
+from qunfs.base.formatting import counted, moment_text
+from qunfs.blocks.encryption import ContentsCipher, Damaged
+from qunfs.blocks.messages import CatalogRow
 from qunfs.dump.copy import ASIDE
 from qunfs.protocol.model.errors import LocalError
-from qunfs.snapshots.table import DEPTH_MAX, Frozen
+from qunfs.snapshots.table import DEPTH_MAX, SnapshotReader
 from qunfs.upkeep import notices
-from qunfs.upkeep.holders import READ_TOGETHER, Holders
+from qunfs.upkeep.server_group import READ_TOGETHER, BlockServerGroup
 
 FORMAT: Final = "qunfs snapshot 1"
 LATEST: Final = "latest"
@@ -129,9 +129,9 @@ class Snapshot(NamedTuple):
         return str(self.listing)
 
 
-def believed(b: int, catalogs: Mapping[int, Sequence[Entered]]) -> list[Listing]:
+def believed(b: int, catalogs: Mapping[int, Sequence[CatalogRow]]) -> list[Listing]:
     """Return the snapshots that more than b servers list, oldest first."""
-    rows_by_head: defaultdict[bytes, defaultdict[int, list[Entered]]] = defaultdict(lambda: defaultdict(list))
+    rows_by_head: defaultdict[bytes, defaultdict[int, list[CatalogRow]]] = defaultdict(lambda: defaultdict(list))
     for server, rows in catalogs.items():
         for row in rows:
             rows_by_head[row.head][server].append(row)
@@ -170,9 +170,9 @@ class Catalog:
     Methods raise LocalError if too few block servers reply.
     """
 
-    def __init__(self, holders: Holders, seal: Seal) -> None:
+    def __init__(self, holders: BlockServerGroup, seal: ContentsCipher) -> None:
         self._holders, self._seal = holders, seal
-        self.rows: dict[int, list[Entered]] = {}
+        self.rows: dict[int, list[CatalogRow]] = {}
         """Map from server to the catalog rows in its most recent reply."""
         self.headless: list[Listing] = []
         """Snapshots that the last call of :meth:`snapshots` found listed, but whose head blocks are lost."""
@@ -181,7 +181,7 @@ class Catalog:
 
     async def listings(self) -> list[Listing]:
         """Fetch the servers' catalogs, and return the snapshots that more than b of them list, oldest first."""
-        rows: dict[int, list[Entered]] = {}
+        rows: dict[int, list[CatalogRow]] = {}
         clocks: list[int] = []
 
         async def ask(server: int) -> None:
@@ -284,9 +284,9 @@ class Catalog:
             return "may come from a removed client"
         return ""
 
-    def open(self, snapshot: Snapshot) -> Frozen:
+    def open(self, snapshot: Snapshot) -> SnapshotReader:
         """Return a read-only client that answers queries from the snapshot, as the replicas did when it was taken."""
-        return Frozen(self._holders.blocks, self._seal, *snapshot.top)
+        return SnapshotReader(self._holders.blocks, self._seal, *snapshot.top)
 
     def _head_in(self, sealed: bytes | memoryview | None) -> Head | None:
         try:

@@ -24,8 +24,8 @@ from qunfs.objects.ids import is_directory
 from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.catalog import Catalog, Snapshot
-from qunfs.snapshots.table import Forged
-from qunfs.snapshots.trees import (
+from qunfs.snapshots.table import MalformedSnapshot
+from qunfs.snapshots.tree_diff import (
     FROM_THE_ROOT,
     Change,
     Pair,
@@ -37,8 +37,8 @@ from qunfs.snapshots.trees import (
     pairs,
     path_text,
 )
+from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.scrubbing import Scrub
-from qunfs.upkeep.survey import Survey
 
 DRAFT: Final = b".qunfs-restore-"
 DIFFERS: Final = "it exists and differs, and is left as it is"
@@ -67,7 +67,7 @@ class Plan:
 
 
 @dataclass(slots=True)
-class Restored:
+class RestoreResult:
     """The result of a restore: counts of the names that were created, replaced, unchanged and skipped."""
 
     made: int = 0
@@ -83,7 +83,7 @@ class Restored:
     plan: Plan = field(default_factory=Plan)
 
 
-class Place(NamedTuple):
+class Destination(NamedTuple):
     """A name in a live directory.  ``there`` is the object that had this name when the directory was read, if any."""
 
     where: int
@@ -96,11 +96,11 @@ class _DirectoryFrame(NamedTuple):
 
     old: int
     obj: int
-    place: Place
+    place: Destination
     entries: Iterator[tuple[bytes, int]]
 
 
-class Pinned:
+class PinCheck:
     """A periodic check that a snapshot's blocks are still pinned.
 
     Replicas accept an old root hash only with a recent time at which its blocks were known to be stored.
@@ -128,18 +128,18 @@ class Restore:
 
     def __init__(
         self,
-        survey: Survey,
+        survey: ReferenceScan,
         old: Tree,
         live: Tree,
         service: MetadataService,
-        pinned: Pinned,
+        pinned: PinCheck,
         head: bytes,
         overwrite: bool,
         on_progress: Callable[[str], None],
     ) -> None:
         self._old, self._live, self._service, self._pinned = old, live, service, pinned
         self._head, self._overwrite, self._on_progress = head, overwrite or self._is_exact, on_progress
-        self._survey, self._hurt = survey, set[int]()
+        self._survey, self._damaged = survey, set[int]()
         """Ids of the snapshot's files that have lost blocks."""
         self._path: list[bytes] = []
         """Path of the directory currently being restored."""
@@ -150,11 +150,11 @@ class Restore:
         """Id of a shared target directory, such as /tmp, whose owner and mode must not change."""
         self._linking = trio.Lock()
         self._is_in_place = False
-        self.done: Final = Restored()
+        self.done: Final = RestoreResult()
 
     async def run(
         self, path: Path, along: list[int], to: Path | None, approve: Callable[[Plan], Awaitable[bool]] | None = None
-    ) -> Restored:
+    ) -> RestoreResult:
         """Restore ``path`` from the snapshot, in place or at ``to``, unless ``approve`` rejects the plan.
 
         ``along`` holds the ids of the snapshot's objects along ``path``, starting with the root.
@@ -175,7 +175,7 @@ class Restore:
             for depth in range(len(found), len(target)):
                 found.append(await self._make_parent(found[-1], target[:depth], along[depth]))
             self._path = list(target[:-1])
-            await self._restore(along[-1], Place(found[len(self._path)], target[-1] if target else b"", there))
+            await self._restore(along[-1], Destination(found[len(self._path)], target[-1] if target else b"", there))
         return self.done
 
     def _plan(self, found: Iterable[Change], target: Path, old: int, there: int | None) -> None:
@@ -203,9 +203,9 @@ class Restore:
             return "a directory has this name, and is left as it is; move that away, or give another --to"
         if there and not self._overwrite:
             return DIFFERS
-        return "the snapshot has lost blocks of it, so it is left as it is" if there and old in self._hurt else None
+        return "the snapshot has lost blocks of it, so it is left as it is" if there and old in self._damaged else None
 
-    async def _restore(self, old: int, place: Place) -> None:
+    async def _restore(self, old: int, place: Destination) -> None:
         await (self._restore_tree if is_directory(old) else self._restore_file)(old, place)
 
     async def _find_damaged_files(self, old: int, live: int | None) -> None:
@@ -216,7 +216,7 @@ class Restore:
         """
         await self._check_blocks(self._replacing(old, live), quick=False)
         await self._check_blocks(self._old.roots(), quick=True)
-        self._hurt = set(self._survey.inventory.hurt(-1))
+        self._damaged = set(self._survey.inventory.hurt(-1))
 
     async def _check_blocks(self, roots: Iterable[tuple[int, bytes]], *, quick: bool) -> None:
         inventory, scrub = self._survey.inventory, Scrub(self._survey, quick=quick, dry_run=True)
@@ -240,13 +240,13 @@ class Restore:
     async def _make_parent(self, where: int, path: Path, old: int) -> int:
         """Recreate a missing ancestor directory of the restored path, without its other entries."""
         await self._old.reader.alone(old)
-        self._path, place = list(path[:-1]), Place(where, path[-1])
+        self._path, place = list(path[:-1]), Destination(where, path[-1])
         obj = await self._draft_directory(old, place)
         self._path.append(place.name)
-        await self._leave(old, obj, place)
+        await self._finish_directory(old, obj, place)
         return obj
 
-    async def _restore_tree(self, old: int, place: Place) -> None:
+    async def _restore_tree(self, old: int, place: Destination) -> None:
         """Restore a directory tree.  The traversal is iterative, because a tree can be arbitrarily deep."""
         levels = [level] if (level := await self._enter(old, place)) else []
         while levels:
@@ -254,17 +254,17 @@ class Restore:
             async with trio.open_nursery() as nursery:
                 for _ in range(_AT_ONCE):
                     name, old = next(level.entries, (b"", 0))
-                    place = Place(level.obj, name, self._live.child(level.obj, name))
+                    place = Destination(level.obj, name, self._live.child(level.obj, name))
                     if not name or is_directory(old):
                         break
                     nursery.start_soon(self._restore_file, old, place)
             if not name:
-                await self._leave(*levels.pop()[:3])
+                await self._finish_directory(*levels.pop()[:3])
             elif is_directory(old) and (below := await self._enter(old, place)):
                 levels.append(below)
             self._on_progress(f"{self.done.made + self.done.replaced + self.done.unchanged} names restored")
 
-    async def _enter(self, old: int, place: Place) -> _DirectoryFrame | None:
+    async def _enter(self, old: int, place: Destination) -> _DirectoryFrame | None:
         """Start restoring a directory and return its stack frame, or None if a file that must stay has its name."""
         there = self._live.item(place.there)
         if there is None:
@@ -276,7 +276,7 @@ class Restore:
         self._path.append(place.name)
         return _DirectoryFrame(old, obj, place, self._old.entries(old))
 
-    async def _draft_directory(self, old: int, place: Place) -> int:
+    async def _draft_directory(self, old: int, place: Destination) -> int:
         """Create a directory's draft, or reuse the one left by an interrupted restore, and return its id."""
         draft = self._draft(old)
         made = await self._service.mkdir(SUPERUSER, place.where, draft, _PRIVATE)
@@ -298,7 +298,7 @@ class Restore:
                 )
         return found.object
 
-    async def _leave(self, old: int, obj: int, place: Place) -> None:
+    async def _finish_directory(self, old: int, obj: int, place: Destination) -> None:
         """Finish a directory by setting its attributes and its final name.
 
         A directory that already existed keeps its attributes, unless the restore overwrites.
@@ -323,7 +323,7 @@ class Restore:
 
     # ---- files of all other types
 
-    async def _restore_file(self, old: int, place: Place) -> None:
+    async def _restore_file(self, old: int, place: Destination) -> None:
         item = self._item(old)
         if item.attributes.nlink > 1:
             async with self._linking:
@@ -331,19 +331,19 @@ class Restore:
         else:
             await self._restore_name(old, item, place)
 
-    async def _restore_name(self, old: int, item: Item, place: Place) -> None:
+    async def _restore_name(self, old: int, item: Item, place: Destination) -> None:
         """Restore one name of a non-directory, unless it is unchanged or cannot be restored."""
         there, draft = self._live.item(place.there), self._draft(old)
         if self._live.child(place.where, draft):
             await self._service.remove(SUPERUSER, place.where, draft)
         if there and not differences(item, there) and (old, place.there) not in self._mislinked:
             self.done.unchanged += 1
-            if old in self._hurt:
+            if old in self._damaged:
                 self._note(place, _LOST_BLOCKS)
         elif why := self._obstacle(old, there):
             self._skip(place, why)
         else:
-            if old in self._hurt:
+            if old in self._damaged:
                 self._note(place, _LOST_BLOCKS)
             if not await self._link(old, item, place, draft):
                 made = await self._create(item, place.where, draft)
@@ -361,7 +361,7 @@ class Restore:
         """Return whether the unchanged live file may be reused as the target of a restored hard link."""
         return (old, old) not in self._mislinked
 
-    async def _link(self, old: int, item: Item, place: Place, draft: bytes) -> bool:
+    async def _link(self, old: int, item: Item, place: Destination, draft: bytes) -> bool:
         """Create the draft as a hard link to an already restored or surviving file.  Return False if there is none."""
         if item.attributes.nlink > 1 and old not in self._links and self._is_in_place:
             await self._live.reader.alone(old)
@@ -383,7 +383,7 @@ class Restore:
 
     # ---- helpers for both files and directories
 
-    async def _fill(self, obj: int, item: Item, place: Place) -> None:
+    async def _fill(self, obj: int, item: Item, place: Destination) -> None:
         """Give a live object the extended attributes, attributes and root hash of the snapshot's object."""
         was = item.attributes
         for name, value in item.xattrs:
@@ -396,7 +396,7 @@ class Restore:
             done = await self._service.setattr(SUPERUSER, obj, same)
         self._check(done.status, place)
 
-    async def _name(self, old: int, place: Place, flags: int) -> None:
+    async def _name(self, old: int, place: Destination, flags: int) -> None:
         """Rename a draft to its final name."""
         where, name, there = place
         status = (await self._service.rename(SUPERUSER, where, self._draft(old), where, name, flags)).status
@@ -415,26 +415,26 @@ class Restore:
 
     def _item(self, old: int) -> Item:
         if (item := self._old.item(old)) is None:
-            raise Forged
+            raise MalformedSnapshot
         return item
 
-    def _skip(self, place: Place, why: str) -> None:
+    def _skip(self, place: Destination, why: str) -> None:
         self.done.left += 1
         self._note(place, why)
 
-    def _note(self, place: Place, why: str) -> None:
+    def _note(self, place: Destination, why: str) -> None:
         if len(self.done.reasons) < _LISTED_MAX:
             self.done.reasons[self._text(place)] = why
 
-    def _made(self, made: CREATE3res, place: Place) -> int:
+    def _made(self, made: CREATE3res, place: Destination) -> int:
         self._check(made.status, place)
         return made.obj
 
-    def _check(self, status: nfsstat3, place: Place) -> None:
+    def _check(self, status: nfsstat3, place: Destination) -> None:
         if status is nfsstat3.NFS3ERR_NOSPC:
             raise LocalError(f"{self._text(place)}: the replicas are out of space; free some, and run this again")
         if status is not _OK:
             raise LocalError(f"{self._text(place)}: {status.name}; stop whatever changes it, and run this again")
 
-    def _text(self, place: Place) -> str:
+    def _text(self, place: Destination) -> str:
         return path_text([name for name in (*self._path, place.name) if name])

@@ -7,16 +7,16 @@ from typing import Final
 from qunfs.blocks.names import HOLE
 from qunfs.protocol.model.errors import LocalError
 from qunfs.snapshots.catalog import Catalog, Snapshot
-from qunfs.snapshots.keeping import Keeper
+from qunfs.snapshots.pinning import SnapshotPinner
 from qunfs.snapshots.scrubbing import pin_snapshots
-from qunfs.upkeep.holders import Holders
-from qunfs.upkeep.survey import Survey
+from qunfs.upkeep.reference_scan import ReferenceScan
+from qunfs.upkeep.server_group import BlockServerGroup
 
 _PROTOCOL: Final = 14
 """Minimum protocol.  Older releases do not know RETAIN, and stop scrubbing a snapshot at its original expiry date."""
 
 
-async def prolong(survey: Survey, snapshot: Snapshot, keep_s: float) -> tuple[Snapshot, bool]:
+async def prolong(survey: ReferenceScan, snapshot: Snapshot, keep_s: float) -> tuple[Snapshot, bool]:
     """Keep a snapshot for at least ``keep_s`` seconds from now.
 
     Return the updated snapshot and whether it is damaged.  Raises LocalError.
@@ -36,7 +36,7 @@ async def prolong(survey: Survey, snapshot: Snapshot, keep_s: float) -> tuple[Sn
     return longer, bool(done.damaged_snapshots)
 
 
-async def prepare_drop(survey: Survey, going: Container[bytes]) -> tuple[int, ...]:
+async def prepare_drop(survey: ReferenceScan, going: Container[bytes]) -> tuple[int, ...]:
     """Protect the blocks of all snapshots except those whose heads are in ``going``, by sending RETAIN.
 
     Return the cutoff time for the drop order by each server's own clock, or 0 for an excluded server.  Raises
@@ -59,8 +59,8 @@ async def prepare_drop(survey: Survey, going: Container[bytes]) -> tuple[int, ..
     return tuple(0 if server in holders.left_out else began_ns(server) for server in range(holders.quorums.n))
 
 
-async def _begin(holders: Holders, keep_s: float = 0.0, retain: bool = False) -> Keeper:
+async def _begin(holders: BlockServerGroup, keep_s: float = 0.0, retain: bool = False) -> SnapshotPinner:
     if holders.blocks.cluster.protocol < _PROTOCOL:
         raise LocalError(f"this needs protocol {_PROTOCOL}; upgrade all machines, then: qunfs upgrade DIR --finish")
-    await (keeper := Keeper(holders, retain)).begin_checked(keep_s)
+    await (keeper := SnapshotPinner(holders, retain)).begin_checked(keep_s)
     return keeper

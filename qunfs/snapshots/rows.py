@@ -16,7 +16,7 @@ _CACHE_KIB: Final = 16 * 1024
 _TOGETHER: Final = 1024
 
 
-class Rows:
+class RowSorter:
     """A converter from dump lines to rows.  It sorts them in a temporary database, so that memory stays bounded."""
 
     def __init__(self) -> None:

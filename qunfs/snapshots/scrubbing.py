@@ -20,11 +20,11 @@ from qunfs.objects.state import ROOT_ROW
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.snapshots.catalog import Catalog, Snapshot
-from qunfs.snapshots.keeping import Keeper
+from qunfs.snapshots.pinning import SnapshotPinner
 from qunfs.snapshots.table import ID_BYTES, parse_node_untrusted
-from qunfs.upkeep.holders import READ_TOGETHER, Copies
-from qunfs.upkeep.scrubbing import Scrub, Scrubbed
-from qunfs.upkeep.survey import Survey
+from qunfs.upkeep.reference_scan import ReferenceScan
+from qunfs.upkeep.scrubbing import Scrub, ScrubResult
+from qunfs.upkeep.server_group import READ_TOGETHER, Copies
 
 OWN_ROWS: Final = KEPT_MAX
 """Number of catalog rows that a scrub keeps free for its client's own snapshots.
@@ -42,9 +42,9 @@ Block = tuple[int, bytes]
 """A block's depth in its tree, and its name."""
 
 
-async def scrub_all(survey: Survey, *, quick: bool = False, dry_run: bool = False) -> Scrubbed:
+async def scrub_all(survey: ReferenceScan, *, quick: bool = False, dry_run: bool = False) -> ScrubResult:
     """Scrub the live files and all snapshots.  Raise LocalError if too few servers reply."""
-    keeper, scrub = Keeper(survey.holders), Scrub(survey, quick=quick, dry_run=dry_run)
+    keeper, scrub = SnapshotPinner(survey.holders), Scrub(survey, quick=quick, dry_run=dry_run)
     await keeper.begin()
     with closing(_SnapshotScrubber(survey, scrub, keeper, dry_run)) as snapshots:
         try:
@@ -63,16 +63,16 @@ async def scrub_all(survey: Survey, *, quick: bool = False, dry_run: bool = Fals
     return done
 
 
-async def scrub_snapshots(survey: Survey) -> Scrubbed:
+async def scrub_snapshots(survey: ReferenceScan) -> ScrubResult:
     """Run a quick scrub of the snapshots only, which needs no replica.  Raise LocalError if too few servers reply."""
-    keeper, scrub = Keeper(survey.holders), Scrub(survey, quick=True)
+    keeper, scrub = SnapshotPinner(survey.holders), Scrub(survey, quick=True)
     await keeper.begin()
     with closing(_SnapshotScrubber(survey, scrub, keeper, dry_run=False)) as snapshots:
         await snapshots.scrub(are_live_files_done=False)
     return scrub.done
 
 
-async def pin_snapshots(survey: Survey, keeper: Keeper, snapshots: Sequence[Snapshot]) -> Scrubbed:
+async def pin_snapshots(survey: ReferenceScan, keeper: SnapshotPinner, snapshots: Sequence[Snapshot]) -> ScrubResult:
     """Pin all blocks of the given snapshots until they expire.
 
     Raise LocalError if a block that is not lost ends up pinned at fewer than t+1 servers.
@@ -88,7 +88,7 @@ async def pin_snapshots(survey: Survey, keeper: Keeper, snapshots: Sequence[Snap
 class _SnapshotScrubber:
     """A traversal that checks, replicates and pins the blocks of snapshots, visiting shared blocks only once."""
 
-    def __init__(self, survey: Survey, scrub: Scrub, keeper: Keeper, dry_run: bool) -> None:
+    def __init__(self, survey: ReferenceScan, scrub: Scrub, keeper: SnapshotPinner, dry_run: bool) -> None:
         self._survey, self._holders, self._scrub, self._keeper = survey, survey.holders, scrub, keeper
         self._dry_run, self._are_live_files_done = dry_run, False
         self._catalog = Catalog(survey.holders, survey.seal)

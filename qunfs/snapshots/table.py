@@ -17,9 +17,9 @@ from zlib import crc32
 import msgpack
 import trio
 
+from qunfs.blocks.encrypted_store import Servers
+from qunfs.blocks.encryption import ContentsCipher
 from qunfs.blocks.names import NAME_BYTES
-from qunfs.blocks.sealing import Seal
-from qunfs.blocks.vault import Servers
 from qunfs.objects import REGISTRY
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.state import ENTRY_ROWS, pack_entry
@@ -50,7 +50,7 @@ _NO_ENTRY: Final = pack_entry(0, 0, 0)
 _READ_ONLY: Final = pack((int(nfsstat3.NFS3ERR_ROFS), None, ()))
 
 
-class Forged(OSError):
+class MalformedSnapshot(OSError):
     """The error for a snapshot that contains data that no correct client would write."""
 
     def __init__(self) -> None:
@@ -66,20 +66,20 @@ class Node(NamedTuple):
 
 
 def parse_node_untrusted(plain: bytes, depth: int) -> Node:
-    """Parse a decrypted table node.  Raise ``Forged`` if it is malformed."""
+    """Parse a decrypted table node.  Raise ``MalformedSnapshot`` if it is malformed."""
     try:
         rows = [(key, value) for key, value in msgpack.unpackb(plain)]
     except (ValueError, TypeError):
-        raise Forged from None
+        raise MalformedSnapshot from None
     if not rows or not all(type(key) is type(value) is bytes and len(key) > ID_BYTES for key, value in rows):
-        raise Forged
+        raise MalformedSnapshot
     keys, values = [key for key, _ in rows], [value for _, value in rows]
     if any(a >= b for a, b in pairwise(keys)) or (depth and any(len(name) != NAME_BYTES for name in values)):
-        raise Forged
+        raise MalformedSnapshot
     return Node(keys, values, len(plain) + _ROW_BYTES * len(rows))
 
 
-class Builder:
+class TableBuilder:
     """A builder of a snapshot table from sorted rows.  It holds one unfinished node per level."""
 
     def __init__(self, store: Callable[[bytes], bytes]) -> None:
@@ -159,11 +159,12 @@ class TableView:
     def _below(self, depth: int, name: bytes, bounds: Row, start: bytes, stop: bytes) -> Iterator[Row]:
         """Yield the rows from ``start`` to ``stop`` in a subtree.
 
-        Raise ``Forged`` if a node's keys are outside ``bounds``.  So no node is visited twice, and every scan ends.
+        Raise ``MalformedSnapshot`` if a node's keys are outside ``bounds``.  So no node is visited twice, and every
+        scan ends.
         """
         keys, values, _ = self._node(depth, name)
         if keys[0] < bounds[0] or keys[-1] >= bounds[1]:
-            raise Forged
+            raise MalformedSnapshot
         first = max(0, bisect_right(keys, start) - 1) if depth else bisect_left(keys, start)
         for at in range(first, bisect_left(keys, stop)):
             if depth:
@@ -179,13 +180,13 @@ class TableView:
                 yield keys[at], values[at]
 
 
-class Frozen:
+class SnapshotReader:
     """A read-only QueryUpdate client that runs the replicas' query methods on a snapshot table.
 
     Queries raise OSError if the table cannot be read.
     """
 
-    def __init__(self, servers: Servers, seal: Seal, depth: int, top: bytes) -> None:
+    def __init__(self, servers: Servers, seal: ContentsCipher, depth: int, top: bytes) -> None:
         self._servers, self._seal, self._top = servers, seal, (depth, top)
         self._cache: OrderedDict[tuple[int, bytes], Node] = OrderedDict()
         self._cached_bytes = 0
@@ -210,7 +211,7 @@ class Frozen:
                 before = len(missing)
                 try:
                     answer = self._run(calls[place], node)
-                except Forged:
+                except MalformedSnapshot:
                     if len(missing) == before:
                         raise
                 if len(missing) == before:
@@ -219,7 +220,7 @@ class Frozen:
             for start in range(0, len(wanted), _PREFETCH_NODES):
                 held |= (fetched := await self._fetch(wanted[start : start + _PREFETCH_NODES]))
                 if (fetched_bytes := fetched_bytes + sum(one.size for one in fetched.values())) > _QUERY_BYTES_MAX:
-                    raise Forged
+                    raise MalformedSnapshot
         for key, used in held.items():
             self._keep(key, used)
         return [Answer(answers[place]) for place in range(len(calls))]
@@ -242,7 +243,7 @@ class Frozen:
         except OSError:
             raise
         except Exception as error:  # Either a node has not been fetched yet, or the rows are malformed.
-            raise Forged from error
+            raise MalformedSnapshot from error
         return answer.answer if isinstance(answer, MethodFailed) else answer
 
     async def _fetch(self, wanted: list[tuple[int, bytes]]) -> dict[tuple[int, bytes], Node]:

@@ -19,25 +19,25 @@ from qunfs.blocks import placing
 from qunfs.blocks.messages import NAMES_MAX, Usage
 from qunfs.blocks.names import name_of
 from qunfs.cluster import Cluster
-from qunfs.dump.copy import Copy
+from qunfs.dump.consistent_read import ConsistentReader
+from qunfs.dump.copy import NamespaceCopy
 from qunfs.dump.reading import Reader
-from qunfs.dump.settling import Settling
 from qunfs.dump.taking import fill_copy
-from qunfs.dump.writing import Lines, Written
+from qunfs.dump.writing import DumpStats, LineGenerator
 from qunfs.mirror.cache import cached_mirror
 from qunfs.mirror.namespace import Mirror
 from qunfs.objects.state import ROOT_ROW
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.protocols import MIRRORS
-from qunfs.scan.pace import Pace
+from qunfs.scan.throttle import Throttle
 from qunfs.snapshots.catalog import FORMAT, Catalog, Head, Snapshot
-from qunfs.snapshots.keeping import Keeper
-from qunfs.snapshots.rows import Rows
-from qunfs.snapshots.table import ID_BYTES, Builder, Row
-from qunfs.upkeep.holders import left_out_lines
+from qunfs.snapshots.pinning import SnapshotPinner
+from qunfs.snapshots.rows import RowSorter
+from qunfs.snapshots.table import ID_BYTES, Row, TableBuilder
+from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.scrubbing import Scrub
+from qunfs.upkeep.server_group import left_out_lines
 from qunfs.upkeep.shortage import shortage_of
-from qunfs.upkeep.survey import Survey
 
 HOW_TO_FREE: Final = (
     "add space, or remove files and run gc; blocks of snapshots stay until those expire, "
@@ -67,7 +67,7 @@ class _Leaf(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Taken:
+class SnapshotResult:
     """The result of taking a snapshot."""
 
     snapshot: Snapshot
@@ -87,18 +87,18 @@ def why_inconsistent(cluster: Cluster) -> str:
     return f"it is not crash-consistent, so databases and repositories in it may be broken: {remedy}"
 
 
-class Taker:
+class SnapshotCreator:
     """A single-use object that takes one snapshot."""
 
-    def __init__(self, survey: Survey) -> None:
+    def __init__(self, survey: ReferenceScan) -> None:
         self._survey, self._holders = survey, survey.holders
-        self._keeper, self._scrub = Keeper(survey.holders), Scrub(survey, quick=True)
+        self._keeper, self._scrub = SnapshotPinner(survey.holders), Scrub(survey, quick=True)
         self._unstored: dict[bytes, bytes] = {}
         self._unstored_bytes = self._new_bytes = self._stored_rows = 0
         self._keep_s, self._label, self._began_ns = 0.0, "", 0
-        self._taken: Taken | None = None
+        self._taken: SnapshotResult | None = None
 
-    async def take(self, keep_s: float, label: str = "", still_s: float | None = None) -> Taken:
+    async def take(self, keep_s: float, label: str = "", still_s: float | None = None) -> SnapshotResult:
         """Take the snapshot, to be kept for ``keep_s`` seconds.  Raises LocalError.
 
         Before protocol 14, it is crash-consistent only if the tree stops changing within ``still_s`` seconds.
@@ -133,25 +133,25 @@ class Taker:
         if shortage_of(cluster, usages).disks:
             raise LocalError(f"the disks of the block servers are full: {HOW_TO_FREE}")
 
-    async def _from_mirror(self, mirror: Mirror) -> Taken:
+    async def _from_mirror(self, mirror: Mirror) -> SnapshotResult:
         moment = await mirror.update(self._survey.core, _MOMENT_S)
         if moment and mirror.has_matching_links():
             return await self._store_mirror(mirror)
-        with Copy(self._holders.quorums.n) as copy:
+        with NamespaceCopy(self._holders.quorums.n) as copy:
             return await self._store_copy(copy, moment, await fill_copy(copy, mirror, keeps_nameless=True))
 
-    async def _from_walk(self, still_s: float | None) -> Taken:
+    async def _from_walk(self, still_s: float | None) -> SnapshotResult:
         core, quorums = self._survey.core, self._holders.quorums
-        with Copy(quorums.n) as copy:
+        with NamespaceCopy(quorums.n) as copy:
             reader = Reader(core, copy, quorums.n, self._show_progress)
             # A throttled walk would rarely find the tree unchanged.
-            reader.pace = Pace(_PAUSE_RATIO if still_s is None else 0.0)
-            settling = Settling(core, core, quorums, copy, reader, self._show_progress)
+            reader.pace = Throttle(_PAUSE_RATIO if still_s is None else 0.0)
+            settling = ConsistentReader(core, core, quorums, copy, reader, self._show_progress)
             return await self._store_copy(copy, await settling.run(still_s), settling.set_aside)
 
-    async def _store_mirror(self, mirror: Mirror) -> Taken:
+    async def _store_mirror(self, mirror: Mirror) -> SnapshotResult:
         """Store a consistent mirror's rows unchanged, and record the table's leaves for reuse by the next snapshot."""
-        builder, until_ns, conditions = Builder(self._seal), self._until_ns(), self._keeper.conditions
+        builder, until_ns, conditions = TableBuilder(self._seal), self._until_ns(), self._keeper.conditions
         drops = sha256(repr(sorted((server, one.dropped) for server, one in conditions.items())).encode()).digest()
         listed = {one.name for one in await Catalog(self._holders, self._survey.seal).listings()}
         if any(one.losses for one in conditions.values()):
@@ -166,7 +166,7 @@ class Taker:
                     await self._store_nodes(until_ns)
             else:
                 await self._add_rows(builder, mirror.rows(start, stop), until_ns)
-        read = Written(True, mirror.totals["directories"], mirror.totals["files"])
+        read = DumpStats(True, mirror.totals["directories"], mirror.totals["files"])
         taken = await self._finish(builder, until_ns, read, mirror.totals["size"], mirror.totals["local_files"])
         head = taken.snapshot.listing.name
         leaves = [(key, reused.get(key) or _Leaf(name, head, until_ns, drops)) for key, name in builder.leaves]
@@ -174,18 +174,18 @@ class Taker:
         mirror.touch([obj.to_bytes(ID_BYTES) + ROOT_ROW for obj in self._survey.inventory.hurt(-1)])
         return taken
 
-    async def _store_copy(self, copy: Copy, moment: bool, set_aside: int) -> Taken:
+    async def _store_copy(self, copy: NamespaceCopy, moment: bool, set_aside: int) -> SnapshotResult:
         """Store a copy of the namespace as a valid tree, correcting names and link counts that disagree."""
-        with closing(Rows()) as rows:
-            read = await Lines(copy, rows.put, self._show_progress, moment).give()
-            read.set_aside, builder, until_ns = set_aside, Builder(self._seal), self._until_ns()
+        with closing(RowSorter()) as rows:
+            read = await LineGenerator(copy, rows.put, self._show_progress, moment).give()
+            read.set_aside, builder, until_ns = set_aside, TableBuilder(self._seal), self._until_ns()
             await self._add_rows(builder, rows.in_order(), until_ns)
         return await self._finish(builder, until_ns, read, rows.size, rows.local_files)
 
     def _until_ns(self) -> int:
         return time.time_ns() + int(self._keep_s * 1e9)
 
-    async def _add_rows(self, builder: Builder, rows: Iterable[Row], until_ns: int) -> None:
+    async def _add_rows(self, builder: TableBuilder, rows: Iterable[Row], until_ns: int) -> None:
         for key, value in rows:
             builder.add(key, value)
             self._stored_rows += 1
@@ -195,7 +195,9 @@ class Taker:
                 await self._store_nodes(until_ns)
                 self._show_progress(f"{self._stored_rows:,} rows stored")
 
-    async def _finish(self, builder: Builder, until_ns: int, read: Written, size: int, local_files: int) -> Taken:
+    async def _finish(
+        self, builder: TableBuilder, until_ns: int, read: DumpStats, size: int, local_files: int
+    ) -> SnapshotResult:
         depth, top = builder.finish()
         await self._store_nodes(until_ns)
         await self._pin_contents(until_ns)
@@ -204,7 +206,7 @@ class Taker:
         counts = (read.directories, read.files, min(size, _SIZE_MAX))
         flaws = (read.left_out, read.set_aside, local_files, len(hurt), self._survey.inventory.count("lost"))
         snapshot = await self._enter(Head(FORMAT, self._label, *times, read.moment, depth, top.hex(), *counts, *flaws))
-        self._taken = Taken(
+        self._taken = SnapshotResult(
             snapshot, self._new_bytes, await self._survey.paths(hurt[:_SHOWN_MAX]), self._holders.left_out
         )
         return self._taken

@@ -12,7 +12,7 @@ from typing import Final
 
 from qunfs.blocks import tree
 from qunfs.blocks.names import HOLE
-from qunfs.scan.namespace_database import Book
+from qunfs.scan.namespace_database import ScanDatabase
 
 _SCHEMA: Final = (
     "CREATE TABLE root (name BLOB, depth INTEGER, id INTEGER, PRIMARY KEY (name, depth, id)) WITHOUT ROWID",
@@ -31,7 +31,7 @@ SELECT DISTINCT id FROM hurt JOIN root USING (name, depth) ORDER BY id LIMIT ?
 _IDS_TOGETHER: Final = 1024
 
 
-class Inventory(Book):
+class Inventory(ScanDatabase):
     """A scan database with additional tables for the files' roots and blocks."""
 
     def __init__(self, n: int) -> None:

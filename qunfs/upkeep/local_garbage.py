@@ -24,7 +24,7 @@ from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
 from qunfs.scan.walk import replies
 from qunfs.upkeep.schedule import minute_or
-from qunfs.vfs import belonging
+from qunfs.vfs import store_ownership
 
 log = logging.getLogger("qunfs.mount")
 
@@ -59,7 +59,7 @@ def _last_run_end(folder: Path) -> float:
     try:
         return (folder / MARKS).stat().st_mtime
     except FileNotFoundError:
-        return (folder / belonging.NAME).stat().st_mtime
+        return (folder / store_ownership.NAME).stat().st_mtime
 
 
 async def collect(core: QuClient, folder: Path, grace_s: float) -> int:

@@ -16,8 +16,9 @@ from typing import Final
 import trio
 
 from qunfs.blocks.draft import Draft, Version
+from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.blocks.names import BLOCK_BYTES
-from qunfs.blocks.vault import Vault
+from qunfs.compat.old_names import attributes_of
 from qunfs.fsck.findings import FINDINGS_MAX
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, fattr3, ftype3, nfsstat3, sattr3
@@ -27,10 +28,12 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.protocol.model.operation import Credentials
 from qunfs.scan.walk import SUPERUSER
-from qunfs.upkeep.survey import Survey
-from qunfs.vfs.belonging import open_folder
-from qunfs.vfs.folder import ContentStore, Found, compare, read_all
+from qunfs.upkeep.reference_scan import ReferenceScan
+from qunfs.vfs.content_store import ContentState, ContentStore, compare, read_all
 from qunfs.vfs.journal import JournalFile
+from qunfs.vfs.store_ownership import open_folder
+
+__getattr__ = attributes_of(__name__)
 
 STEP_BYTES: Final = 16 * BLOCK_BYTES
 ANCHOR_AFTER_NS: Final = FRESH_NS // 5
@@ -38,7 +41,7 @@ _FILES_AT_ONCE: Final = 8
 
 
 @dataclass(slots=True)
-class Pushed:
+class PushResult:
     """The result of a push, or of a dry run."""
 
     files: int = 0
@@ -53,7 +56,9 @@ class _CannotPush(Exception):
     """A file cannot be pushed and stays local. The push continues with other files."""
 
 
-async def push(survey: Survey, service: MetadataService, vault: Vault, folder: Path, dry_run: bool) -> Pushed:
+async def push(
+    survey: ReferenceScan, service: MetadataService, vault: EncryptedStore, folder: Path, dry_run: bool
+) -> PushResult:
     """Move the files of a contents folder to the block servers.
 
     Raises LocalError if the folder belongs to another cluster, is in use or has unsent updates, or if the servers are
@@ -67,7 +72,7 @@ async def push(survey: Survey, service: MetadataService, vault: Vault, folder: P
         return await _Push(survey, service, vault, store, dry_run).run()
 
 
-class _Anchor:
+class _AnchorFile:
     """A temporary file that refers to the blocks a long push has stored so far, so that gc does not delete them."""
 
     def __init__(self, service: MetadataService, store: bytes) -> None:
@@ -90,15 +95,15 @@ class _Anchor:
 
 class _Push:
     def __init__(
-        self, survey: Survey, service: MetadataService, vault: Vault, store: ContentStore, dry_run: bool
+        self, survey: ReferenceScan, service: MetadataService, vault: EncryptedStore, store: ContentStore, dry_run: bool
     ) -> None:
         self._survey, self._service, self._vault, self._store, self._dry_run = survey, service, vault, store, dry_run
-        self._anchor, self._anchor_lock = _Anchor(service, store.identity), trio.Lock()
-        self._pushed = Pushed()
+        self._anchor, self._anchor_lock = _AnchorFile(service, store.identity), trio.Lock()
+        self._pushed = PushResult()
         self._left: dict[int, str] = {}
         self._total = self._sent = 0
 
-    async def run(self) -> Pushed:
+    async def run(self) -> PushResult:
         inventory = self._survey.inventory
         if not self._dry_run:
             await self._anchor.remove()
@@ -150,16 +155,16 @@ class _Push:
     async def _recovered(self, obj: int, known: fattr3, fd: int | None) -> fattr3:
         """Reconcile a file's attributes with its local data after a crash, as the next mount would, and return them."""
         found, size = compare(self._store, known, fd)
-        if found is Found.DAMAGED and fd is None:
+        if found is ContentState.DAMAGED and fd is None:
             raise _CannotPush("its contents are missing from the folder: restore, truncate or remove it")
-        if found is Found.DAMAGED:
+        if found is ContentState.DAMAGED:
             raise _CannotPush(f"the folder has {size} of its {known.size} bytes: restore or truncate it")
-        if found in (Found.AS_TOLD, Found.BEHIND):
+        if found in (ContentState.AS_TOLD, ContentState.BEHIND):
             return known
         if self._dry_run:
             return known._replace(size=size)
         new = sattr3(size=size, mtime=known.mtime, wrote=True, store=self._store.identity)
-        if fd is not None and found is Found.AHEAD:
+        if fd is not None and found is ContentState.AHEAD:
             new = new._replace(mtime=max(os.fstat(fd).st_mtime_ns, known.mtime))
         else:
             new = new._replace(mode=known.mode)

@@ -11,7 +11,7 @@ _LATE_PERIODS: Final = 3
 _HURRIED_S: Final = 30.0
 
 
-class Record(NamedTuple):
+class JobRecord(NamedTuple):
     """The scheduling state of one job.  Times are seconds since the epoch."""
 
     since: int
@@ -46,12 +46,12 @@ class Record(NamedTuple):
         """Return the time after which the lack of a successful run counts as a fault."""
         return self.since + _LATE_PERIODS * (every_s + self.took_s)
 
-    def after(self, began: float, now: float, trouble: str) -> "Record":
+    def after(self, began: float, now: float, trouble: str) -> "JobRecord":
         """Return the record as updated for a finished run.  ``trouble`` is empty if the run succeeded."""
         ended, took_s = math.ceil(now), math.ceil(now - began)
         if trouble:
             return self._replace(at=ended, took_s=took_s, failures=self.failures + 1, trouble=trouble, runner="")
-        return Record(ended, ended, has_run=True, took_s=took_s)
+        return JobRecord(ended, ended, has_run=True, took_s=took_s)
 
 
 def period_s(cluster: Cluster, job: str) -> float:

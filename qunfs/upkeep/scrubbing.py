@@ -7,11 +7,14 @@ from functools import partial
 from typing import Final
 
 from qunfs.blocks import placing
+from qunfs.blocks.encryption import Damaged
 from qunfs.blocks.messages import NAMES_MAX
-from qunfs.blocks.sealing import Damaged
-from qunfs.fsck.findings import FINDINGS_MAX, Fate, Fault, Kind, Report
-from qunfs.upkeep.holders import READ_TOGETHER, Copies, left_out_lines
-from qunfs.upkeep.survey import Survey
+from qunfs.compat.old_names import attributes_of
+from qunfs.fsck.findings import FINDINGS_MAX, Fault, Kind, RepairStatus, Report
+from qunfs.upkeep.reference_scan import ReferenceScan
+from qunfs.upkeep.server_group import READ_TOGETHER, Copies, left_out_lines
+
+__getattr__ = attributes_of(__name__)
 
 WITHHOLDS: Final = "it does not serve blocks that it has just taken: it lies, or its disk fails"
 REGISTER: Final = "contents/scrubbed"
@@ -29,7 +32,7 @@ _BYTES_PER_S_MIN: Final = 1 << 20
 
 
 @dataclass(slots=True)
-class Held:
+class ServerScrubCounts:
     """One server's counts of good, missing and newly made copies during a scrub."""
 
     server: int
@@ -42,10 +45,10 @@ class Held:
 
 
 @dataclass(slots=True)
-class Scrubbed:
+class ScrubResult:
     """The findings and repairs of a scrub."""
 
-    servers: list[Held]
+    servers: list[ServerScrubCounts]
     files: int = 0
     local_files: int = 0
     blocks: int = 0
@@ -80,13 +83,15 @@ class Scrubbed:
 class Scrub:
     """One scrub run.  A ``quick`` run does not read a block if all servers that should have it claim to."""
 
-    def __init__(self, survey: Survey, *, quick: bool = False, dry_run: bool = False) -> None:
+    def __init__(self, survey: ReferenceScan, *, quick: bool = False, dry_run: bool = False) -> None:
         self._survey, self._holders, self._quick, self._dry_run = survey, survey.holders, quick, dry_run
         self._n, self._wanted = survey.holders.quorums.n, placing.copies(survey.holders.quorums)
-        self.done = Scrubbed([Held(server) for server in range(self._n)], left_out=survey.holders.left_out)
+        self.done = ScrubResult(
+            [ServerScrubCounts(server) for server in range(self._n)], left_out=survey.holders.left_out
+        )
         self._liars: set[int] = set()
 
-    async def run(self) -> Scrubbed:
+    async def run(self) -> ScrubResult:
         """Scrub the blocks of all files, and return the result.  Raise LocalError if too few servers reply."""
         inventory, done, seen = self._survey.inventory, self.done, 0
         await self._survey.find_blocks()
@@ -207,14 +212,16 @@ class Scrub:
                 held.made += 1
 
 
-def add_to_report(report: Report, done: Scrubbed) -> None:
+def add_to_report(report: Report, done: ScrubResult) -> None:
     """Add the result of a scrub to an fsck report."""
     report.notes.append(f"{done.files} files have replicated contents, in {done.blocks} blocks")
     report.notes += left_out_lines(done.troubles())
     for obj, path in done.lost:
         report.faults.append(Fault(Kind.LOST_BLOCKS, obj, text="restore it or remove it", path=path))
     if done.mended:
-        report.faults.append(Fault(Kind.COPIES, 0, text=f"{done.mended} blocks", path="blocks", fate=Fate.REPAIRED))
+        report.faults.append(
+            Fault(Kind.COPIES, 0, text=f"{done.mended} blocks", path="blocks", fate=RepairStatus.REPAIRED)
+        )
     if done.short:
         text = f"{done.short} blocks; start the servers that are down, or run: qunfs contents scrub"
         report.faults.append(Fault(Kind.COPIES, 0, text=text, path="blocks"))

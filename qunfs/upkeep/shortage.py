@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 import trio
 
 from qunfs.blocks.client import BlockClient
-from qunfs.blocks.lanes import SILENT_S
-from qunfs.blocks.messages import Left, Status, Usage
+from qunfs.blocks.messages import SpaceNotice, Status, Usage
 from qunfs.blocks.placing import share_of, space_left
+from qunfs.blocks.request_queue import SILENT_S
 from qunfs.cluster import Client, Cluster
 
 _SHORT_BYTES: Final = 4 << 20
@@ -39,7 +39,7 @@ def is_out_of_quota(cluster: Cluster, usages: Sequence[Usage], client: Client) -
 
 
 def _is_short(cluster: Cluster, spaces: list[int]) -> bool:
-    reports = [Left(Status.FULL, max(0, space)) for space in spaces]
+    reports = [SpaceNotice(Status.FULL, max(0, space)) for space in spaces]
     return space_left(cluster.quorums, [*reports, *[None] * (cluster.n - len(reports))]) < _SHORT_BYTES
 
 

@@ -3,9 +3,10 @@
 Read ``layer.py`` first.  Its ``FileLayer`` opens, reads, writes, syncs and closes files.  A write makes a file dirty,
 and a *commit* (one SETATTR to the replicas) makes it clean again. docs/internals/file-layer.md has the rules.
 
-* ``open_file.py``, ``files.py``: the state of one open file (``OpenFile``), and the table of open files (``Files``).
+* ``open_file.py``, ``files.py``: the state of one open file (``OpenFile``), and the table of open files
+  (``FileWorkload``).
 * ``commits.py``: the commit logic (``Contents``).  Its subclasses are in ``local.py`` and ``replicated.py``.
-* ``folder.py``, ``power_cuts.py``: file data on the client's own disk (``ContentStore``), and crash recovery.
+* ``content_store.py``, ``power_cuts.py``: file data on the client's own disk (``ContentStore``), and crash recovery.
 * ``inodes.py``, ``name_cache.py``, ``namespace.py``: cached attributes and names; create, link, remove and rename.
 * ``write_back.py``, ``journal.py``: the queue of updates that are acknowledged before they are sent.
 * ``write_errors.py``: acknowledged writes that were lost, and how programs are notified of them.

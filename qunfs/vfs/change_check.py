@@ -9,7 +9,7 @@ from qunfs.nfs.types import fattr3
 from qunfs.protocol.client.recheck import KeptAnswer
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.vfs.open_file import OpenFile
-from qunfs.vfs.roots import root_ctime
+from qunfs.vfs.root_hashes import root_ctime
 
 
 class ChangeCheck:

@@ -16,11 +16,11 @@ from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.protocol.model.errors import OperationGivenUp, OperationRefused
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.cheap_lock import may_give_up
+from qunfs.vfs.content_store import ContentStore, read_all
 from qunfs.vfs.errors import FAILURES, StatusError
-from qunfs.vfs.files import Files, mode_once_written
-from qunfs.vfs.folder import ContentStore, read_all
+from qunfs.vfs.files import FileTable, mode_once_written
 from qunfs.vfs.open_file import NEXT_PART_S, Handle, OpenFile
-from qunfs.vfs.write_errors import Gap, LossNotes
+from qunfs.vfs.write_errors import LocalLoss, LossNotes
 
 _POLL_S: Final = 0.002
 _PARTS_MAX: Final = 64
@@ -34,7 +34,7 @@ class Contents(ABC):
     The implementations are ``LocalContents`` and ``ReplicatedContents``.
     """
 
-    def __init__(self, store: ContentStore, files: Files, notes: LossNotes) -> None:
+    def __init__(self, store: ContentStore, files: FileTable, notes: LossNotes) -> None:
         self._store, self._files, self._notes = store, files, notes
         self._kernel, self._errors = files.kernel, files.errors
 
@@ -267,7 +267,7 @@ class Contents(ABC):
         await self.resize(file, new, who, granted, guard)
         file.refusals.clear()
         if new.size:
-            self._errors.make_up(file.object, Gap.UNCOMMITTED)
+            self._errors.make_up(file.object, LocalLoss.UNCOMMITTED)
             self._errors.make_up(file.object, (new.size, math.inf))
         else:
             self._errors.forget(file.object)

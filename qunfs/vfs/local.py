@@ -18,12 +18,10 @@ from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.commits import Contents
-from qunfs.vfs.errors import StatusError
-from qunfs.vfs.files import Files
-from qunfs.vfs.folder import (
+from qunfs.vfs.content_store import (
+    ContentState,
     ContentStore,
-    Found,
-    Stamp,
+    SyncStamp,
     compare,
     end_of,
     is_cut,
@@ -38,9 +36,11 @@ from qunfs.vfs.folder import (
     unmark,
     write_all,
 )
+from qunfs.vfs.errors import StatusError
+from qunfs.vfs.files import FileTable
 from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.power_cuts import forget_appends, note_append, note_overwrite
-from qunfs.vfs.write_errors import Gap, LossNotes
+from qunfs.vfs.write_errors import LocalLoss, LossNotes
 
 log = logging.getLogger(__name__)
 
@@ -54,7 +54,7 @@ class LocalContents(Contents):
         self,
         service: MetadataService,
         store: ContentStore,
-        files: Files,
+        files: FileTable,
         notes: LossNotes,
         on_lost_writes: Callable[[], None] | None = None,
     ) -> None:
@@ -91,14 +91,14 @@ class LocalContents(Contents):
             file.local.fd = fd
             file.local.loaded = True
             if fd is not None:
-                file.local.marked = found is not Found.AS_TOLD and is_marked(os.fstat(fd))
-                file.local.cut, file.local.reads_only = found is Found.BEHIND, self._store.reads_only(fd)
-            if found is Found.SHORTENED:
+                file.local.marked = found is not ContentState.AS_TOLD and is_marked(os.fstat(fd))
+                file.local.cut, file.local.reads_only = found is ContentState.BEHIND, self._store.reads_only(fd)
+            if found is ContentState.SHORTENED:
                 await self._commit_surviving_size(file)
-            elif fd is not None and found in (Found.AHEAD, Found.DAMAGED):
+            elif fd is not None and found in (ContentState.AHEAD, ContentState.DAMAGED):
                 await self._commit_recovered_writes(file, os.fstat(fd))
 
-    def _open_contents(self, file: OpenFile) -> tuple[int | None, Found]:
+    def _open_contents(self, file: OpenFile) -> tuple[int | None, ContentState]:
         """Open the content file and compare it with the replicas' attributes.
 
         An interrupted truncation is finished here, so the result is BEHIND only on a read-only disk.
@@ -106,10 +106,10 @@ class LocalContents(Contents):
         fd, known = self._store.open(file.object), file.known
         try:
             found, size = compare(self._store, known, fd)
-            if fd is None or found in (Found.AS_TOLD, Found.DAMAGED) or not is_writable(fd):
+            if fd is None or found in (ContentState.AS_TOLD, ContentState.DAMAGED) or not is_writable(fd):
                 return fd, found
             status = os.fstat(fd)
-            if found is not Found.BEHIND:
+            if found is not ContentState.BEHIND:
                 # Drop the zeros of a lost append, or a stale truncation mark.
                 if size < status.st_size or is_cut(status):
                     self._syncing.changed(file.object)
@@ -121,7 +121,7 @@ class LocalContents(Contents):
                     log.warning("object %x: an earlier mount ended during a truncation; finishing it now", file.object)
                     shorten(fd, file.object, size, known.ctime)
                 unmark(fd)
-                found = Found.AS_TOLD
+                found = ContentState.AS_TOLD
         except BaseException:
             if fd is not None:
                 os.close(fd)
@@ -262,13 +262,13 @@ class LocalContents(Contents):
             _require_whole(file, fd, found, kept)
         file.local.close()
         file.local.fd, file.local.reads_only, file.local.cut = fd, False, False
-        file.local.marked = fd is not None and found is not Found.AS_TOLD and is_marked(os.fstat(fd))
+        file.local.marked = fd is not None and found is not ContentState.AS_TOLD and is_marked(os.fstat(fd))
 
     # --- committing and truncating ------------------------------------------------------------------------------------
 
     async def send(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None = None) -> None:
         asked = self._files.inodes.now()
-        file.local.telling = True
+        file.local.commit_in_doubt = True
         # Like ext4, sync early after a truncate-and-rewrite, because the old data is already gone.
         if new.wrote and file.local.rewritten:
             file.local.rewritten = False
@@ -283,7 +283,7 @@ class LocalContents(Contents):
             log.error("object %x: another store took its contents over; what was written here is lost", file.object)
         self._files.learn(result.obj_wcc.after, asked)
         self._files.check(result.status, file.object)
-        file.local.telling = file.known.size != new.size
+        file.local.commit_in_doubt = file.known.size != new.size
 
     async def sync(self, file: OpenFile) -> None:
         fd, ctime = file.local.fd, file.known.ctime
@@ -297,10 +297,10 @@ class LocalContents(Contents):
             name_contents(error, file)
             if self.on_lost_writes is not None:  # NFS clients then resend their writes.
                 self.on_lost_writes()
-                self._errors.make_up(file.object, Gap.ON_DISK)
+                self._errors.make_up(file.object, LocalLoss.ON_DISK)
             raise
         if (file.local.fd, file.known.ctime) == (fd, ctime):  # Skip the stamp if the file has changed during the sync.
-            stamp(fd, file.object, Stamp(min(size, size_of(fd)), ctime))
+            stamp(fd, file.object, SyncStamp(min(size, size_of(fd)), ctime))
 
     async def sync_before_growing(self, file: OpenFile) -> None:
         """On an NFS server, sync before committing a size that was raised by a truncation or left by a crash."""
@@ -377,7 +377,7 @@ class LocalContents(Contents):
         self._syncing.ends.pop(file.object, None)
         if size == 0:
             file.local.rewritten = True
-            self._errors.make_up(file.object, Gap.ON_DISK)
+            self._errors.make_up(file.object, LocalLoss.ON_DISK)
 
     async def _send_size(
         self, file: OpenFile, new: sattr3, who: Credentials, before: int, granted: bool, guard: int | None
@@ -423,9 +423,9 @@ def _allocate(fd: int, mode: int, offset: int, length: int) -> None:
         raise OSError(code, os.strerror(code))
 
 
-def _require_whole(file: OpenFile, fd: int | None, found: Found, kept: int | None) -> None:
+def _require_whole(file: OpenFile, fd: int | None, found: ContentState, kept: int | None) -> None:
     """Close a damaged content file and raise NFS3ERR_IO.  See :meth:`LocalContents.load` for ``kept``."""
-    if found is not Found.DAMAGED or (kept is not None and kept <= size_of(fd)):
+    if found is not ContentState.DAMAGED or (kept is not None and kept <= size_of(fd)):
         return
     if fd is None:
         log.error(
@@ -447,8 +447,8 @@ def _require_whole(file: OpenFile, fd: int | None, found: Found, kept: int | Non
     raise StatusError(nfsstat3.NFS3ERR_IO)
 
 
-def _elsewhere(file: OpenFile) -> tuple[None, Found]:
-    return None, Found.DAMAGED if file.known.size else Found.AS_TOLD
+def _elsewhere(file: OpenFile) -> tuple[None, ContentState]:
+    return None, ContentState.DAMAGED if file.known.size else ContentState.AS_TOLD
 
 
 def _shows_in_size(file: OpenFile, offset: int) -> bool:
@@ -457,7 +457,7 @@ def _shows_in_size(file: OpenFile, offset: int) -> bool:
     It would if it starts at or beyond the committed size, no SETATTR with a size is in doubt, and no truncation is
     pending.
     """
-    return not file.local.telling and not file.local.cut and offset >= file.known.size
+    return not file.local.commit_in_doubt and not file.local.cut and offset >= file.known.size
 
 
 def name_contents(error: OSError, file: OpenFile) -> None:

@@ -19,15 +19,15 @@ from qunfs.base.exception_groups import main_error
 from qunfs.driver.nurseries import background
 from qunfs.locks.errors import LockLost
 from qunfs.locks.fence import Fence
+from qunfs.locks.interfaces import ClockReading
 from qunfs.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
 from qunfs.locks.ranges import Lock
-from qunfs.locks.surroundings import Moment
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
 from qunfs.vfs.change_check import ChangeCheck, may_have_changed
+from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.errors import FAILURES, GONE, StatusError
-from qunfs.vfs.files import Files
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.files import FileTable
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import OpenFile
 
@@ -45,7 +45,7 @@ class _HasLocker(Protocol):
 T = TypeVar("T", bound=_HasLocker)
 
 
-class Seat(NamedTuple):
+class LockerIdentity(NamedTuple):
     """The identity of a locker (client index, location hash and readable label), and the nursery for its tasks."""
 
     client: int
@@ -54,7 +54,7 @@ class Seat(NamedTuple):
     nursery: trio.Nursery
 
 
-class Pages(Protocol):
+class PageCacheHooks(Protocol):
     """Interface to the kernel's page cache for replicated files, implemented by the mount."""
 
     layer: FileLayer
@@ -75,9 +75,9 @@ class FileLocks:
     def __init__(
         self,
         service: MetadataService,
-        seat: Seat,
-        files: Files,
-        make_pages: Callable[[MetadataService, Locker], Pages],
+        seat: LockerIdentity,
+        files: FileTable,
+        make_pages: Callable[[MetadataService, Locker], PageCacheHooks],
         expire_names: Callable[[bytes], Awaitable[None]] | None = None,
     ) -> None:
         """Create the locker and the fenced service.
@@ -253,7 +253,7 @@ def _may_have_written(file: OpenFile, users: Collection[int]) -> bool:
     return may_be_mapped or (file.dirty and file.writer.uid in users)
 
 
-def seat_of_mount(client: int, store: ContentStore, label: str, nursery: trio.Nursery) -> Seat:
+def seat_of_mount(client: int, store: ContentStore, label: str, nursery: trio.Nursery) -> LockerIdentity:
     """Return a mount's locker identity.
 
     Its ``place`` is the same across restarts of the mount, but differs for a copy of the contents folder at another
@@ -261,7 +261,7 @@ def seat_of_mount(client: int, store: ContentStore, label: str, nursery: trio.Nu
     """
     host = socket.gethostname()
     place = blake2b(store.identity + os.fsencode(f"{host} {store.folder.absolute()}"), digest_size=PLACE_BYTES)
-    return Seat(client, place.digest(), f"{host}:{os.getpid()} {label}", nursery)
+    return LockerIdentity(client, place.digest(), f"{host}:{os.getpid()} {label}", nursery)
 
 
 @contextlib.asynccontextmanager
@@ -310,8 +310,8 @@ class TrioRuntime:
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
 
-    def now(self) -> Moment:
-        return Moment(trio.current_time(), time.time_ns())
+    def now(self) -> ClockReading:
+        return ClockReading(trio.current_time(), time.time_ns())
 
     def signal(self) -> _Signal:
         return _Signal()

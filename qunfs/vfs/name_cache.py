@@ -26,7 +26,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Final, NamedTuple, TypeAlias
 
-from qunfs.base.recent import remember
+from qunfs.base.bounded_dict import remember
 from qunfs.nfs.types import fattr3, wcc_data
 
 NAMES_MAX: Final = 65_536

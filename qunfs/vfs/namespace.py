@@ -2,7 +2,7 @@
 
 Before a file gets a new name, its writes are committed.  After an update, the cached names and attributes are adjusted,
 and a file that has lost its last name has its contents deleted.  The delays that let other mounts' name caches expire
-are one layer down, in ``qunfs.nfs.beliefs``, so they also apply to programs that use no file layer.
+are one layer down, in ``qunfs.nfs.name_cache_waits``, so they also apply to programs that use no file layer.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
@@ -25,7 +25,7 @@ from qunfs.nfs.types import (
 from qunfs.objects.ids import is_directory
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.files import Files
+from qunfs.vfs.files import FileTable
 from qunfs.vfs.name_cache import ABSENT
 
 Name: TypeAlias = tuple[int, bytes]
@@ -34,7 +34,7 @@ Name: TypeAlias = tuple[int, bytes]
 BeforeNaming: TypeAlias = Callable[[Credentials, int, bool], Awaitable[None]]
 
 
-class KernelNames:
+class KernelNameHooks:
     """Hooks that keep the record of the kernel's cached names up to date.
 
     This base class does nothing.  The NFS server uses it, and the FUSE mount overrides it.
@@ -66,9 +66,9 @@ class Namespace:
 
     def __init__(
         self,
-        files: Files,
+        files: FileTable,
         before_naming: BeforeNaming,
-        kernel: KernelNames | None = None,
+        kernel: KernelNameHooks | None = None,
         on_change: Callable[[int], object] = lambda _: None,
     ) -> None:
         """Set up the operations on top of a table of open files.
@@ -77,7 +77,7 @@ class Namespace:
         listing has become stale.
         """
         self._files, self._inodes, self._names = files, files.inodes, files.names
-        self._before_naming, self._kernel, self._on_change = before_naming, kernel or KernelNames(), on_change
+        self._before_naming, self._kernel, self._on_change = before_naming, kernel or KernelNameHooks(), on_change
 
     async def make(self, name: Name, procedure: Callable[[], Awaitable[CREATE3res]]) -> CREATE3res:
         """Run ``procedure``, a CREATE, MKDIR, SYMLINK or MKNOD of ``name``, and cache the result."""

@@ -26,8 +26,8 @@ from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.cheap_lock import CheapLock
+from qunfs.vfs.content_store import end_of, shorten, unmark
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.folder import end_of, shorten, unmark
 
 SUPERUSER: Final = Credentials(0, 0)
 
@@ -47,9 +47,9 @@ class LocalState:
     reads_only: bool = False
     """True if the descriptor is read-only, because the disk was read-only when it was opened."""
     marked: bool = False
-    """True if the content file has the dirty mark, which signals uncommitted writes (see folder.py)."""
+    """True if the content file has the dirty mark, which signals uncommitted writes (see content_store.py)."""
     cut: bool = False
-    """True if the content file has the truncation mark, which signals a pending truncation (see folder.py)."""
+    """True if the content file has the truncation mark, which signals a pending truncation (see content_store.py)."""
     cutting: bool = False
     """True while a request awaits the only truncation in progress, and will shorten the content file itself."""
     is_cut_due: bool = False
@@ -58,7 +58,7 @@ class LocalState:
     """True while crash recovery is committing the state that an earlier mount left in the content file."""
     mended_from: int | None = None
     """The committed size at the time crash recovery found uncommitted writes, or None."""
-    telling: bool = False
+    commit_in_doubt: bool = False
     """True while the outcome of a SETATTR with a size is unknown."""
     rewritten: bool = False
     """True if the file was truncated to zero and no write has been committed since."""
@@ -82,7 +82,7 @@ class LocalState:
 
 
 @dataclass(eq=False, slots=True)
-class Basis:
+class BaseVersion:
     """The file version, identified by its ctime, on which an NFS server's uncommitted writes are based.
 
     The writes may be committed only on top of this version.  It advances with the server's own commits.
@@ -102,7 +102,7 @@ class ReplicatedState:
     draft: Draft
     root_ctime: int | None = None
     """A ctime at which the file's root hash was that of the draft's base, or None until a root is known."""
-    basis: Basis | None = None
+    basis: BaseVersion | None = None
     sending: trio.Event | None = None
     """While a commit with appends is in progress, an event that is set when its outcome is known."""
     next_part: trio.Event | None = None

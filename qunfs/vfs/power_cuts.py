@@ -66,7 +66,7 @@ Part = int | str
 """Something to sync: the id of an object with a content file, or the path of a directory."""
 
 
-class Span(NamedTuple):
+class PowerCutSpan(NamedTuple):
     """The interval around a power cut in which writes may have been lost, in nanoseconds since the epoch."""
 
     since: int
@@ -76,7 +76,7 @@ class Span(NamedTuple):
     saved: int
     """Time of the last creation or removal of a content file that reached the disk, which saves those in order."""
 
-    def ended(self) -> "Span":
+    def ended(self) -> "PowerCutSpan":
         """Return the span with an open end set to now, unless the clock is still behind after the restart."""
         now = time.time_ns()
         return self._replace(until=now) if self.until == _OPEN_END and now > max(self.since, self.saved) else self
@@ -115,7 +115,7 @@ class PowerCuts:
 
     def __init__(self, folder: Path) -> None:
         self._path, self._cache = folder / NAME, _cache_id(folder)
-        self.spans: list[Span] = []
+        self.spans: list[PowerCutSpan] = []
         self.was_left_synced = False
         """True if the previous mount is known to have shut down cleanly."""
         self.is_new = False
@@ -136,11 +136,11 @@ class PowerCuts:
         status = self._path.stat()
         if note["inode"] != status.st_ino or status.st_ctime_ns > status.st_mtime_ns + _RENAMING_NS:
             return  # The folder was copied or restored, so a power cut does not explain missing writes.
-        spans = [Span(*map(int, each)) for each in note["cuts"]]
+        spans = [PowerCutSpan(*map(int, each)) for each in note["cuts"]]
         self.was_left_synced = note["since"] is None
         if not self.was_left_synced and note["cache"] != self._cache:
             saved = max((each.stat().st_mtime_ns for each in self._path.parent.glob("data/??")), default=0)
-            spans.append(Span(int(note["since"]), _OPEN_END, saved).ended())
+            spans.append(PowerCutSpan(int(note["since"]), _OPEN_END, saved).ended())
             self.is_new = True
         self.spans = spans[-_SPANS_MAX:]
 
@@ -157,7 +157,7 @@ class PowerCuts:
                 os.fsync(file.fileno())
         sync_directory(self._path.parent)
 
-    def striking(self, told: fattr3, contents: os.stat_result | None = None) -> list[Span]:
+    def striking(self, told: fattr3, contents: os.stat_result | None = None) -> list[PowerCutSpan]:
         """Return the power cuts that may have affected a file: it changed shortly before, and its contents not since.
 
         A rename moves the ctime out of the span and utimes(2) moves the mtime, so it is enough that any one timestamp
@@ -208,7 +208,7 @@ def true_size(fd: int, obj: int, size: int, cuts: PowerCuts) -> int:
     return start + length if length <= place else size
 
 
-class Syncing:
+class SyncTracker:
     """The set of unsynced files and directories in one contents folder, and the tasks that sync them.
 
     ``path_of`` maps an object id to the path of its content file.

@@ -13,21 +13,21 @@ from typing import Final
 import trio
 
 from qunfs.blocks.draft import Draft
+from qunfs.blocks.encrypted_store import EncryptedStore, SpaceReporter
+from qunfs.blocks.gc_protection import renew
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.read_ahead import ReadAhead
-from qunfs.blocks.renewing import renew
-from qunfs.blocks.vault import Gauge, Vault
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.commits import Contents
+from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.errors import FAILURES, StatusError
-from qunfs.vfs.files import Files
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.files import FileTable
 from qunfs.vfs.local import name_contents
 from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.replication import Replication
-from qunfs.vfs.roots import Roots, is_behind, is_replicated, root_ctime
+from qunfs.vfs.root_hashes import RootCommitter, is_behind, is_replicated, root_ctime
 from qunfs.vfs.write_errors import LossNotes
 
 log = logging.getLogger(__name__)
@@ -51,13 +51,13 @@ _SHARE: Final = 2
 """Divisor for the free space that drafts may fill: other mounts have drafts too, and servers may overstate it."""
 
 
-class Space:
+class FreeSpaceCheck:
     """A free-space check that fails a write if the block servers are full, since many programs ignore close(2) errors.
 
     The estimated size of the drafts only triggers early commits.  An estimate never fails a write.
     """
 
-    def __init__(self, gauge: Gauge, files: Files, commit: Callable[[OpenFile], Awaitable[None]]) -> None:
+    def __init__(self, gauge: SpaceReporter, files: FileTable, commit: Callable[[OpenFile], Awaitable[None]]) -> None:
         self._gauge, self._files, self._commit = gauge, files, commit
         self._has_asked = False
         self._weight = 0
@@ -109,7 +109,7 @@ class ReplicatedContents(Contents):
         self,
         service: MetadataService,
         store: ContentStore,
-        files: Files,
+        files: FileTable,
         notes: LossNotes,
         local: Contents,
         replication: Replication,
@@ -119,9 +119,9 @@ class ReplicatedContents(Contents):
         super().__init__(store, files, notes)
         self._local, self._is_locking = local, is_locking
         self._capacity, self._unsaved = replication.room, replication.unsaved
-        self._roots = Roots(service, store, files, replication.vault, replication.nursery)
+        self._roots = RootCommitter(service, store, files, replication.vault, replication.nursery)
         self._ahead = ReadAhead(replication.nursery)
-        self._space = None if replication.gauge is None else Space(replication.gauge, files, self._spill)
+        self._space = None if replication.gauge is None else FreeSpaceCheck(replication.gauge, files, self._spill)
         self._held = 0
         """Upper bound on the uncommitted bytes in all drafts.  It is recomputed when it reaches HELD_MAX."""
         replication.nursery.start_soon(self._commit_regularly)
@@ -312,7 +312,7 @@ class ReplicatedContents(Contents):
                             error,
                         )
 
-    async def _renew_if_removed(self, file: OpenFile, vault: Vault) -> None:
+    async def _renew_if_removed(self, file: OpenFile, vault: EncryptedStore) -> None:
         with self._files.using(file.object):
             await self.refresh(file, file.opener)
         if file.removed and file.draft is not None:

@@ -9,12 +9,12 @@ import trio
 
 from qunfs.blocks import buffers
 from qunfs.blocks.cache import DISK_BYTES, BlockCache
-from qunfs.blocks.sealing import Seal
-from qunfs.blocks.vault import Gauge, Servers, Vault
+from qunfs.blocks.encrypted_store import EncryptedStore, Servers, SpaceReporter
+from qunfs.blocks.encryption import ContentsCipher
 from qunfs.cluster.times import DEFAULT_TIMES
 from qunfs.driver.nurseries import background
 from qunfs.vfs.write_back import Outbox
-from qunfs.vfs.write_errors import Unsaved
+from qunfs.vfs.write_errors import UnsavedFileList
 
 Room = Callable[[], tuple[int, int] | None]
 """A callback that returns the total and the free bytes for file contents, or None if they are unknown."""
@@ -25,14 +25,14 @@ class BlockAccess:
     """The connections, encryption key and settings needed to use a cluster's block servers."""
 
     servers: Servers
-    seal: Seal
+    seal: ContentsCipher
     room: Room
     cache_bytes: int = DISK_BYTES
     may_write: Callable[[], bool] = lambda: True
     """Callback that returns whether the client's current rights allow it to store blocks."""
     grace_s: Callable[[], float] = lambda: DEFAULT_TIMES.gc_grace_s
     """Callback that returns the gc grace period: the seconds for which unreferenced blocks are sure to be kept."""
-    gauge: Gauge | None = None
+    gauge: SpaceReporter | None = None
     for_shortening: Servers | None = None
     for_queue: Servers | None = None
     """The same block servers, for the blocks of queued commits, which are sent ahead of all other blocks."""
@@ -42,13 +42,13 @@ class BlockAccess:
 class Replication:
     """Block server access for a running front end, with an open block cache and a nursery for background tasks."""
 
-    vault: Vault
+    vault: EncryptedStore
     room: Room
     nursery: trio.Nursery
     may_write: Callable[[], bool] = lambda: True
     grace_s: Callable[[], float] = lambda: DEFAULT_TIMES.gc_grace_s
-    gauge: Gauge | None = None
-    unsaved: Unsaved | None = None
+    gauge: SpaceReporter | None = None
+    unsaved: UnsavedFileList | None = None
 
 
 @contextlib.asynccontextmanager
@@ -65,10 +65,10 @@ async def replicating(
     buffers.keep_freed()
     with (
         contextlib.closing(BlockCache(folder, access.cache_bytes)) as cache,
-        contextlib.closing(Unsaved(folder)) if for_mount else contextlib.nullcontext() as unsaved,
+        contextlib.closing(UnsavedFileList(folder)) if for_mount else contextlib.nullcontext() as unsaved,
     ):
         async with background() as nursery:
-            vault = Vault(
+            vault = EncryptedStore(
                 access.servers, access.seal, cache, access.for_shortening, None if outbox is None else outbox.find
             )
             yield Replication(vault, access.room, nursery, access.may_write, access.grace_s, access.gauge, unsaved)

@@ -17,12 +17,12 @@ from typing import Final, TypeVar
 
 import trio
 
-from qunfs.blocks.vault import Servers
+from qunfs.blocks.encrypted_store import Servers
 from qunfs.delegation.backlog import Entry
-from qunfs.delegation.commits import NEVER, oldest_stamp, stamped
+from qunfs.delegation.commit_timestamps import NEVER, oldest_stamp, stamped
 from qunfs.delegation.holder import Mode
 from qunfs.delegation.sender import DRAIN_S
-from qunfs.driver.holder import HoldingClient
+from qunfs.driver.holder import LeaseHoldingClient
 from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.calls import fattr3_of
 from qunfs.nfs.contents import CONTENTSres
@@ -33,8 +33,8 @@ from qunfs.objects.ids import is_file
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.lease import belongs_to
 from qunfs.protocol.model.operation import Answer, Call, Credentials
+from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.errors import FAILURES, StatusError
-from qunfs.vfs.folder import ContentStore
 from qunfs.vfs.journal import NAME, JournalFile
 from qunfs.vfs.write_errors import RECOVER_S, leave_refused, take_refused
 
@@ -74,7 +74,7 @@ class Outbox:
 
     def __init__(
         self,
-        client: HoldingClient,
+        client: LeaseHoldingClient,
         servers: Servers,
         space: Callable[[], float],
         grace_s: Callable[[], float],
@@ -199,7 +199,7 @@ class Outbox:
         self._limit_bytes = min(max(allowed, _QUEUED_BYTES_MIN), CARRIED_MAX)
 
 
-class Queuing:
+class OutboxAdapter:
     """An adapter for ``MetadataService`` that puts one commit into an outbox instead of sending it."""
 
     def __init__(self, outbox: Outbox, blocks: dict[bytes, bytes], appended: bytes) -> None:
@@ -216,7 +216,7 @@ class WriteBack:
     """A mount's queue of acknowledged but unsent updates.  Nothing is queued unless the client holds delegations."""
 
     def __init__(
-        self, client: HoldingClient | None = None, mode: Mode = Mode.NONE, outbox: Outbox | None = None
+        self, client: LeaseHoldingClient | None = None, mode: Mode = Mode.NONE, outbox: Outbox | None = None
     ) -> None:
         self.client = client
         self.outbox: Final = outbox
@@ -364,7 +364,7 @@ class WriteBack:
                     self.afterwards(obj, partial(contents.discard, obj))
 
 
-async def _resign(client: HoldingClient) -> None:
+async def _resign(client: LeaseHoldingClient) -> None:
     """Send the queue and return the lease.  Abort when the replicas stop answering heartbeats."""
     holder = client.holder
     while True:
@@ -378,7 +378,7 @@ async def _resign(client: HoldingClient) -> None:
 
 @contextlib.asynccontextmanager
 async def writing_back(
-    client: HoldingClient | None, mode: Mode, folder: Path, tag: bytes, outbox: Outbox | None = None
+    client: LeaseHoldingClient | None, mode: Mode, folder: Path, tag: bytes, outbox: Outbox | None = None
 ) -> AsyncIterator[WriteBack]:
     """Enable delegations and the journal for the duration of the block.  Raises LocalError.
 

@@ -35,12 +35,12 @@ from typing import Final
 
 import trio
 
+from qunfs.base.bounded_dict import remember
 from qunfs.base.paths import give_to_owner
-from qunfs.base.recent import remember
 from qunfs.locks.errors import LockLost
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
-from qunfs.objects.notes import AUTHOR_BITS, CUT_SHORT, refusal_for
+from qunfs.objects.writer_notes import AUTHOR_BITS, CUT_SHORT, refusal_for
 from qunfs.protocol.model.errors import OperationRefused, QunfsError
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.cheap_lock import CheapLock
@@ -81,7 +81,7 @@ _RESERVED: Final = 1024
 """Number of slots to preallocate in the ``unsaved`` file, so that they remain usable if the disk fills up."""
 
 
-class Gap(Enum):
+class LocalLoss(Enum):
     """A kind of loss of local contents that cannot be described as a byte range."""
 
     UNCOMMITTED = auto()
@@ -99,7 +99,7 @@ class _Loss:
     status: nfsstat3
     """The status with which fsync, close and unlock fail."""
     ranges: list[Range]
-    gaps: set[Gap]
+    gaps: set[LocalLoss]
     number: int = 0
     """Value of :attr:`WriteErrors.count` at the latest loss that had to be reported to writers."""
     is_heard: bool = True
@@ -120,19 +120,19 @@ class WriteErrors:
     def _all(self) -> OrderedDict[int, _Loss]:
         """Return all losses by object id, after recording any new failures from the sync threads."""
         while self._failed_syncs:
-            self._add(self._failed_syncs.pop(), OSError(errno.EIO, _DISK_FAILED), Gap.ON_DISK, False)
+            self._add(self._failed_syncs.pop(), OSError(errno.EIO, _DISK_FAILED), LocalLoss.ON_DISK, False)
         return self._losses
 
     # --- recording ----------------------------------------------------------------------------------------------------
 
     def add(
-        self, obj: int, error: Exception, lost: Iterable[Range] | Gap = ALL, *, is_told_otherwise: bool = False
+        self, obj: int, error: Exception, lost: Iterable[Range] | LocalLoss = ALL, *, is_told_otherwise: bool = False
     ) -> None:
         """Record a loss.  With ``is_told_otherwise`` it counts as already reported, and fails no fsync or close."""
         self._all()
         self._add(obj, error, lost, is_told_otherwise)
 
-    def _add(self, obj: int, error: Exception, lost: Iterable[Range] | Gap, is_heard: bool) -> None:
+    def _add(self, obj: int, error: Exception, lost: Iterable[Range] | LocalLoss, is_heard: bool) -> None:
         status = (
             error.status
             if isinstance(error, StatusError) and error.status in _REPORTED_UNCHANGED
@@ -145,7 +145,7 @@ class WriteErrors:
             False,
             False,
         )
-        if isinstance(lost, Gap):
+        if isinstance(lost, LocalLoss):
             loss.gaps.add(lost)
         else:
             loss.ranges = joined([*loss.ranges, *lost])
@@ -155,10 +155,10 @@ class WriteErrors:
         if loss.ranges or loss.gaps:
             remember(self._losses, obj, loss, FILES_MAX)
 
-    def make_up(self, obj: int, lost: Range | Gap) -> None:
-        """Clear part of a recorded loss: a range that was rewritten or truncated away, or a resolved ``Gap``."""
+    def make_up(self, obj: int, lost: Range | LocalLoss) -> None:
+        """Clear part of a recorded loss: a range that was rewritten or truncated away, or a resolved ``LocalLoss``."""
         if loss := self._all().get(obj):
-            if isinstance(lost, Gap):
+            if isinstance(lost, LocalLoss):
                 loss.gaps.discard(lost)
             else:
                 start, end = lost
@@ -184,11 +184,11 @@ class WriteErrors:
 
     def is_on_disk(self, obj: int) -> bool:
         """Return whether the disk of the contents folder has lost writes to the file."""
-        return obj in self._all() and Gap.ON_DISK in self._losses[obj].gaps
+        return obj in self._all() and LocalLoss.ON_DISK in self._losses[obj].gaps
 
     def on_disk(self) -> list[int]:
         """Return the ids of the files whose writes the disk of the contents folder has lost."""
-        return [obj for obj, loss in self._all().items() if Gap.ON_DISK in loss.gaps]
+        return [obj for obj, loss in self._all().items() if LocalLoss.ON_DISK in loss.gaps]
 
     # --- reporting ----------------------------------------------------------------------------------------------------
 
@@ -294,7 +294,7 @@ class LossNotes:
         inodes: Inodes,
         learn: Callable[[fattr3 | None, float], None],
         nursery: trio.Nursery | None,
-        unsaved: "Unsaved | None",
+        unsaved: "UnsavedFileList | None",
     ) -> None:
         """Start with no notes.  ``learn`` gets the attributes of each reply, and ``nursery`` runs the retries."""
         self._service, self._errors, self._inodes, self._learn = service, errors, inodes, learn
@@ -387,7 +387,7 @@ class LossNotes:
             tell_refusal(obj, status.name)  # The replicas will refuse, and only this log line explains why.
 
 
-class Unsaved:
+class UnsavedFileList:
     """The file ``FOLDER/unsaved``, which lists the replicated files whose writes are only in a mount's memory.
 
     ::

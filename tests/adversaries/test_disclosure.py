@@ -11,7 +11,7 @@ from qunfs.nfs.calls import changes_of, parse_answer
 from qunfs.nfs.types import sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT, TOPOLOGY, type_of
-from qunfs.objects.lock_names import bell_of, ledger_of
+from qunfs.objects.lock_names import mailbox_of, revocation_list_of
 from qunfs.objects.locks import FENCED, UNDER
 from qunfs.objects.receipts import METHODS, ONCE
 from qunfs.objects.revocations import GUARDED, UNLESS, guard_of
@@ -119,8 +119,8 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "lock.look": (one, None),
         "lock.hear": (one, 0),
         "lock.publish": (one, (CLAIM, True, True, False, 0, True, b"", (), (), ())),
-        "lock.ask": ((obj, bell_of(SPY)), CLAIM),
-        "lock.revoke": ((obj, bell_of(SPY), ledger_of(SPY)), (CLAIM, 0)),
+        "lock.ask": ((obj, mailbox_of(SPY)), CLAIM),
+        "lock.revoke": ((obj, mailbox_of(SPY), revocation_list_of(SPY)), (CLAIM, 0)),
         "once.find": (one, (TAG, 0)),
         **dict.fromkeys(("fsck.end", "fsck.may_end"), (one, None)),
         "fsck.rows": (one, (b"", 10_000)),
@@ -137,7 +137,7 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
     }
     uses |= {UNDER + name: (one, (CLAIM, *uses[name][1])) for name in FENCED}
     guard = guard_of(0, [CLAIM + ACCESS.pack(0, 0, 0o666)])
-    uses |= {UNLESS + name: ((*uses[name][0], ledger_of(SPY)), (guard, *uses[name][1])) for name in GUARDED}
+    uses |= {UNLESS + name: ((*uses[name][0], revocation_list_of(SPY)), (guard, *uses[name][1])) for name in GUARDED}
     return uses | {ONCE + name: (uses[name][0], (TAG, uses[name][1])) for name in METHODS}
 
 

@@ -22,7 +22,7 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
-from qunfs.scan.census import Census
+from qunfs.scan.object_lists import Census
 from tests.adversaries.forgetting import Forgetting
 from tests.protocol.scripted import A
 from tests.support.records import timestamp

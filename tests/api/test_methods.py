@@ -6,10 +6,10 @@ import pytest
 
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT, is_valid
-from qunfs.own_types import running, time_limit
+from qunfs.own_types import execution, time_limit
+from qunfs.own_types.execution import TOKEN_BYTES, CallArgument, CallOutcome, register
 from qunfs.own_types.ids import OWN_TYPE, id_of, is_own
 from qunfs.own_types.object_type import ObjectType
-from qunfs.own_types.running import TOKEN_BYTES, Argument, Outcome, register
 from qunfs.own_types.values import packed, unpacked
 from qunfs.protocol.model.errors import LocalError, ObjectDamaged
 from qunfs.protocol.model.lease import is_lease_object
@@ -34,12 +34,12 @@ for each in shelf.shelf._methods.values():
 def _no_method_is_slow(monkeypatch):
     """Keep a pause of this process from counting as a slow method.  Tests of the limits set their own."""
     monkeypatch.setattr(time_limit, "SECONDS_MAX", PATIENCE_S)
-    monkeypatch.setattr(running, "_SLOW_S", PATIENCE_S)
+    monkeypatch.setattr(execution, "_SLOW_S", PATIENCE_S)
 
 
 def operation_of(called, args, expected=b"", name="x", obj=X, token=None, since=0):
     token = token or os.urandom(TOKEN_BYTES)
-    argument = pack(Argument(name, packed([list(args), {}], "arguments"), token, expected, since))
+    argument = pack(CallArgument(name, packed([list(args), {}], "arguments"), token, expected, since))
     return Operation((obj,), (OWN_TYPE,), called, VERSION, argument, Credentials(0, 0))
 
 
@@ -52,7 +52,7 @@ class Stored:
         return run_method(METHODS.find(called, VERSION), operation, {operation.objects[0]: self.view})
 
     def trial(self, method, *args, **where):
-        return Outcome(*unpacked(self.run(method.trial, args, **where).answer))
+        return CallOutcome(*unpacked(self.run(method.trial, args, **where).answer))
 
     def call(self, method, *args):
         outcome = self.trial(method, *args)
@@ -94,26 +94,26 @@ def test_a_broken_rule_is_an_answer_and_changes_nothing(how, error, monkeypatch)
         monkeypatch.setattr(time_limit, "SECONDS_MAX", 0.01)
     stored = Stored()
     run = stored.run(shelf.misbehave.commit, [how])
-    assert Outcome(*unpacked(run.answer)).error.startswith(error)
+    assert CallOutcome(*unpacked(run.answer)).error.startswith(error)
     assert (run.effective, stored.view.writes) == (False, {})
 
 
 def test_a_commit_that_comes_again_is_recognised_or_left_open_but_never_run(monkeypatch):
-    monkeypatch.setattr(running, "TOKENS_KEPT", 3)
+    monkeypatch.setattr(execution, "TOKENS_KEPT", 3)
     stored, token = Stored(), bytes(TOKEN_BYTES)
     commit = (shelf.put.commit, ["a", 0], stored.trial(shelf.put, "a", 0).pending)
     assert stored.run(*commit, token=token).effective
     outcomes = []
     for value in (1, 2, 3):
         stored.call(shelf.put, "a", value)
-        outcomes.append(Outcome(*unpacked(stored.run(*commit, token=token).answer)))
+        outcomes.append(CallOutcome(*unpacked(stored.run(*commit, token=token).answer)))
         assert stored.call(shelf.contents) == {"a": value}
-    assert outcomes[:2] == [Outcome(0)] * 2
+    assert outcomes[:2] == [CallOutcome(0)] * 2
     assert outcomes[2].is_open
 
 
 def test_a_slow_method_runs_once_for_all_requests_of_a_call_on_one_state(monkeypatch):
-    monkeypatch.setattr(running, "_SLOW_S", 0)
+    monkeypatch.setattr(execution, "_SLOW_S", 0)
     stored, rival, token, before = Stored(), Stored(), os.urandom(TOKEN_BYTES), shelf.calls
     stored.call(shelf.put, "items", [])
     rival.call(shelf.put, "items", [0])
@@ -166,7 +166,7 @@ def test_a_group_leaves_replicas_alike_whether_or_not_they_have_the_type():
 def test_two_names_with_one_id_do_not_share_a_state(monkeypatch):
     stored = Stored()
     stored.call(shelf.put, "a")
-    monkeypatch.setattr(running, "id_of", lambda *_: X)
+    monkeypatch.setattr(execution, "id_of", lambda *_: X)
     assert "same id" in stored.trial(shelf.contents, name="y").error
 
 
@@ -200,5 +200,5 @@ def test_what_cannot_be_served_is_refused_where_it_is_declared():
         shelf.shelf.query(twice)
     with pytest.raises(LocalError, match="identifier"):
         ObjectType("../x")
-    with pytest.raises(LocalError, match="give it its own"):
+    with pytest.raises(LocalError, match="move it to a module"):
         exec("ObjectType('x')", {"ObjectType": ObjectType, "__name__": "__main__", "__file__": __file__})  # noqa: S102

@@ -15,9 +15,9 @@ import trio
 import qunfs
 from qunfs.host import processes
 from qunfs.objects import REGISTRY
+from qunfs.own_types.execution import TOKEN_BYTES, CallArgument, CallOutcome
 from qunfs.own_types.ids import OWN_TYPE, id_of
 from qunfs.own_types.installed import register_all
-from qunfs.own_types.running import TOKEN_BYTES, Argument, Outcome
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Query, QueryItem, Roll
 from qunfs.protocol.model.operation import Operation, Registry
@@ -27,7 +27,7 @@ from tests.api.shelf import append, contents, misbehave, put, shelf, toss, two_f
 
 SOURCE = Path(__file__).with_name("shelf.py").read_text()
 COINS = id_of("shelf", "coins")
-ALL_OF_COINS = pack(Argument("coins", pack([[], {}]), bytes(TOKEN_BYTES)))
+ALL_OF_COINS = pack(CallArgument("coins", pack([[], {}]), bytes(TOKEN_BYTES)))
 
 
 @pytest.fixture(scope="module")
@@ -111,7 +111,7 @@ async def test_an_update_that_the_protocol_has_forgotten_gets_its_result(cluster
         assert await client.call(contents, "forgotten") == {"items": ["once"]}
 
 
-@pytest.mark.parametrize("answer", [Outcome(1, "TooSlow", is_open=True), Outcome(0, "unlike the trial"), None])
+@pytest.mark.parametrize("answer", [CallOutcome(1, "TooSlow", is_open=True), CallOutcome(0, "unlike the trial"), None])
 async def test_an_update_that_may_take_effect_is_no_method_error(cluster, monkeypatch, answer):
     async with qunfs.connect(cluster) as client:
 
@@ -174,7 +174,7 @@ async def test_a_method_on_which_replicas_agree_by_chance_leaves_them_alike(clus
 async def test_replicas_that_do_not_know_an_update_say_so_with_the_remedy(cluster, monkeypatch):
     monkeypatch.setattr(type(put), "commit", "shelf/gone!")
     async with qunfs.connect(cluster) as client:
-        with pytest.raises(qunfs.OperationRefused, match=r"do not know shelf\.put .*start_cluster"):
+        with pytest.raises(qunfs.OperationRefused, match=r"do not have the version of shelf\.put .*start_cluster"):
             await client.call(put, "unknown", "a")
 
 
@@ -210,7 +210,7 @@ def test_a_directory_in_place_of_a_cluster_and_asyncio_in_place_of_trio_are_told
 async def test_an_edited_type_is_neither_served_by_the_old_code_nor_given_to_replicas_that_run(cluster, tmp_path):
     edited = defined(tmp_path, SOURCE + "# edited\n")
     async with qunfs.connect(cluster) as client:
-        with pytest.raises(qunfs.OperationRefused, match=r"do not know shelf\.put .*start_cluster"):
+        with pytest.raises(qunfs.OperationRefused, match=r"do not have the version of shelf\.put .*start_cluster"):
             await client.call(edited["put"], "x", "a")
     with pytest.raises(qunfs.QunfsError, match="stop the cluster first"):
         qunfs.start_cluster(cluster, types=[edited["shelf"]])
@@ -278,7 +278,7 @@ def test_a_replica_does_not_start_on_a_file_that_is_broken_or_not_its_own(tmp_pa
     made.types_directory(0).mkdir(0o700)
     file = made.types_directory(0) / "shelf.py"
     file.touch(0o600)
-    with pytest.raises(qunfs.QunfsError, match=r"did not start: .*no ObjectType\('shelf'\).*mend or remove"):
+    with pytest.raises(qunfs.QunfsError, match=r"did not start: .*no ObjectType\('shelf'\).*fix or remove"):
         qunfs.start_cluster(made)
     file.write_text(SOURCE)
     assert register_all(Registry(), made, 0) == ["shelf"]
@@ -290,5 +290,5 @@ def test_a_replica_does_not_start_on_a_file_that_is_broken_or_not_its_own(tmp_pa
         os.chown(file, 12345, -1)
     else:
         monkeypatch.setattr(os, "geteuid", lambda: 0)
-    with pytest.raises(qunfs.QunfsError, match="another user's"):
+    with pytest.raises(qunfs.QunfsError, match="belongs to another user"):
         register_all(Registry(), made, 0)

@@ -18,7 +18,7 @@ from qunfs.bench.harness.closed_loop import Schedule, run_loops
 from qunfs.bench.harness.latencies import unpacked
 from qunfs.bench.system import System
 from qunfs.bench.workloads.attack import attacking
-from qunfs.bench.workloads.attack.attacked_client import FILES, PatientRecorder
+from qunfs.bench.workloads.attack.attacked_client import FILES, FirstOperationRecorder
 from qunfs.bench.workloads.attack.attacking import ATTACKS, NONE, USUAL, Attack, plan, shares
 from qunfs.bench.workloads.postmark.postmark_trace import Kind, endless
 
@@ -55,7 +55,7 @@ def test_shares_are_those_of_the_run_without_attackers() -> None:
 def test_what_is_not_done_in_the_end_is_given_up_and_its_wait_counts() -> None:
     now = time.monotonic()
     schedule = Schedule(now, now + 0.01, now + 0.2)
-    recorder = PatientRecorder(schedule, dict, lambda _: None)
+    recorder = FirstOperationRecorder(schedule, dict, lambda _: None)
     began = []
 
     async def wait() -> None:
@@ -74,7 +74,7 @@ def test_what_is_not_done_in_the_end_is_given_up_and_its_wait_counts() -> None:
 
 def test_the_first_operation_counts_too() -> None:
     now = time.monotonic()
-    recorder = PatientRecorder(Schedule(now, now, now + 10), dict, lambda _: None)
+    recorder = FirstOperationRecorder(Schedule(now, now, now + 10), dict, lambda _: None)
     recorder.note(int(now * 1e9), int((now + 1) * 1e9))
     assert len(recorder.latencies) == 1
 
@@ -103,7 +103,7 @@ def attacker(system: System, *words: str) -> "subprocess.Popen[str]":
 @pytest.fixture(scope="module")
 def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[System]:
     place = tmp_path_factory.mktemp("attacked")
-    with attacking.battlefield(1, 1, 1, "async", place, lambda _: None) as (made, _):
+    with attacking.attackable_cluster(1, 1, 1, "async", place, lambda _: None) as (made, _):
         yield made
 
 

@@ -3,7 +3,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from qunfs.bench.harness.replicas import Replicas
+from qunfs.bench.harness.replicas import ReplicaMonitor
 from qunfs.bench.workloads.counters.counter import Load, checked, counters_of, peak
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Answer
@@ -43,6 +43,6 @@ def test_shared_counters_have_equally_many_loops_from_every_process() -> None:
 
 
 def test_a_lost_increment_is_noticed() -> None:
-    replicas = Mock(Replicas, query=Mock(side_effect=[Answer(pack(5)), Answer(pack(7))]))
+    replicas = Mock(ReplicaMonitor, query=Mock(side_effect=[Answer(pack(5)), Answer(pack(7))]))
     with pytest.raises(LocalError, match="grew by 2 after 3 increments"):
         checked(replicas, Load(2, shared=1), [9, 9], lambda: ({}, Mock(done=3)))

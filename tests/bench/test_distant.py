@@ -2,7 +2,7 @@ import os
 import socket
 import time
 
-from qunfs.bench.distant import LateSocket
+from qunfs.bench.distant import DelayedSocket
 
 
 def test_all_arrives_in_order_never_early_and_before_the_end():
@@ -11,7 +11,7 @@ def test_all_arrives_in_order_never_early_and_before_the_end():
     with far, far.makefile("rb") as incoming:
         far.settimeout(60)
         began = time.monotonic()
-        with LateSocket(near, 0.05) as late:
+        with DelayedSocket(near, 0.05) as late:
             far.send(b"question")
             assert late.recv(100) == b"question"
             assert late.send(memoryview(b"first")) == 5

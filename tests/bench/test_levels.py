@@ -9,15 +9,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from qunfs.bench.harness.cpu_usage import CpuSample
 from qunfs.bench.harness.document import as_text, document, read_all
-from qunfs.bench.harness.processor import Moment
-from qunfs.bench.harness.runs import Look, Timing, Window
-from qunfs.bench.harness.servers import ServerMoment
-from qunfs.bench.levels import places, turns
-from qunfs.bench.levels.faults import Missed
-from qunfs.bench.report import answers, html_page, levels, plots
+from qunfs.bench.harness.runs import ResourceSample, Timing, Window
+from qunfs.bench.harness.servers import ServerSample
+from qunfs.bench.levels import faulty_mounts, turns
+from qunfs.bench.levels.faults import FaultHadNoEffect
+from qunfs.bench.report import conclusions, html_page, levels, plots
 from qunfs.bench.report.html_page import page
-from qunfs.bench.workloads.postmark import pace, postmark_trace
+from qunfs.bench.workloads.postmark import postmark_trace, transaction_latency
 from qunfs.cli.bench import report
 from qunfs.protocol.model.errors import LocalError
 from tests.bench.records import record
@@ -68,14 +68,14 @@ def test_each_level_has_its_shares_of_the_first_under_each_fault():
 
 
 def test_the_sentences_say_what_a_level_costs_with_and_without_liars():
-    tolerance, step, faults = answers.sentences(table_of(thrice(comparison())))
+    tolerance, step, faults = conclusions.sentences(table_of(thrice(comparison())))
     assert "50% slower at b=1 and 62% slower at b=2, compared with b=0" in tolerance
     assert "11 servers instead of 6, and PostMark is 25% slower without a liar and 50% slower with liars" in step
     assert re.search("90% to 95% with dead servers and at 53% to 80% with liars.*140 ms.* 60 lies", faults)
 
 
 def test_single_runs_give_no_conclusion():
-    tolerance, step, faults = answers.sentences(table_of(comparison()))
+    tolerance, step, faults = conclusions.sentences(table_of(comparison()))
     assert tolerance.startswith("There are too few runs to tell the speed of PostMark at b=1 and b=2")
     assert "11 servers instead of 6. There are too few runs to tell what that costs (" in step
     assert faults.startswith("There are too few runs to tell what dead servers and liars cost")
@@ -89,7 +89,7 @@ def test_single_runs_give_no_conclusion():
     ],
 )
 def test_the_second_sentence_does_not_repeat_the_first(bs, change, step):
-    first, second, _ = answers.sentences(table_of(thrice(one for one in comparison() if one["b"] in bs)))
+    first, second, _ = conclusions.sentences(table_of(thrice(one for one in comparison() if one["b"] in bs)))
     assert change in first
     assert second.endswith(step)
 
@@ -134,14 +134,14 @@ def test_what_time_did_not_allow_is_said_once_in_terminal_and_page(capsys):
     others = [document(name, [record(name)], quick=True, left_out=[2, 3]) for name in ("counter", "pbft")]
     shown, text = both_views(capsys, document("levels", comparison()[:1]), *others)
     for view in (shown, text.partition("<details")[0]):
-        assert view.count("For want of time only counters were measured at b=2, b=3") == 1
+        assert view.count("benchmarks measured only counters at b=2, b=3") == 1
 
 
 def test_a_difference_within_the_spread_of_the_runs_is_called_so():
     def runs(b, *rates):
         return record("counter", b, rates[0], runs=[{"ops_per_s": rate, "latency_us": {}} for rate in rates])
 
-    said = answers.sentences(table_of([runs(0, 110, 110, 110), runs(1, 100, 112, 99), runs(2, 50, 52, 49)]))[0]
+    said = conclusions.sentences(table_of([runs(0, 110, 110, 110), runs(1, 100, 112, 99), runs(2, 50, 52, 49)]))[0]
     assert "about as fast at b=1 and 55% slower at b=2" in said
 
 
@@ -150,7 +150,7 @@ def test_direct_calls_never_pass_for_postmark():
     table = table_of(some, without_postmark="postmark is missing")
     assert [row[4] for row in levels.rows(table)] == ["PostMark", "-", "-"]
     assert "PostMark was not run: postmark is missing." in table.legend()
-    assert "PostMark" not in " ".join(answers.sentences(table))
+    assert "PostMark" not in " ".join(conclusions.sentences(table))
     assert plots.postmark(some) is None
 
 
@@ -213,7 +213,7 @@ def test_results_of_the_last_release_make_a_table():
     (table,) = levels.tables(read_all(RELEASED))
     assert [row[0] for row in levels.rows(table)[1:]] == ["b=0", "b=1"]
     assert "without fsync" in table.conditions
-    assert len(answers.sentences(table)) == 3
+    assert len(conclusions.sentences(table)) == 3
 
 
 def test_levels_take_turns_and_change_their_order_until_the_time_is_over():
@@ -241,7 +241,7 @@ def test_levels_take_turns_and_change_their_order_until_the_time_is_over():
 
 
 def test_postmarks_transactions_are_timed_by_the_names_that_come_and_go(tmp_path):
-    with pace.changes_of(tmp_path) as times:
+    with transaction_latency.changes_of(tmp_path) as times:
         for action in postmark_trace.actions(20, 30):
             if action.kind is postmark_trace.Kind.DELETE:
                 (tmp_path / action.name).unlink()
@@ -249,25 +249,29 @@ def test_postmarks_transactions_are_timed_by_the_names_that_come_and_go(tmp_path
                 (tmp_path / action.name).write_text("x")
     assert "pace" not in [thread.name for thread in threading.enumerate()]
     squares = [i * i for i in range(len(times))]
-    assert pace.latencies_ns(squares, 20, 30) == [2 * i - 1 for i in range(20, 50)]
-    assert pace.latencies_ns(squares[1:], 20, 30) == []
+    assert transaction_latency.latencies_ns(squares, 20, 30) == [2 * i - 1 for i in range(20, 50)]
+    assert transaction_latency.latencies_ns(squares[1:], 20, 30) == []
 
 
 def test_waits_are_read_off_the_buckets_as_upper_bounds():
     counts = {"query": (90, 100, 100, 100), "update": (50, 98, 100, 100)}
-    within = places.buckets_of(
+    within = faulty_mounts.buckets_of(
         "".join(
             f'qunfs_client_operation_seconds_bucket{{kind="{kind}",le="{le}",mount="/m"}} {count}.0\n'
             for kind, each in counts.items()
             for le, count in zip(("0.001", "0.01", "1.0", "+Inf"), each, strict=True)
         )
     )
-    assert (places.bound_us(within, 0.99), places.bound_us(within, 1.0)) == (10_000, 1_000_000)
+    assert (faulty_mounts.bound_us(within, 0.99), faulty_mounts.bound_us(within, 1.0)) == (10_000, 1_000_000)
 
 
 def test_a_server_that_dies_does_not_pass_for_a_disturbance():
-    before = Look(Moment(0, busy_s=100, stolen_s=0, ours_s=60), [ServerMoment(30, 1, {}), ServerMoment(30, 1, {})])
-    after = Look(Moment(1, busy_s=101, stolen_s=0, ours_s=31), [ServerMoment(31, 1, {}), ServerMoment(0, 0, {})])
+    before = ResourceSample(
+        CpuSample(0, busy_s=100, stolen_s=0, ours_s=60), [ServerSample(30, 1, {}), ServerSample(30, 1, {})]
+    )
+    after = ResourceSample(
+        CpuSample(1, busy_s=101, stolen_s=0, ours_s=31), [ServerSample(31, 1, {}), ServerSample(0, 0, {})]
+    )
     assert Window(2, 1, before).figures(after, [1], 1, 0, 0, {})["foreign_cpu"] == 0
 
 
@@ -282,7 +286,7 @@ def test_a_turn_that_its_fault_misses_costs_no_other_turn():
 
     def trial(_level, fault):
         if (per_s := left[fault].pop(0)) is None:
-            raise Missed("too short")
+            raise FaultHadNoEffect("too short")
         return measured("postmark", 1, fault, per_s)
 
     given, said = ([Level()], list(outcomes), {"PostMark": trial}, Timing(0, repeat=2, attempts=1), str), []
@@ -297,7 +301,7 @@ def test_a_turn_that_its_fault_misses_costs_no_other_turn():
 
 def test_a_fault_that_seems_to_speed_things_up_is_called_chance():
     some = [measured("postmark", 1, "healthy", 100), measured("postmark", 1, "lying", 110)]
-    assert "110% with liars (more than 100% may be chance)" in answers.sentences(table_of(thrice(some)))[2]
+    assert "110% with liars (more than 100% may be chance)" in conclusions.sentences(table_of(thrice(some)))[2]
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from qunfs.bench.baselines.pbft import __main__ as command
 def test_a_count_of_nothing_is_wrong_usage(option, capsys):
     with pytest.raises(SystemExit, match="2"):
         command.main([option, "0"])
-    assert "from 1 on" in capsys.readouterr().err
+    assert "must be at least 1" in capsys.readouterr().err
 
 
 def test_a_file_that_cannot_be_written_is_named(tmp_path, capsys, monkeypatch):

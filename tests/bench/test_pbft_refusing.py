@@ -89,7 +89,7 @@ def test_a_batch_from_a_backup_is_refused() -> None:
     group = Group()
     tag = group.macs[1].tags(0, 1, b"").prepare_issued[2]
     payload = messages.pack_pre_prepare(0, 1, tag, (bytes(16),), b"x")
-    with pytest.raises(MalformedMessage, match="another than the primary"):
+    with pytest.raises(MalformedMessage, match="not from the primary"):
         group.replicas[2].step(Origin(True, 1, 1), payload, 0.0)
 
 

@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from qunfs.bench.comparing import lost, rows
 from qunfs.bench.harness import drawing
 from qunfs.bench.harness.document import document, read
 from qunfs.bench.harness.drawing import Line
+from qunfs.bench.paper_suite import lost, rows
 from qunfs.bench.report import level_plot, levels, paper, plots
 from qunfs.bench.report.html_page import page
 from tests.bench.records import part, record, sample
@@ -78,7 +78,7 @@ def test_a_page_needs_no_other_file(written: list[Path]) -> None:
     }
     assert 'src="data:' in text
     assert "href=" not in text
-    assert "For want of time only counters were measured at b=4" in text
+    assert "benchmarks measured only counters at b=4" in text
     assert "projected" in text
     assert "p99, ms</td><td>1.25" in text
     assert "bytes for a live file</td><td>444" in text

@@ -55,7 +55,7 @@ def test_errors_amid_the_dots_are_kept_and_their_own_dots_do_not_count() -> None
 
 def test_a_run_without_a_report_broke_off() -> None:
     seen = transcript("Creating files...", "Error: Cannot create new file 's12'\n")
-    with pytest.raises(LocalError, match=r"broke off during its creation phase.*Cannot create new file 's12'"):
+    with pytest.raises(LocalError, match=r"stopped during its creation phase.*Cannot create new file 's12'"):
         seen.counts()
 
 

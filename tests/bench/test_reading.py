@@ -11,7 +11,7 @@ import pytest
 import typer
 
 from qunfs.bench.harness.mounting import NoServers
-from qunfs.bench.harness.places import Place, judged, processes_behind, rival, set_shares
+from qunfs.bench.harness.targets import Target, adjust_disturbance, processes_behind, rival, set_shares
 from qunfs.bench.workloads.work.line import delay_line, forward
 from qunfs.bench.workloads.work.reading import OPENS, Reader, ReadingJob, stale_opens
 from qunfs.cli.bench.places import by_rival, pids_of
@@ -48,9 +48,9 @@ def test_rivals_are_compared_at_the_same_delay_and_with_each_other():
 
 
 def test_a_rival_with_known_processes_is_judged_like_the_others(tmp_path):
-    unknown = Place({"rival": True}, tmp_path, NoServers(), None)
+    unknown = Target({"rival": True}, tmp_path, NoServers(), None)
     known, run = replace(unknown, pids=[os.getpid()]), {"foreign_cpu": 0.5, "stolen_cpu": 0, "disturbed": True}
-    assert [judged(place, run)["disturbed"] for place in (unknown, known)] == [False, True]
+    assert [adjust_disturbance(place, run)["disturbed"] for place in (unknown, known)] == [False, True]
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
         found = processes_behind([unknown, known, known])
     assert (found.count(os.getpid()), found.count(child.pid)) == (1, 1)

@@ -7,9 +7,9 @@ import pytest
 
 from qunfs.bench.harness.document import document
 from qunfs.bench.harness.rounds import PARTS, ratio_of
-from qunfs.bench.levels import short_turns
-from qunfs.bench.levels.turn_client import Replay
-from qunfs.bench.report import answers, html_page, level_plot, levels, projection
+from qunfs.bench.levels import time_slices
+from qunfs.bench.levels.turn_client import PostmarkReplay
+from qunfs.bench.report import conclusions, html_page, level_plot, levels, projection
 from qunfs.bench.report.markdown import markdown
 from qunfs.bench.workloads.attack.attacking import joined
 from qunfs.bench.workloads.postmark import postmark_trace
@@ -55,8 +55,8 @@ def test_every_round_has_every_level_in_changing_order_and_the_warm_up_is_droppe
         taken.append(b)
         return next(clock)
 
-    series = [short_turns._Series({"b": b}, partial(turn, b)) for b in range(3)]
-    short_turns._take_turns({"PostMark": series}, 0, str)
+    series = [time_slices._Series({"b": b}, partial(turn, b)) for b in range(3)]
+    time_slices._take_turns({"PostMark": series}, 0, str)
     orders = [tuple(taken[first : first + 3]) for first in range(0, len(taken), 3)]
     assert {frozenset(order) for order in orders} == {frozenset(range(3))}
     assert len(set(orders)) > 1
@@ -86,10 +86,10 @@ def test_turns_are_not_compared_with_a_level_that_took_no_part():
 
 def test_unsteady_turns_give_no_conclusion():
     table = table_of(comparison(), turns=turns(highest=(0.25,) * 8 + (0.4,) * 2))
-    said = answers.sentences(table)[0]
+    said = conclusions.sentences(table)[0]
     assert "PostMark is 50% slower at b=1, compared with b=0. The runs differ too much" in said
     assert "the speed of PostMark at b=2 (25% to 40% of that at b=0)" in said
-    assert answers.sentences(table)[1].endswith("instead of 6. The runs differ too much to tell what that costs.")
+    assert conclusions.sentences(table)[1].endswith("instead of 6. The runs differ too much to tell what that costs.")
     assert "75%" not in said
     assert levels.rows(table)[-3][4].startswith("25%?")
 
@@ -106,7 +106,7 @@ def test_the_cost_of_a_fault_is_stated_only_if_three_runs_agree(rates, said):
     def runs(fault, values):
         return measured("postmark", 1, fault, values[0], runs=[{"ops_per_s": one, "latency_us": {}} for one in values])
 
-    sentence = answers.sentences(table_of([runs("healthy", [100] * len(rates)), runs("lying", rates)]))[2]
+    sentence = conclusions.sentences(table_of([runs("healthy", [100] * len(rates)), runs("lying", rates)]))[2]
     assert said in sentence
     assert ("runs at" in sentence) == ("runs at" in said)
 
@@ -136,7 +136,7 @@ def test_an_unsteady_projection_gives_no_conclusion():
 
 
 def test_the_replay_leaves_postmarks_files_and_can_clear_them(tmp_path):
-    replay = Replay(tmp_path, 10)
+    replay = PostmarkReplay(tmp_path, 10)
     for count in (1, 7, 12):
         assert replay.run(count) > 0
     sizes = {one.name: one.size for group in itertools.islice(postmark_trace.endless(10), 20) for one in group}
@@ -148,14 +148,14 @@ def test_the_replay_leaves_postmarks_files_and_can_clear_them(tmp_path):
 
 
 def test_the_replay_writes_neither_zeros_nor_the_same_bytes_twice(tmp_path):
-    Replay(tmp_path, 10).run(20)
+    PostmarkReplay(tmp_path, 10).run(20)
     beginnings = [path.read_bytes()[:64] for path in tmp_path.iterdir()]
     assert all(map(any, beginnings))
     assert len(set(beginnings)) == len(beginnings) > 1
 
 
 def test_the_replay_notices_lost_bytes(tmp_path):
-    replay = Replay(tmp_path, 10)
+    replay = PostmarkReplay(tmp_path, 10)
     replay.run(1)
     for path in tmp_path.iterdir():
         path.write_bytes(b"")

@@ -7,8 +7,8 @@ import pytest
 
 from qunfs.bench.workloads.postmark import postmark_trace
 from qunfs.bench.workloads.work import tree
+from qunfs.bench.workloads.work.runner import set_shares
 from qunfs.bench.workloads.work.steps import Job, steps_for
-from qunfs.bench.workloads.work.turns import set_shares
 from qunfs.protocol.model.errors import LocalError
 
 

@@ -11,9 +11,9 @@ import pytest
 
 from qunfs.blocks import messages
 from qunfs.blocks.dispatcher import Dispatcher
-from qunfs.blocks.lanes import WINDOW, Job
 from qunfs.blocks.messages import GET, PUT, QUESTION, Status, Usage
 from qunfs.blocks.placing import believed_denial, believed_refusal, preference, usable_room
+from qunfs.blocks.request_queue import WINDOW, Job
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.quorum import threshold
 from tests.blocks.samples import SEEDS, blocks_of

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
-from qunfs.block_server.answering import Answerer
+from qunfs.block_server.request_handler import RequestHandler
 from qunfs.block_server.store import BlockStore
 from qunfs.blocks import messages
 from qunfs.blocks.messages import QUESTION, ROWS_MAX, Request, Status, Verb
@@ -204,7 +204,7 @@ def test_a_snapshot_that_a_drop_has_cut_into_is_not_entered(server: Server) -> N
 
 @pytest.mark.parametrize("verb", [Verb.PIN, Verb.RETAIN, Verb.ENTER, Verb.ENTER_COPY])
 def test_dates_beyond_keep_max_are_refused(server: Server, made: cluster.Cluster, verb: Verb) -> None:
-    answerer = Answerer(server.store, made.quorums)
+    answerer = RequestHandler(server.store, made.quorums)
     answerer.follow(made)
     names = [server.names[0], bytes(32)]
     asked = [answerer.answer(made.client(), Request(QUESTION, verb, names, time_ns=days * DAY)) for days in (31, 32)]
@@ -214,7 +214,7 @@ def test_dates_beyond_keep_max_are_refused(server: Server, made: cluster.Cluster
 @pytest.mark.parametrize("limit", [{"squash": "root"}, {"uids": (1, 99)}, {"gids": (1, 99)}])
 def test_a_restricted_client_learns_no_head(server: Server, made: cluster.Cluster, limit: dict) -> None:
     assert server.snapshot(server.names[0], 9 * DAY)
-    answerer, question = Answerer(server.store, made.quorums), Request(QUESTION, Verb.CATALOG, [])
+    answerer, question = RequestHandler(server.store, made.quorums), Request(QUESTION, Verb.CATALOG, [])
     assert server.names[0] in answerer.answer(replace(made.client(), rights="ro"), question)[1]
     status, body = answerer.answer(replace(made.client(), **limit), question)
     (row,) = messages.parse_answer_untrusted(Verb.CATALOG, bytes(8), memoryview(body))

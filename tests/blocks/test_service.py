@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from qunfs import cluster
-from qunfs.block_server.answering import Answerer, may_ask
+from qunfs.block_server.request_handler import RequestHandler, may_ask
 from qunfs.block_server.service import BlockService
 from qunfs.block_server.store import BlockStore
 from qunfs.blocks.messages import GET, PUT, QUESTION, WATCH, Request, Status, Verb, pack_question
@@ -22,7 +22,7 @@ def made(tmp_path):
 
 def test_a_put_is_acknowledged_after_its_sync(made, tmp_path, monkeypatch):
     events, ((name, block),) = [], blocks_of(0, 1).items()
-    service = BlockService(made, 0, Answerer(BlockStore(tmp_path, made.identity), made.quorums))
+    service = BlockService(made, 0, RequestHandler(BlockStore(tmp_path, made.identity), made.quorums))
     connection = Mock(peer=Peer("client", made.client().index), closed=False, backlog=lambda: 0, send=events.append)
     monkeypatch.setattr(os, "fdatasync", lambda _: events.append("synced"))
     service.on_frames([(connection, bytes((PUT, 0)) + name + block)])
@@ -40,7 +40,7 @@ def test_a_limited_client_neither_lists_nor_collects(made, limit):
 
 
 def test_a_connection_that_takes_no_replies_waits_unread_and_holds_up_no_other_of_its_client(made, tmp_path):
-    service = BlockService(made, 0, Answerer(BlockStore(tmp_path, made.identity), made.quorums))
+    service = BlockService(made, 0, RequestHandler(BlockStore(tmp_path, made.identity), made.quorums))
     peer, get = Peer("client", made.client().index), bytes((GET, 0)) + bytes(32)
     stalled, other = (Mock(peer=peer, closed=False, backlog=Mock(return_value=unsent)) for unsent in (1, 0))
     service.on_frames([(other, get), (stalled, get)])

@@ -12,14 +12,14 @@ import pytest
 
 from qunfs import cluster
 from qunfs.block_server import store as store_module
-from qunfs.block_server.answering import Answerer
 from qunfs.block_server.log import PAGE_BYTES
+from qunfs.block_server.request_handler import RequestHandler
 from qunfs.block_server.service import BlockService
 from qunfs.block_server.store import BlockStore
 from qunfs.blocks import messages
-from qunfs.blocks.lanes import Job
-from qunfs.blocks.messages import MORE, NOTICES_MAX, PUT, QUESTION, WATCH, Draw, Left, Status, Verb
+from qunfs.blocks.messages import MORE, NOTICES_MAX, PUT, QUESTION, WATCH, Overdraft, SpaceNotice, Status, Verb
 from qunfs.blocks.placing import copies, lack_of_space, preference, space_left
+from qunfs.blocks.request_queue import Job
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.quorum import threshold
@@ -29,7 +29,7 @@ from tests.blocks.test_store import fill, now, opened
 
 
 def told(*spaces):
-    return [None if space is None else Left(Status.OVER_QUOTA, space) for space in spaces]
+    return [None if space is None else SpaceNotice(Status.OVER_QUOTA, space) for space in spaces]
 
 
 def fitting(spaces, count):
@@ -56,7 +56,7 @@ def test_servers_that_tell_nothing_or_are_away_fail_no_write():
 
 
 def test_a_liar_does_not_choose_the_error():
-    assert lack_of_space(threshold(1), [Left(Status.FULL, 0), *told(1, 1, 1, 1, 1)]).errno == errno.EDQUOT
+    assert lack_of_space(threshold(1), [SpaceNotice(Status.FULL, 0), *told(1, 1, 1, 1, 1)]).errno == errno.EDQUOT
 
 
 class Tight(World):
@@ -66,7 +66,7 @@ class Tight(World):
         super().__init__()
         self.faults, self.drawn = dict.fromkeys(full, "full"), 0
         for server in self.servers:
-            self.client.receive(server, messages.pack_notice(Left(Status.FULL, 0)), self.now)
+            self.client.receive(server, messages.pack_notice(SpaceNotice(Status.FULL, 0)), self.now)
 
     def answer(self, store, fault, request):
         draws = request.kind == PUT and bool(request.detail & ~MORE)
@@ -75,7 +75,7 @@ class Tight(World):
 
     def put_drawing(self):
         ((name, block),) = blocks_of(0, 1).items()
-        return self.run([Job(PUT, name, block, preference(name, 6), draw=Draw.ACCEPTED)])
+        return self.run([Job(PUT, name, block, preference(name, 6), draw=Overdraft.ACCEPTED)])
 
 
 @pytest.mark.parametrize("full", range(7))
@@ -85,7 +85,7 @@ def test_only_the_copies_that_fit_nowhere_overdraw(full):
 
 
 def test_a_server_cannot_flood_a_client_with_notices():
-    client, notice = World().client, messages.pack_notice(Left(Status.FULL, 0))
+    client, notice = World().client, messages.pack_notice(SpaceNotice(Status.FULL, 0))
     for _ in range(NOTICES_MAX):
         client.receive(0, notice, 1000.0)
     with pytest.raises(MalformedMessage, match="too many"):
@@ -94,13 +94,13 @@ def test_a_server_cannot_flood_a_client_with_notices():
 
 @pytest.mark.parametrize("limit", ["quota", "disk"])
 def test_overdrafts_are_bounded_and_writes_leave_some_for_shortening(tmp_path, monkeypatch, limit):
-    monkeypatch.setitem(store_module.OVERDRAFT_BYTES, Draw.ACCEPTED, 2 * PAGE_BYTES)
-    monkeypatch.setitem(store_module.OVERDRAFT_BYTES, Draw.SHORTENING, 5 * PAGE_BYTES)
+    monkeypatch.setitem(store_module.OVERDRAFT_BYTES, Overdraft.ACCEPTED, 2 * PAGE_BYTES)
+    monkeypatch.setitem(store_module.OVERDRAFT_BYTES, Overdraft.SHORTENING, 5 * PAGE_BYTES)
     store, quota = opened(tmp_path), 0 if limit == "quota" else None
     store.reserve_bytes = 1 << 62 if limit == "disk" else 0
     taken = [
         sum(store.put(name, block, 1, quota, draw) is Status.OK for name, block in blocks_of(draw, 9, 20).items())
-        for draw in Draw
+        for draw in Overdraft
     ]
     assert taken == [0, 2, 3]
 
@@ -142,7 +142,7 @@ def test_others_hear_that_the_space_is_gone_before_the_put_returns(tmp_path, mon
     monkeypatch.setattr("qunfs.block_server.service.time", Mock(monotonic=lambda: 0.0))
     made = cluster.create(tmp_path / "c", b=0, clients=1, contents="replicated")
     made = replace(made, clients=(replace(made.client(), quota_bytes=PAGE_BYTES),))
-    service, sent = BlockService(made, 0, Answerer(BlockStore(tmp_path, made.identity), made.quorums)), []
+    service, sent = BlockService(made, 0, RequestHandler(BlockStore(tmp_path, made.identity), made.quorums)), []
     watching, writing = (
         Mock(peer=Peer("client", made.client().index), closed=False, backlog=lambda: 0, send=sent.append)
         for _ in range(2)

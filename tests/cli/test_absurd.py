@@ -13,8 +13,8 @@ from unittest.mock import Mock
 import pytest
 
 from qunfs import cluster
+from qunfs.base.formatting import in_words
 from qunfs.base.system_errors import is_expected
-from qunfs.base.words import in_words
 from qunfs.cli import fsck, main
 from qunfs.cli.main import run
 from qunfs.cluster import Cluster, changing
@@ -97,7 +97,11 @@ def test_huge_keys_and_notes_are_not_read(made: Cluster, tmp_path: Path) -> None
     copy.run_directory.mkdir()
     for name in ("run/server-0.pid", "run/server-0.json", "run/mount-1.json", "clients/client-1/key.pem"):
         huge(copy.directory / name)
-    assert (processes.replica_pid(copy, 0), reloading.last_word(copy, 0, 1), mounts.records(copy)) == (None, None, [])
+    assert (processes.replica_pid(copy, 0), reloading.read_reload_report(copy, 0, 1), mounts.records(copy)) == (
+        None,
+        None,
+        [],
+    )
     with pytest.raises(LocalError, match=r"key\.pem: Larger than 1 MiB"):
         copy.client_tls()
 

@@ -7,7 +7,7 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.admin.compact import Chores
+from qunfs.admin.compact import MaintenanceRunner
 from qunfs.protocol.model.messages import Chore
 from qunfs.protocol.model.quorum import threshold
 
@@ -57,7 +57,7 @@ def compacted(replicas):
     async def run():
         cluster = SimpleNamespace(n=len(replicas), quorums=threshold(1, 1) if len(replicas) > 1 else threshold(0, 0))
         core = SimpleNamespace(cluster=cluster, server_status=server_status, why_unreached=dict)
-        chores = Chores(core, WAIT_S, lambda _: None)
+        chores = MaintenanceRunner(core, WAIT_S, lambda _: None)
         with trio.fail_after(200 * WAIT_S):
             for step in (chores.look, chores.bury, chores.rest, chores.rewrite, chores.look):
                 await step()

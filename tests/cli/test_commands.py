@@ -234,7 +234,7 @@ def test_rebuild_says_nothing_of_a_server_that_it_cannot_know_of(
     assert "key.pem" in errors
     code, _, errors = run_main("rebuild", made.directory, "--server", "3", "--from-nothing", "--force")
     assert code == 1
-    assert "server 3 is not this machine's" in errors
+    assert "server 3 is not on this machine" in errors
 
 
 def test_data_is_not_set_aside_where_a_server_s_keys_show_that_the_others_are_down(

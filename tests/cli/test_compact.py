@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.cluster import Cluster, Times, changing
-from qunfs.health.asking import ask
+from qunfs.health.status_queries import ask
 from qunfs.host import processes
 from tests.store.disks import disk
 from tests.support.clusters import ASYNC, running, status
@@ -94,7 +94,7 @@ def test_what_was_just_removed_waits_until_the_times_are_shortened(tmp_path, mou
         done("mount", made.directory, mountpoint)
         fill_and_thin(mountpoint, 2 * FILES)
         text = done("compact", made.directory)
-        assert f"still to be buried: up to {2 * FILES - KEPT} removed objects" in text
+        assert f"not yet tombstones: up to {2 * FILES - KEPT} removed objects" in text
         assert "each waits for 1h" in text
         assert fits(text)
 

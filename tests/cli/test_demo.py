@@ -9,13 +9,13 @@ import pytest
 from qunfs import native
 from qunfs.bench import system
 from qunfs.bench.harness import machine
-from qunfs.bench.report import answers
-from qunfs.bench.workloads.metadata.direct_postmark import Mailbox
+from qunfs.bench.report import conclusions
+from qunfs.bench.workloads.metadata.direct_postmark import PostmarkReplayer
 from qunfs.bench.workloads.postmark import postmark
 from qunfs.bench.workloads.postmark.postmark_trace import Action
 from qunfs.cli import demo
 from qunfs.cli.bench.output import sink
-from qunfs.cli.demo_replay import Replay
+from qunfs.cli.demo_replay import PostmarkReplay
 from qunfs.host import fuse_checks, processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import PATIENCE_S, QUNFS, needs, needs_fuse, said
@@ -69,10 +69,10 @@ def test_other_failures_of_the_mount_are_not_hidden(monkeypatch: pytest.MonkeyPa
 
 
 def test_the_replay_notices_lost_writes(no_device: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def lose(self: Mailbox, action: Action) -> None:
+    async def lose(self: PostmarkReplayer, action: Action) -> None:
         pass
 
-    monkeypatch.setattr(Mailbox, "_wrote", lose)
+    monkeypatch.setattr(PostmarkReplayer, "_wrote", lose)
     with pytest.raises(LocalError, match="has 0 bytes instead of"):
         demo.demo(malevolent=0, files=10, transactions=20)
 
@@ -84,7 +84,7 @@ def test_the_replay_can_be_interrupted_while_no_server_answers() -> None:
     with system.temporary_replicas(0, "async") as made:
         processes.kill(made.cluster, 0)
         with pytest.raises(KeyboardInterrupt):
-            Replay(made, 10, 20).run(interrupt)
+            PostmarkReplay(made, 10, 20).run(interrupt)
 
 
 @pytest.mark.parametrize("compiled", [False, True])
@@ -97,7 +97,7 @@ def test_uncompiled_benchmarks_and_reports_say_so(
     out, err = capsys.readouterr()
     assert out == ""
     assert ("ran uncompiled" in err) != compiled
-    assert bool(answers.uncompiled([{"workload": "counter", "versions": {"compiled": compiled}}])) != compiled
+    assert bool(conclusions.uncompiled([{"workload": "counter", "versions": {"compiled": compiled}}])) != compiled
 
 
 def test_the_advice_to_compile_fits_the_installation(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

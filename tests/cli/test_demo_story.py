@@ -5,8 +5,8 @@ import pytest
 
 from qunfs.bench.system import System
 from qunfs.bench.workloads.postmark.postmark import Phase, Progress
-from qunfs.cli import demo_story
-from qunfs.cli.demo_story import Event, Story
+from qunfs.cli import demo_faults
+from qunfs.cli.demo_faults import Event, FaultInjector
 from qunfs.cluster import Cluster
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
@@ -25,7 +25,7 @@ def system(made: Cluster, running: Callable[..., None], fake_replica: str, monke
     return System(made.directory, made, Path("/m"), Path("/s"), "sync")
 
 
-def drive(story: Story, progress: Progress, until: Callable[[], bool]) -> None:
+def drive(story: FaultInjector, progress: Progress, until: Callable[[], bool]) -> None:
     for _ in range(1000):
         story.advance(progress)
         if until():
@@ -36,7 +36,7 @@ def drive(story: Story, progress: Progress, until: Callable[[], bool]) -> None:
 
 def test_crash_return_and_lie_come_in_this_order(system: System) -> None:
     events: list[Event] = []
-    story = Story(system, events.append)
+    story = FaultInjector(system, events.append)
     pids = [processes.replica_pid(system.cluster, server) for server in range(6)]
     story.advance(at(0, Phase.CREATION))
     for tenths in range(1, 6):
@@ -60,7 +60,7 @@ def test_crash_return_and_lie_come_in_this_order(system: System) -> None:
 
 def test_a_short_run_is_completed_afterwards(system: System) -> None:
     events: list[Event] = []
-    story = Story(system, events.append)
+    story = FaultInjector(system, events.append)
     story.advance(at(10))
     assert not story.finished
     story.complete()
@@ -69,15 +69,17 @@ def test_a_short_run_is_completed_afterwards(system: System) -> None:
 
 def test_a_replica_that_does_not_come_back_is_an_error(system: System, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FAKE_REPLICA_KIND", "dies")
-    story = Story(system, lambda event: None)
+    story = FaultInjector(system, lambda event: None)
     with pytest.raises(LocalError, match=r"server 1 did not start: .*cheese"):
         drive(story, at(8), lambda: story.finished)
 
 
 def test_without_tolerated_faults_there_is_no_story(made: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(demo_story.processes, "kill", lambda *_: pytest.fail("killed"))
+    monkeypatch.setattr(demo_faults.processes, "kill", lambda *_: pytest.fail("killed"))
     alone = object.__new__(type("Alone", (), {"b": 0, "n": 1}))
-    story = Story(System(made.directory, alone, Path("/m"), Path("/s"), "sync"), lambda event: pytest.fail(event.text))
+    story = FaultInjector(
+        System(made.directory, alone, Path("/m"), Path("/s"), "sync"), lambda event: pytest.fail(event.text)
+    )
     story.advance(at(10))
     story.complete()
     assert story.finished

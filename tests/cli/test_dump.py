@@ -115,7 +115,7 @@ def test_through_a_pipe_and_compressed(six: Cluster, tmp_path: Path) -> None:
     (tmp_path / "cut").write_bytes(data[:-300])
     (tmp_path / "packed").write_bytes(gzip.compress(data))
     with running(tmp_path / "one", b=0) as one:
-        for name, why in (("cut", "has no end"), ("packed", "compressed"), ("none", "No such file")):
+        for name, why in (("cut", "was cut off"), ("packed", "compressed"), ("none", "No such file")):
             ended = qunfs("load", tmp_path / name, one.directory)
             assert (ended.returncode, len(ended.stderr.splitlines())) == (1, 1)
             assert why in ended.stderr

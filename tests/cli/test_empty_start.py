@@ -10,7 +10,7 @@ from qunfs.admin.empty_start import has_data, rebuilding
 from qunfs.cli.rebuild import rebuild
 from qunfs.cli.up import up
 from qunfs.cluster import changing
-from qunfs.health.dial import status_of_others
+from qunfs.health.direct_queries import status_of_others
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import eventually

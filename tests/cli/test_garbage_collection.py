@@ -5,7 +5,7 @@ import subprocess
 import sys
 import weakref
 
-from qunfs.base.garbage_collection import ALL_EVERY_S, YOUNG_EVERY_S, Collector
+from qunfs.base.garbage_collection import ALL_EVERY_S, YOUNG_EVERY_S, GcSchedule
 
 ENDING = """
 import contextlib
@@ -57,7 +57,7 @@ class Cycle:
 def test_a_collector_looks_at_an_object_once_and_then_only_rarely() -> None:
     thresholds = gc.get_threshold()
     try:
-        collector, lasting = Collector(0.0), Cycle()
+        collector, lasting = GcSchedule(0.0), Cycle()
         young, old = weakref.ref(Cycle()), weakref.ref(lasting)
         collector.step(YOUNG_EVERY_S)
         assert young() is None

@@ -9,7 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from qunfs.cli import mount_helper
-from qunfs.cli.outline import outline
+from qunfs.cli.command_tree import outline
 from qunfs.cli.program import COMMANDS, GROUPS, program
 from qunfs.cluster.times import TIME_KEYS
 from qunfs.daemons.mount_options import OPTION_TYPES

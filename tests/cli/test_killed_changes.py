@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.delegation.tenure import UPDATES_BEFORE
+from qunfs.delegation.lease_lifecycle import UPDATES_BEFORE
 from tests.cli.one_replica import OneReplica, waits
 from tests.support.programs import PATIENCE_S, done, eventually
 

@@ -13,7 +13,7 @@ import trio
 
 from qunfs.fuse_client.binding.interrupts import LOOK_S, SIGNALLED_S, interrupted, interruptible, watch
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
-from qunfs.host.threads import is_dying
+from qunfs.host.thread_status import is_dying
 from qunfs.vfs.cheap_lock import may_give_up
 from tests.cli.one_replica import OneReplica, waits
 from tests.support.programs import PATIENCE_S, eventually

@@ -13,7 +13,7 @@ from qunfs.cluster import Cluster
 from qunfs.cluster.model import TCP_ONLY
 from qunfs.driver.client import open_client
 from qunfs.host import processes
-from qunfs.net.local import NAME
+from qunfs.net.unix_sockets import NAME
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
 from qunfs.protocol.model.operation import Call, Credentials

@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 from qunfs.cli import cluster_directory, mount_helper
 from qunfs.cli.cluster_directory import refuse_mount
-from qunfs.cli.outline import outline
+from qunfs.cli.command_tree import outline
 from qunfs.cli.program import program
 from qunfs.cluster import Cluster
 from qunfs.host import mounts, processes

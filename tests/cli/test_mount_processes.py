@@ -182,7 +182,7 @@ def test_a_signal_while_it_waits_for_a_quorum_is_no_success(small: Cluster, tmp_
     finally:
         done("up", small.directory, "--durability", "async")
     assert mount.returncode == 1
-    assert errors.splitlines()[-1] == f"qunfs: {tmp_path}: a signal came before it was mounted"
+    assert errors.splitlines()[-1] == f"qunfs: {tmp_path}: interrupted by a signal before it was mounted"
 
 
 def test_the_reason_of_a_failure_comes_through_whatever_the_path_is(small: Cluster, tmp_path: Path) -> None:

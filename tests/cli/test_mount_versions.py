@@ -7,8 +7,8 @@ from typing import Any, cast
 import pytest
 
 from qunfs.cluster import Cluster
-from qunfs.daemons import mount_versions
-from qunfs.daemons.mount_versions import FileVersions
+from qunfs.daemons import config_versions
+from qunfs.daemons.config_versions import ConfigVersionTracker
 from qunfs.driver.client import QuClient
 from qunfs.health.replicas import ClusterStatus, cut_off, newest, older
 from qunfs.protocol.model.evidence import Evidence, Finding, Ground
@@ -46,7 +46,7 @@ def outvoted(made: Cluster) -> list[Finding]:
 
 async def test_bad_macs_are_no_proof_while_files_differ(made: Cluster) -> None:
     core = Core(replace(made, version=2))
-    versions = FileVersions(cast(QuClient, core))
+    versions = ConfigVersionTracker(cast(QuClient, core))
     core.versions[1] = 1
     (judged,) = await versions.judged(outvoted(made))
     assert (judged.proof, judged.ground) == (False, Ground.BAD_MACS)
@@ -58,9 +58,9 @@ async def test_bad_macs_are_no_proof_while_files_differ(made: Cluster) -> None:
 
 
 async def test_a_server_that_has_caught_up_is_forgiven_once(made: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mount_versions, "LOOK_EVERY_S", 0.0)
+    monkeypatch.setattr(config_versions, "LOOK_EVERY_S", 0.0)
     core = Core(replace(made, version=2))
-    versions = FileVersions(cast(QuClient, core))
+    versions = ConfigVersionTracker(cast(QuClient, core))
     for said in (1, 2, 1, 2):
         core.versions[1] = said
         await versions.judged([])
@@ -72,9 +72,9 @@ async def test_a_server_that_has_caught_up_is_forgiven_once(made: Cluster, monke
 async def test_an_older_mount_says_so_once_if_more_say_it_than_can_lie(
     made: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(mount_versions, "LOOK_EVERY_S", 0.0)
+    monkeypatch.setattr(config_versions, "LOOK_EVERY_S", 0.0)
     core = Core(made)
-    versions = FileVersions(cast(QuClient, core))
+    versions = ConfigVersionTracker(cast(QuClient, core))
     with caplog.at_level(logging.WARNING):
         core.versions[4] = 10**9
         await versions.judged([])

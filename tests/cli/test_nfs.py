@@ -144,7 +144,7 @@ async def test_by_default_other_users_are_refused_and_idle_connections_leave_des
             assert await (await connect(1234 * (number % 2))).is_served()
             assert await root.is_served()
         assert ok(await root.call("read", file, 0, 2)).data == b"hi"
-        assert "no connection can be taken" not in server.log()
+        assert "cannot accept a connection" not in server.log()
 
 
 def test_what_is_missing_is_named(tmp_path):

@@ -8,7 +8,7 @@ import pytest
 from qunfs import cluster
 from qunfs.admin import empty_start
 from qunfs.cli import status_view, top_view
-from qunfs.health import dial
+from qunfs.health import direct_queries
 from qunfs.health.collect import collect
 from qunfs.health.replicas import ClusterStatus
 from qunfs.scan.replica_status import HELD
@@ -31,13 +31,13 @@ def made(tmp_path_factory):
 @pytest.mark.parametrize("stage", [{}, {"stage": "learning"}], ids=["ready", "rebuilding"])
 def test_odd_values_stop_neither_status_nor_top_nor_a_start(made, monkeypatch, capsys, stage, odd):
     status = ClusterStatus(made, [dict.fromkeys([*NAMES.split(), *HELD], odd) | stage, *[HONEST] * 5])
-    monkeypatch.setattr(dial, "status_as", lambda *_: status)
+    monkeypatch.setattr(direct_queries, "status_as", lambda *_: status)
     status_view.tell_all(made.directory, None, as_json=True)
     assert json.loads(capsys.readouterr().out, parse_constant=pytest.fail)["quorum"]
 
     status_view.tell_all(made.directory, None, as_json=False)
-    looks = [top_view._Look(at, status, {}, {}) for at in (0.0, 1.0)]
-    print(*top_view._picture(collect(made), *looks))
+    looks = [top_view._Sample(at, status, {}, {}) for at in (0.0, 1.0)]
+    print(*top_view._frame(collect(made), *looks))
     text = capsys.readouterr().out
     assert (text.count("operations run"), "\x1b" in text) == (2, False)
     assert empty_start._has_run(status, 3)

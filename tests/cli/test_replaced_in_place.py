@@ -2,7 +2,7 @@
 
 from qunfs.bench.system import temporary_replicas
 from qunfs.cluster import changing
-from qunfs.health.asking import ask
+from qunfs.health.status_queries import ask
 from qunfs.host import processes, reloading
 from tests.support.programs import eventually
 
@@ -16,7 +16,9 @@ def test_the_data_is_set_aside_at_a_reload_and_at_a_start() -> None:
         reloading.reload(made, 0)
         eventually((made.server_directory(0) / "data.old1").exists)
         pid = eventually(lambda: ask(made, None)[0])["pid"]
-        assert reloading.last_word(made, 0, pid) == reloading.Word(pid, 1, 2), "a slow reload would wait for ever"
+        assert reloading.read_reload_report(made, 0, pid) == reloading.ReloadReport(pid, 1, 2), (
+            "a slow reload would wait for ever"
+        )
 
         processes.stop(made, [0])
         made = changing.rotate_server(made.directory, 0, None, anew=True)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.cluster import Cluster, load
-from qunfs.health.asking import ask
+from qunfs.health.status_queries import ask
 from qunfs.host import processes
 from tests.cli.bundles import bundle_of, unpacked
 from tests.support.programs import done, eventually, stopped

@@ -10,22 +10,22 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from qunfs.blocks.sealing import Seal
-from qunfs.blocks.vault import Vault
+from qunfs.blocks.encrypted_store import EncryptedStore
+from qunfs.blocks.encryption import ContentsCipher
 from qunfs.fuse_client.page_cache import KernelCaches
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.files import Files
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
+from qunfs.vfs.files import FileTable
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.replication import Replication
-from qunfs.vfs.write_errors import Unsaved
+from qunfs.vfs.write_errors import UnsavedFileList
 from tests.fuse.namespace import new_core
 
-SEAL = Seal(bytes(range(32)))
+SEAL = ContentsCipher(bytes(range(32)))
 SUPERUSER, ALICE, BOB = Credentials(0, 0), Credentials(1000, 1000), Credentials(1001, 1001)
 
 
@@ -76,7 +76,7 @@ class Mount:
         self.service = MetadataService(core, 6, random.Random(core.client).getrandbits)
         cache = Inodes(1.0)
         self.kernel = KernelCaches(lambda obj: None, cache, shared=replication is not None) if has_kernel else None
-        self.files = Files(store, cache, now_ns=lambda: core.state.now, kernel=self.kernel, replication=replication)
+        self.files = FileTable(store, cache, now_ns=lambda: core.state.now, kernel=self.kernel, replication=replication)
         self.io = FileLayer(self.service, store, self.files)
 
     async def create(self, name=b"f", mode=0o666):
@@ -116,8 +116,8 @@ async def mount(tmp_path, nursery, blocks):
         def make(replicated=True, store=None, grace_s=86400, has_kernel=True, lists_unsaved=True):
             number = next(numbers)
             store = store or stack.enter_context(contextlib.closing(ContentStore(tmp_path / str(number))))
-            vault = Vault(blocks, SEAL, for_shortening=blocks.for_shortening)
-            unsaved = stack.enter_context(contextlib.closing(Unsaved(store.folder))) if lists_unsaved else None
+            vault = EncryptedStore(blocks, SEAL, for_shortening=blocks.for_shortening)
+            unsaved = stack.enter_context(contextlib.closing(UnsavedFileList(store.folder))) if lists_unsaved else None
             replication = Replication(vault, lambda: None, nursery, lambda: True, lambda: grace_s, blocks, unsaved)
             return Mount(core.other_client(number), store, replication if replicated else None, has_kernel)
 

@@ -17,8 +17,8 @@ from qunfs.adversary.lying_blocks import lying
 from qunfs.bench.workloads.postmark import postmark
 from qunfs.block_server.supervisor import block_pid, require_running
 from qunfs.blocks.client import BlockClient
+from qunfs.blocks.encryption import ContentsCipher
 from qunfs.blocks.names import BLOCK_BYTES, name_of
-from qunfs.blocks.sealing import Seal
 from qunfs.host import mounts, processes
 from tests.contents import writer
 from tests.contents.machines import FULL, run, running, status
@@ -82,7 +82,9 @@ def test_no_server_holds_a_byte_in_clear(machines, desk):
     for times in (1, 100, 50_000):
         (desk / f"plan-{times}").write_bytes(text * times)
     found = stored()
-    assert found.count(Seal(machines.cluster.contents_key()).seal(text)) >= 3, "the search looks in the right place"
+    assert found.count(ContentsCipher(machines.cluster.contents_key()).seal(text)) >= 3, (
+        "the search looks in the right place"
+    )
     assert found.count(text[:8]) == 0
 
 
@@ -92,7 +94,7 @@ def many_blocks(dice):
 
 async def forge(machines, texts):
     """Offer every server garbage under the names that these texts have, or are going to have."""
-    seal, forger = Seal(machines.cluster.contents_key()), BlockClient(machines.cluster, machines.name(2))
+    seal, forger = ContentsCipher(machines.cluster.contents_key()), BlockClient(machines.cluster, machines.name(2))
     async with forger.running():
         for server in range(machines.cluster.n):
             for text in texts:

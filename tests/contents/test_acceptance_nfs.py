@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from qunfs.cluster.changing import set_quota
-from qunfs.nfsd.records import RecordDecoder, marked
+from qunfs.nfsd.record_marking import RecordDecoder, marked
 from tests.contents.machines import PATIENCE_S, opened, run, running
 from tests.nfsd.caller import Caller, ok
 from tests.nfsd.guest_site import Server

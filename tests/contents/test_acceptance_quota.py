@@ -12,7 +12,7 @@ import pytest
 from qunfs.adversary.lying_blocks import lying
 from qunfs.cluster.changing import set_quota
 from qunfs.daemons import upkeep_run
-from qunfs.upkeep.schedule import Record
+from qunfs.upkeep.schedule import JobRecord
 from tests.contents.machines import PATIENCE_S, opened, run, running
 from tests.fuse.conftest import refused
 from tests.support.programs import QUNFS, eventually, skip_without_fuse
@@ -61,7 +61,7 @@ def test_a_quota_fails_writes_everywhere_at_once_and_comes_back_by_itself(machin
             assert (there / name).read_bytes() == data[:-1000]
             (here / name).unlink()
     assert not saves(there)
-    record_of(machines.cluster, put=Record(int(time.time()) - 60))
+    record_of(machines.cluster, put=JobRecord(int(time.time()) - 60))
     upkeep_run.look(machines.cluster, machines.name(1), "gc")
     eventually(lambda: saves(there))
     assert (here / "conf").read_text() == "new\n"

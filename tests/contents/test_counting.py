@@ -5,15 +5,15 @@ import random
 
 import pytest
 
-from qunfs.blocks import counting, tree
+from qunfs.blocks import block_counts, tree
 from qunfs.blocks.draft import Draft, Version
+from qunfs.blocks.encrypted_store import Batch, EncryptedStore
 from qunfs.blocks.names import BLOCK_BYTES
-from qunfs.blocks.vault import Batch, Vault
 from qunfs.dump.lines import Item, Name, as_argument, pack_line, parse_line
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.codes import HOLE_BYTES, REPLICATED
+from qunfs.objects.dump_loading import parse_attributes
 from qunfs.objects.ids import ROOT
-from qunfs.objects.loading import parse_attributes
 from qunfs.objects.state import Attributes, blocks_in, unpack_attributes
 from tests.contents.conftest import ALICE, SEAL
 
@@ -42,7 +42,7 @@ def test_a_hole_is_a_block():
 
 @pytest.mark.parametrize("seed", range(6))
 async def test_the_differences_add_up_to_the_holes_that_a_seek_finds(blocks, seed):
-    chance, draft, holes = random.Random(seed), Draft(Vault(blocks, SEAL)), 0
+    chance, draft, holes = random.Random(seed), Draft(EncryptedStore(blocks, SEAL)), 0
     origins = [0, 0, 254, 256**2 - 2, 256**3 + 5][: 2 + seed]
     for _ in range(150):
         at = max(0, (chance.choice(origins) + chance.randrange(4)) * BLOCK_BYTES + chance.choice([-9, 0, 0, 5000]))
@@ -98,7 +98,7 @@ async def test_replicas_keep_the_count_within_the_size(mount, told, holes):
 
 
 async def test_a_tree_of_nodes_that_name_each_other_is_cut_at_once(blocks):
-    batch = Batch(vault := Vault(blocks, SEAL))
+    batch = Batch(vault := EncryptedStore(blocks, SEAL))
     top = batch.add(b"data")
     for _ in range(4):
         top = batch.add(top * tree.FAN_OUT)
@@ -106,20 +106,20 @@ async def test_a_tree_of_nodes_that_name_each_other_is_cut_at_once(blocks):
     draft = Draft(vault)
     draft.begin_at(Version(b"\4" + top, 1 << 50))
     await draft.store(10)
-    assert draft.more_holes < -counting.ALL // 2
+    assert draft.more_holes < -block_counts.ALL // 2
 
 
 async def test_a_file_is_shortened_although_the_nodes_of_its_end_are_gone(blocks):
-    draft = Draft(Vault(blocks, SEAL))
+    draft = Draft(EncryptedStore(blocks, SEAL))
     draft.write(0, b"kept")
     draft.write(300 * BLOCK_BYTES, b"gone")
     version = await draft.store()
-    del blocks.kept[tree.children(await Vault(blocks, SEAL).get(version.root[1:]), 2)[1]]
-    draft = Draft(Vault(blocks, SEAL))
+    del blocks.kept[tree.children(await EncryptedStore(blocks, SEAL).get(version.root[1:]), 2)[1]]
+    draft = Draft(EncryptedStore(blocks, SEAL))
     draft.begin_at(version)
     draft.begin_at(await draft.store(4))
     assert await draft.read(0, 9) == b"kept"
-    assert draft.more_holes < -counting.ALL // 2
+    assert draft.more_holes < -block_counts.ALL // 2
 
 
 async def test_the_count_is_in_the_row_and_in_a_dump(mount):

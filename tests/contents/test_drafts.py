@@ -8,9 +8,9 @@ import pytest
 
 from qunfs.blocks.cache import BlockCache, Ring
 from qunfs.blocks.draft import Draft
+from qunfs.blocks.encrypted_store import EncryptedStore
+from qunfs.blocks.encryption import ContentsCipher, Damaged
 from qunfs.blocks.names import BLOCK_BYTES
-from qunfs.blocks.sealing import Damaged, Seal
-from qunfs.blocks.vault import Vault
 from qunfs.objects.codes import FILE_BYTES_MAX
 from qunfs.objects.contents import is_root
 from tests.contents.conftest import SEAL
@@ -20,7 +20,7 @@ from tests.contents.conftest import SEAL
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_draft_is_like_an_array_of_bytes(blocks, origin, seed):
     chance, model = random.Random(seed), bytearray()
-    draft = Draft(Vault(blocks, SEAL, BlockCache(memory_bytes=0)))
+    draft = Draft(EncryptedStore(blocks, SEAL, BlockCache(memory_bytes=0)))
     draft.write(0, b"first" if origin else b"")
     for _ in range(120):
         at = max(0, chance.randrange(5) * BLOCK_BYTES + chance.randrange(-20, 20))
@@ -42,7 +42,7 @@ async def test_a_draft_is_like_an_array_of_bytes(blocks, origin, seed):
 
 
 async def test_the_format_of_blocks_and_trees_stays(blocks):
-    draft = Draft(Vault(blocks, SEAL))
+    draft = Draft(EncryptedStore(blocks, SEAL))
     draft.write(3, b"known text\0")
     draft.write(300 * BLOCK_BYTES + 3, b"known text")
     draft.write(5 * BLOCK_BYTES, bytes(BLOCK_BYTES))
@@ -51,7 +51,7 @@ async def test_the_format_of_blocks_and_trees_stays(blocks):
     assert not any(b"known" in sealed for sealed in blocks.kept.values())
 
 
-@pytest.mark.parametrize("sealed", [b"", bytes(20), bytes(64), Seal(bytes(32)).seal(b"text")])
+@pytest.mark.parametrize("sealed", [b"", bytes(20), bytes(64), ContentsCipher(bytes(32)).seal(b"text")])
 def test_what_the_key_has_not_sealed_is_an_error(sealed):
     with pytest.raises(Damaged):
         SEAL.open(sealed)
@@ -117,7 +117,7 @@ def test_what_the_disk_has_changed_in_the_cache_is_not_read(tmp_path, at, damage
 
 async def test_what_the_disk_has_changed_in_the_cache_is_not_committed(tmp_path, blocks):
     cache, plain = BlockCache(tmp_path, 1 << 20, 0), random.Random(5).randbytes(BLOCK_BYTES)
-    draft, other = Draft(Vault(blocks, SEAL, cache)), Draft(Vault(blocks, SEAL))
+    draft, other = Draft(EncryptedStore(blocks, SEAL, cache)), Draft(EncryptedStore(blocks, SEAL))
     draft.write(0, plain)
     draft.begin_at(await draft.store())
     os.pwrite(cache._ring._file.fileno(), b"rotten", 100)

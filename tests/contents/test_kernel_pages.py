@@ -9,13 +9,13 @@ import pyfuse3
 import pytest
 import trio.testing
 
-from qunfs.fuse_client import purposes
+from qunfs.fuse_client import caller_syscalls
 from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.fuse_client.binding.handlers import Write
 from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
-from qunfs.fuse_client.page_cache import KernelPages
+from qunfs.fuse_client.caller_syscalls import FULL_BYTES
+from qunfs.fuse_client.page_cache import PageCacheIO
 from qunfs.fuse_client.page_cache import reader_of as thread_of
-from qunfs.fuse_client.purposes import FULL_BYTES
 from qunfs.vfs import commits, replicated
 from tests.contents.conftest import ALICE
 
@@ -40,7 +40,7 @@ def append_of(offset, data, thread=1):
 async def reader_of(one):
     obj = await one.create()
     await one.put(obj, b"old")
-    return obj, await one.open(obj, os.O_RDONLY), KernelPages(one.kernel, one.files, one.io)
+    return obj, await one.open(obj, os.O_RDONLY), PageCacheIO(one.kernel, one.files, one.io)
 
 
 async def test_pages_go_before_the_size_grows_and_no_answer_raises_it_sooner(mount, told):
@@ -186,9 +186,9 @@ async def test_a_stream_of_full_requests_is_committed_between_two_calls(mount, n
 def thread(monkeypatch):
     """A thread that waits in writev(2) of descriptor 3, by the numbers of 32-bit x86."""
     seen = SimpleNamespace(count=b"1", call=b"146 0x3")
-    monkeypatch.setattr(purposes, "_writes_of", lambda _: seen.count)
-    monkeypatch.setattr(purposes, "call_of", lambda _: seen.call)
-    monkeypatch.setattr(purposes, "_appends", lambda _, descriptor: descriptor == 3)
+    monkeypatch.setattr(caller_syscalls, "_writes_of", lambda _: seen.count)
+    monkeypatch.setattr(caller_syscalls, "call_of", lambda _: seen.call)
+    monkeypatch.setattr(caller_syscalls, "_appends", lambda _, descriptor: descriptor == 3)
     return seen
 
 
@@ -246,7 +246,7 @@ async def test_an_asynchronous_append_is_not_taken_for_the_rest_of_the_last(auto
 async def test_nor_is_one_of_io_uring_right_after_an_fsync(autojump_clock, mount, monkeypatch, thread):
     """A mount that is not root's may see no system calls."""
     one, thread.call = mount(), b""
-    monkeypatch.setattr(purposes, "read_proc", {"/proc/1/comm": b"iou-wrk-7\n"}.get)
+    monkeypatch.setattr(caller_syscalls, "read_proc", {"/proc/1/comm": b"iou-wrk-7\n"}.get)
     log, append = await appender_of(one)
     for _ in range(2):
         assert await append(bytes(300)) == 300
@@ -303,7 +303,7 @@ async def test_but_not_after_what_shows_that_the_call_is_over(autojump_clock, mo
 @pytest.mark.parametrize("is_seen", [False, True])
 async def test_a_long_call_whose_end_would_not_show_is_ended(autojump_clock, mount, monkeypatch, thread, is_seen):
     one, thread.count = mount(), b"1" * is_seen
-    monkeypatch.setattr(purposes, "UNSEEN_BYTES_MAX", 2 * FULL_BYTES)
+    monkeypatch.setattr(caller_syscalls, "UNSEEN_BYTES_MAX", 2 * FULL_BYTES)
     _, append = await appender_of(one)
     counts = [await append(bytes(FULL_BYTES)) for _ in range(4)]
     assert [count == FULL_BYTES for count in counts] == [True, True, is_seen, True]
@@ -314,7 +314,7 @@ async def test_with_o_direct_the_kernels_second_try_is_refused_too(
     autojump_clock, mount, monkeypatch, thread, ended_by
 ):
     one, thread.count = mount(), b""
-    monkeypatch.setattr(purposes, "UNSEEN_BYTES_MAX", FULL_BYTES)
+    monkeypatch.setattr(caller_syscalls, "UNSEEN_BYTES_MAX", FULL_BYTES)
     obj, _, pages = await reader_of(one)
     log = await one.open(obj, os.O_RDWR | os.O_APPEND)
 

@@ -11,7 +11,7 @@ import pytest
 
 from qunfs.cluster.changing import set_quota
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
-from qunfs.vfs.ranges import Mode
+from qunfs.vfs.range_operations import FallocateMode
 from tests.contents.machines import opened, running
 from tests.fuse.conftest import refused
 from tests.support.programs import eventually
@@ -120,7 +120,7 @@ def test_an_append_through_the_pages_is_read_at_its_final_place(paths, size):
 def test_an_append_after_a_punch_overwrites_nothing(paths):
     with opened(paths[0], os.O_WRONLY | os.O_APPEND) as fd:
         write(paths[1], b"b" * 10_000, os.O_WRONLY | os.O_APPEND)
-        fallocate(fd, Mode.PUNCH_HOLE | Mode.KEEP_SIZE, len(OLD) + 1000)
+        fallocate(fd, FallocateMode.PUNCH_HOLE | FallocateMode.KEEP_SIZE, len(OLD) + 1000)
         os.write(fd, b"a" * 5000)
     assert paths[1].read_bytes() == bytes(len(OLD) + 1000) + b"b" * 9000 + b"a" * 5000
 

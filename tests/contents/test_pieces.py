@@ -7,13 +7,13 @@ from collections import Counter
 import pytest
 
 from qunfs.block_server.log import footprint
-from qunfs.blocks import pieces, tree
+from qunfs.blocks import deltas, tree
 from qunfs.blocks.cache import BlockCache
+from qunfs.blocks.deltas import DeltaBlock
 from qunfs.blocks.draft import Draft, Version
+from qunfs.blocks.encrypted_store import Batch, EncryptedStore
+from qunfs.blocks.encryption import Damaged
 from qunfs.blocks.names import BLOCK_BYTES, HOLE
-from qunfs.blocks.pieces import Piece
-from qunfs.blocks.sealing import Damaged
-from qunfs.blocks.vault import Batch, Vault
 from qunfs.objects.contents import is_root
 from tests.contents.conftest import SEAL
 
@@ -22,7 +22,7 @@ KIB, COPIES = 1024, 3
 
 def opened(blocks, version=None, **cache):
     """By a client that has nothing cached."""
-    draft = Draft(Vault(blocks, SEAL, BlockCache(**cache)))
+    draft = Draft(EncryptedStore(blocks, SEAL, BlockCache(**cache)))
     draft.begin_at(version or Version())
     return draft
 
@@ -53,10 +53,10 @@ def stored(blocks):
     ("origin", "span"),
     [(0, 30 * KIB), (0, BLOCK_BYTES + 99), (0, 3 * BLOCK_BYTES), ((256**2 - 1) * BLOCK_BYTES, 2 * BLOCK_BYTES)],
 )
-@pytest.mark.parametrize(("seed", "pieces_max"), [(0, 3), (1, 3), (2, pieces.PIECES_MAX)])
+@pytest.mark.parametrize(("seed", "pieces_max"), [(0, 3), (1, 3), (2, deltas.PIECES_MAX)])
 async def test_two_writers_and_a_collector_leave_an_array_of_bytes(blocks, monkeypatch, origin, span, seed, pieces_max):
     """Each writer lays its ranges over what the other has committed meanwhile.  All garbage goes at once."""
-    monkeypatch.setattr(pieces, "PIECES_MAX", pieces_max)
+    monkeypatch.setattr(deltas, "PIECES_MAX", pieces_max)
     chance, seen = random.Random(seed), Counter()
     model, writers = bytearray(chance.randbytes(span // 2)), [(opened(blocks), []), (opened(blocks), [])]
     await put(first := opened(blocks), origin, bytes(model))
@@ -150,7 +150,7 @@ async def test_a_cut_leaves_nothing_of_a_piece_behind_the_end(blocks):
     draft.write(BLOCK_BYTES + 50_000, b"over a block")
     await put(draft, 2 * BLOCK_BYTES, b"+" * BLOCK_BYTES)
     base = draft.base
-    assert tree.is_stacked(await tree.name_at(Vault(blocks, SEAL), base.root, 1))
+    assert tree.is_stacked(await tree.name_at(EncryptedStore(blocks, SEAL), base.root, 1))
     for last in (b"", b"over the tree"):
         draft.begin_at(base)
         await put(draft, BLOCK_BYTES + 49_999, last)
@@ -160,22 +160,22 @@ async def test_a_cut_leaves_nothing_of_a_piece_behind_the_end(blocks):
 
 
 def hostile_tops(batch):
-    sound = Piece(HOLE, [], [(0, b"x")]).encode()
-    large = batch.add(Piece(HOLE, [], [(0, b"x" * 200_000)]).encode())
+    sound = DeltaBlock(HOLE, [], [(0, b"x")]).encode()
+    large = batch.add(DeltaBlock(HOLE, [], [(0, b"x" * 200_000)]).encode())
     yield from (sound[:length] + b"\1" for length in range(len(sound) - 1) if length != 33)
     yield sound[:-1] + b"\2"
     yield sound + b"\1"
     yield HOLE + b"\5\1"
-    yield Piece(HOLE, [batch.add(sound)] * pieces.PIECES_MAX, []).encode()
-    yield Piece(HOLE, [], [(0, b"x")] * (pieces.RUNS_MAX + 1)).encode()
-    yield Piece(HOLE, [large, large], []).encode()
-    yield Piece(HOLE, [HOLE], []).encode()
-    yield Piece(HOLE, [batch.add(b"no piece")], []).encode()
-    yield Piece(HOLE, [], [(2 * n * BLOCK_BYTES + BLOCK_BYTES - 1, b"xx") for n in range(33)]).encode()
+    yield DeltaBlock(HOLE, [batch.add(sound)] * deltas.PIECES_MAX, []).encode()
+    yield DeltaBlock(HOLE, [], [(0, b"x")] * (deltas.RUNS_MAX + 1)).encode()
+    yield DeltaBlock(HOLE, [large, large], []).encode()
+    yield DeltaBlock(HOLE, [HOLE], []).encode()
+    yield DeltaBlock(HOLE, [batch.add(b"no piece")], []).encode()
+    yield DeltaBlock(HOLE, [], [(2 * n * BLOCK_BYTES + BLOCK_BYTES - 1, b"xx") for n in range(33)]).encode()
 
 
 async def test_a_hostile_stack_is_an_error(blocks):
-    batch = Batch(Vault(blocks, SEAL))
+    batch = Batch(EncryptedStore(blocks, SEAL))
     roots = [tree.stacked(b"", batch.add(top)) for top in hostile_tops(batch)]
     roots += [tree.stacked(b"", HOLE), b"\2" + batch.add(bytes(8192) + b"\1"), b"\1" + batch.add(bytes(8224) + b"\1")]
     await batch.store()

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from qunfs.fuse_client.binding.notifications import drop_pages, to_kernel
-from qunfs.fuse_client.page_cache import KernelPages
+from qunfs.fuse_client.page_cache import PageCacheIO
 from qunfs.fuse_client.revalidation import IDLE_S, Revalidator
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.vfs.errors import StatusError
@@ -29,7 +29,7 @@ async def reader(request, mount, nursery, monkeypatch):
 
     monkeypatch.setattr(to_kernel, "send", send)
     one.kernel.answered(obj, 3, one.files.find)
-    pages, handle = KernelPages(one.kernel, one.files, one.io), await one.open(obj, os.O_RDONLY)
+    pages, handle = PageCacheIO(one.kernel, one.files, one.io), await one.open(obj, os.O_RDONLY)
     nursery.start_soon(Revalidator(one.service, one.files, one.kernel, pages, 1.0).run)
     assert await pages.read(handle, 0, 3) == b"old"
     return SimpleNamespace(one=one, other=other, obj=obj, handle=handle, pages=pages, dropped=dropped)

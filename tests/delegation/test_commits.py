@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from qunfs.blocks.draft import Draft, Version
-from qunfs.blocks.vault import Batch, Vault
+from qunfs.blocks.encrypted_store import Batch, EncryptedStore
 from qunfs.delegation.holder import Mode
 from qunfs.nfs.calls import changes_of, fattr3_of, parse_answer, query_call
 from qunfs.nfs.types import sattr3
@@ -19,7 +19,7 @@ from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import BytesLost
 from qunfs.protocol.model.packing import pack
-from qunfs.vfs import roots, write_back
+from qunfs.vfs import root_hashes, write_back
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.replication import BlockAccess
 from qunfs.vfs.write_back import WriteBack
@@ -45,7 +45,7 @@ def blocks() -> Blocks:
 
 def outbox(client, blocks, space, grace_s=float):
     gauge = SimpleNamespace(space=lambda: space)
-    return roots.outbox_of(client, BlockAccess(blocks, SEAL, lambda: None, grace_s=grace_s, gauge=gauge))
+    return root_hashes.outbox_of(client, BlockAccess(blocks, SEAL, lambda: None, grace_s=grace_s, gauge=gauge))
 
 
 @pytest.fixture
@@ -205,7 +205,7 @@ async def test_a_kill_after_the_refusal_lets_no_rename_through(stage, holder, bl
 
 
 def draft_at(actor: Actor, blocks: Blocks) -> Draft:
-    reply, draft = actor.do(query_call(USER, "attr.contents", FILE)), Draft(Vault(blocks, SEAL))
+    reply, draft = actor.do(query_call(USER, "attr.contents", FILE)), Draft(EncryptedStore(blocks, SEAL))
     draft.begin_at(Version(reply.result, reply.attributes(FILE).size))
     return draft
 
@@ -287,7 +287,7 @@ async def test_an_append_that_cannot_be_repeated_is_reported(holder, blocks, sto
 
 
 async def test_an_append_that_keeps_losing_asks_for_a_pause_and_ends(stage, holder, blocks, store, monkeypatch) -> None:
-    monkeypatch.setattr(roots, "ATTEMPTS", 5)
+    monkeypatch.setattr(root_hashes, "ATTEMPTS", 5)
     successor, put = await overtaken(holder, blocks), blocks.put
 
     async def beside_another(some: dict) -> None:
@@ -344,7 +344,7 @@ async def test_a_commit_waits_for_room_and_not_for_an_empty_queue(holder, blocks
 
 
 async def test_the_writes_of_a_refused_commit_come_before_later_ones(blocks) -> None:
-    draft, theirs = Draft(Vault(blocks, SEAL)), Draft(Vault(blocks, SEAL))
+    draft, theirs = Draft(EncryptedStore(blocks, SEAL)), Draft(EncryptedStore(blocks, SEAL))
     draft.write(0, b"mine")
     earlier = copy.copy(draft)
     draft.begin_at((await draft.seal())[0])
@@ -386,7 +386,7 @@ def test_a_copy_gives_its_attributes_only_where_it_would_answer(stage, holder) -
 
 
 async def test_a_block_that_the_cache_has_dropped_is_read_from_the_queue(holder, blocks) -> None:
-    vault = Vault(blocks, SEAL)
+    vault = EncryptedStore(blocks, SEAL)
     vault.unstored = outbox(SimpleNamespace(holder=holder.client), blocks, 0).find
     stored, queued = Batch(vault), Batch(vault)
     names = [queued.add(b"queued", cached=False), stored.add(b"stored", cached=False)]

@@ -14,7 +14,7 @@ import yaml
 from qunfs import cluster
 from qunfs.base import paths
 from qunfs.cli.deploy import Kind, deploy
-from qunfs.deploy import machine
+from qunfs.deploy import host_files
 from qunfs.host import mounts
 from qunfs.host.processes import is_retired
 from qunfs.protocol.model.errors import LocalError
@@ -61,7 +61,7 @@ def test_network_disks_come_before_the_units_and_the_clusters_mounts_after_them(
     source, units = str(made).replace(" ", r"\040"), tmp_path / "units"
     lines = [rf"{source}/ /mnt/a-b\040ü/ qunfs _netdev", f"#{source} /mnt/off qunfs", "/other /mnt/o fuse.qunfs user"]
     (tmp_path / "fstab").write_text("\n".join(lines))
-    monkeypatch.setattr(machine, "FSTAB", tmp_path / "fstab")
+    monkeypatch.setattr(host_files, "FSTAB", tmp_path / "fstab")
     (made / "clients/client-1/contents").symlink_to(tmp_path / "disk")
     deploy(Kind.SYSTEMD, made, units)
     names = []
@@ -132,7 +132,7 @@ def test_containers_need_addresses_of_their_own(made: Path, tmp_path: Path, kind
 
 @pytest.mark.parametrize("name", ["50%", "a\nb", 'a"b', "$HOME"])
 def test_a_path_that_would_mean_something_else_is_refused(made: Path, tmp_path: Path, name: str) -> None:
-    with pytest.raises(LocalError, match="cannot stand in these files"):
+    with pytest.raises(LocalError, match="is not allowed in deployment files"):
         deploy(Kind.SYSTEMD, made.rename(tmp_path / name), tmp_path / "out")
 
 

@@ -49,7 +49,7 @@ def test_units_are_restarted_in_turn_and_one_of_another_installation_is_noticed(
     assert run("qunfs upgrade /srv/c --restart").count("systemd starts") == 4
     after = run(pids).split()
     assert len({*before, *after} - {"0"}) == 10
-    other = "import qunfs.net.introductions as i, qunfs.cli.main as m; i.RELEASE = '9'; m.main()"
+    other = "import qunfs.net.version_negotiation as i, qunfs.cli.main as m; i.RELEASE = '9'; m.main()"
     ended = hosts.attempt("host", f'python -c "{other}" upgrade /srv/c --restart')
     assert ended.returncode == 1
     assert "names another installation" in ended.stdout

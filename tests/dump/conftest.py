@@ -7,7 +7,7 @@ import pytest
 
 from qunfs.dump.loading import Load
 from qunfs.dump.taking import Dump
-from qunfs.dump.writing import Written
+from qunfs.dump.writing import DumpStats
 from qunfs.nfs.types import ftype3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
@@ -86,7 +86,7 @@ async def grow(bench: Bench, names: int = 300) -> dict[str, int]:
     return ids
 
 
-async def dump(bench: Bench, still_s: float = 30.0) -> tuple[bytes, Written]:
+async def dump(bench: Bench, still_s: float = 30.0) -> tuple[bytes, DumpStats]:
     """Dump the namespace, and return the dump's bytes and its totals."""
     file = io.BytesIO()
     written = await Dump(bench.checker(), bench.replicas, threshold(1), quiet, still_s).write(file)

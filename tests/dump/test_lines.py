@@ -9,11 +9,11 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from qunfs.dump.lines import Broken, Directory, End, Header, Item, Line, Name, as_argument, pack_line, parse_line
+from qunfs.dump.lines import Directory, End, Header, InvalidLine, Item, Line, Name, as_argument, pack_line, parse_line
 from qunfs.dump.loading import LINE_BYTES_MAX, lines_of, verify
 from qunfs.objects.codes import COOKIE_MAX, TIME_MIN, ftype3
+from qunfs.objects.dump_loading import CTIME_MAX
 from qunfs.objects.ids import RANDOM_BITS, ROOT
-from qunfs.objects.loading import CTIME_MAX
 from qunfs.objects.state import Attributes
 from qunfs.protocol.model.errors import LocalError
 from tests.dump.conftest import dump, grow, load, new_core, tree_of
@@ -91,7 +91,7 @@ def parse_or_refuse(line: bytes) -> None:
     """It is a line that says the same when it is written again, or it is refused."""
     try:
         read = parse_line(line)
-    except Broken:
+    except InvalidLine:
         return
     assert plain(parse_line(pack_line(read))) == plain(read)
 
@@ -126,7 +126,7 @@ def test_a_line_with_something_wrong(line: Line, chance: random.Random) -> None:
         parse_or_refuse(json.dumps({**fields, name: chance.choice(ODD)}).encode())
         left = {other: value for other, value in fields.items() if other != name}
         parse_or_refuse(json.dumps(left).encode())
-    with pytest.raises(Broken):
+    with pytest.raises(InvalidLine):
         parse_line(json.dumps({**fields, "more": 1}).encode())
     for _ in range(10):
         at = chance.randrange(len(packed))
@@ -143,7 +143,7 @@ def test_a_line_with_something_wrong(line: Line, chance: random.Random) -> None:
     ],
 )
 def test_what_is_no_line(line: bytes) -> None:
-    with pytest.raises(Broken):
+    with pytest.raises(InvalidLine):
         parse_line(line)
 
 

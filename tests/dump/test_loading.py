@@ -106,11 +106,11 @@ async def test_what_was_removed_does_not_come_back(bench: Bench, tree: dict[str,
 @pytest.mark.parametrize(
     ("data", "why"),
     [
-        (b"", "no dump"),
-        (b"hello\n", "no dump"),
+        (b"", "not a dump"),
+        (b"hello\n", "not a dump"),
         (b"\x1f\x8b\x08\x00", "compressed"),
-        (b"\x00" * 3_000_000, "no dump"),
-        (b'{"format":"qunfs dump 2"}\n', "another format"),
+        (b"\x00" * 3_000_000, "not a dump"),
+        (b'{"format":"qunfs dump 2"}\n', "unsupported dump format"),
     ],
 )
 def test_files_of_something_else(data: bytes, why: str) -> None:

@@ -11,25 +11,25 @@ import pytest
 import trio
 from trio.abc import Clock
 
+from qunfs.blocks.encryption import ContentsCipher
 from qunfs.blocks.names import name_of
-from qunfs.blocks.sealing import Seal
 from qunfs.dump import copy as copy_module
 from qunfs.dump import writing
-from qunfs.dump.copy import ASIDE, Copy
+from qunfs.dump.consistent_read import ROUNDS_MAX, ConsistentReader
+from qunfs.dump.copy import ASIDE, NamespaceCopy
 from qunfs.dump.reading import Reader
-from qunfs.dump.settling import ROUNDS_MAX, Settling
 from qunfs.dump.taking import write_copy
-from qunfs.dump.writing import Lines, Written
+from qunfs.dump.writing import DumpStats, LineGenerator
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import sattr3
-from qunfs.objects import loading
+from qunfs.objects import dump_loading
 from qunfs.objects.ids import ROOT, is_directory
 from qunfs.objects.state import ENTRY_ROWS, ROOT_ROW, XATTR_ROWS, unpack_attributes, unpack_entry
 from qunfs.protocol.model.operation import Answer, Call
 from qunfs.protocol.model.quorum import threshold
-from qunfs.snapshots.rows import Rows as TableRows
-from qunfs.snapshots.table import ID_BYTES, Builder, Frozen
-from tests.dump.conftest import OK, Rows, grow, load, new_core, quiet, tree_of
+from qunfs.snapshots.rows import RowSorter as TableRows
+from qunfs.snapshots.table import ID_BYTES, SnapshotReader, TableBuilder
+from tests.dump.conftest import OK, RowSorter, grow, load, new_core, quiet, tree_of
 from tests.fsck.conftest import Bench, N, bench_on
 from tests.nfs.conftest import ROOT_USER
 from tests.nfs.tree import check_objects
@@ -41,7 +41,7 @@ CALLS_MAX = 20_000
 """A walk of these small trees that makes more calls counts as endless."""
 EXCHANGE = 2
 
-Act = Callable[[Call, Copy], Awaitable[object]]
+Act = Callable[[Call, NamespaceCopy], Awaitable[object]]
 
 
 @pytest.fixture(autouse=True)
@@ -53,7 +53,7 @@ def _updates_run_once(monkeypatch: pytest.MonkeyPatch) -> None:
 class Interrupted:
     """This core lets others act before each single call, since the calls of a message are not of one moment."""
 
-    def __init__(self, bench: Bench, copy: Copy, act: Act | None) -> None:
+    def __init__(self, bench: Bench, copy: NamespaceCopy, act: Act | None) -> None:
         self._core, self._copy, self._act = bench.checker(), copy, act
         self._turn = trio.Lock()
         self._calls = 0
@@ -74,9 +74,9 @@ class Interrupted:
 class Result:
     """One walk gives both the rows of a table and a dump."""
 
-    written: Written
+    written: DumpStats
     table: list[tuple[bytes, bytes]]
-    rows: Rows
+    rows: RowSorter
     dump: bytes
     steps: int
     """The database has run so many hundreds of instructions."""
@@ -93,12 +93,12 @@ class Result:
 
 async def walk(bench: Bench, act: Act | None = None, still_s: float | None = None) -> Result:
     steps, file = count(), io.BytesIO()
-    with Copy(N) as copy, closing(TableRows()) as table:
+    with NamespaceCopy(N) as copy, closing(TableRows()) as table:
         copy._db.set_progress_handler(lambda: next(steps) < 0, 100)
         core = Interrupted(bench, copy, act)
-        settling = Settling(core, bench.replicas, threshold(1), copy, Reader(core, copy, N, quiet), quiet)
+        settling = ConsistentReader(core, bench.replicas, threshold(1), copy, Reader(core, copy, N, quiet), quiet)
         moment = await settling.run(still_s)
-        written = await Lines(copy, table.put, quiet, moment).give()
+        written = await LineGenerator(copy, table.put, quiet, moment).give()
         written.set_aside = settling.set_aside
         result = Result(written, list(table.in_order()), {}, b"", next(steps))
         await write_copy(copy, file, quiet, moment, None)
@@ -131,7 +131,7 @@ class Dodger:
     def __init__(self, bench: Bench, name: bytes, here: int, there: int) -> None:
         self._bench, self._name, self.here, self.there = bench, name, here, there
 
-    async def act(self, call: Call, _copy: Copy) -> None:
+    async def act(self, call: Call, _copy: NamespaceCopy) -> None:
         if is_about(call, "fsck.rows", self.here):
             await self.move()
 
@@ -184,7 +184,7 @@ class Crowd:
             await write(self._bench, await self._bench.make(where, name), 1 << 20)
 
 
-async def crowded(bench: Bench, seed: int, share: float, still_s: float | None) -> tuple[Result, list[Rows]]:
+async def crowded(bench: Bench, seed: int, share: float, still_s: float | None) -> tuple[Result, list[RowSorter]]:
     """Return the result of a walk among a crowd, and all states that the tree has had meanwhile."""
     chance = random.Random(seed)
     crowd = Crowd(bench, chance)
@@ -192,7 +192,7 @@ async def crowded(bench: Bench, seed: int, share: float, still_s: float | None) 
         await crowd.act()
     states = [tree_of(bench.core)]
 
-    async def act(_call: Call, _copy: Copy) -> None:
+    async def act(_call: Call, _copy: NamespaceCopy) -> None:
         await trio.sleep(0.01)
         while chance.random() < share:
             await crowd.act()
@@ -235,7 +235,7 @@ async def test_two_directories_that_are_each_seen_in_the_other_are_both_there(
         await move(bench, parents[name], name, where)
         parents[name] = where
 
-    async def act(call: Call, _copy: Copy) -> None:
+    async def act(call: Call, _copy: NamespaceCopy) -> None:
         if call.method == "fsck.rows":
             read = call.objects[0][0]
             for name in ids:
@@ -257,7 +257,7 @@ async def test_a_file_that_flees_into_ever_new_directories_is_there(
     last = await bench.make_dir(ROOT, b"d")
     file = await bench.make(last, b"file")
 
-    async def act(call: Call, _copy: Copy) -> None:
+    async def act(call: Call, _copy: NamespaceCopy) -> None:
         nonlocal last
         if is_about(call, "fsck.rows", last):
             await move(bench, last, b"file", last := await bench.make_dir(last, b"d"))
@@ -274,7 +274,7 @@ async def test_only_a_name_that_is_saved_before_each_reading_is_left_out(
 ) -> None:
     file, done = await bench.make(ROOT, b"saved"), count()
 
-    async def act(call: Call, _copy: Copy) -> None:
+    async def act(call: Call, _copy: NamespaceCopy) -> None:
         nonlocal file
         if is_about(call, "attr.listxattr", file) and next(done) < saves:
             file = await bench.make(ROOT, b"new")
@@ -290,7 +290,7 @@ async def test_a_file_stays_although_its_extended_attribute_goes_while_it_is_rea
     file = await bench.make(ROOT, b"file")
     await bench.service.setxattr(ROOT_USER, file, b"user.x", b"x")
 
-    async def act(call: Call, _copy: Copy) -> None:
+    async def act(call: Call, _copy: NamespaceCopy) -> None:
         if call.method == "attr.getxattr":
             await bench.service.removexattr(ROOT_USER, file, b"user.x")
 
@@ -306,7 +306,7 @@ async def test_extended_attributes_of_different_moments_still_load(bench: Bench)
         for name, value in pairs:
             assert (await bench.service.setxattr(ROOT_USER, file, name, value)).status is OK
 
-    async def act(call: Call, _copy: Copy) -> None:
+    async def act(call: Call, _copy: NamespaceCopy) -> None:
         if call.method == "attr.getxattr" and b"user.b" in call.argument:
             await put((b"user.a", b""), (b"user.b", long))
 
@@ -319,7 +319,7 @@ async def test_a_file_that_gets_a_name_in_the_last_reading_is_no_fault(bench: Be
     moved, file = await bench.make_dir(here, b"moved"), await bench.make(ROOT, b"file")
     dodger = Dodger(bench, b"moved", here, there)
 
-    async def act(call: Call, copy: Copy) -> None:
+    async def act(call: Call, copy: NamespaceCopy) -> None:
         await dodger.act(call, copy)
         if copy.reading > ROUNDS_MAX and is_about(call, "attr.getattr", moved):
             await bench.service.link(ROOT_USER, file, moved, b"link")
@@ -333,7 +333,7 @@ async def test_a_directory_that_is_moved_once_in_the_last_reading_is_no_fault(be
     await bench.make_dir(ROOT, b"once")
     dodger = Dodger(bench, b"moved", here, there)
 
-    async def act(call: Call, copy: Copy) -> None:
+    async def act(call: Call, copy: NamespaceCopy) -> None:
         await dodger.act(call, copy)
         if copy.reading > ROUNDS_MAX and is_about(call, "attr.getattr", moved):
             await bench.service.rename(ROOT_USER, ROOT, b"once", moved, b"once")
@@ -347,7 +347,7 @@ async def test_a_file_with_a_name_in_a_new_directory_that_is_not_entered_is_no_f
     monkeypatch.setattr(copy_module, "NEW_DIRECTORIES_MAX", 2)
     file, calls = await bench.make(ROOT, b"file"), count()
 
-    async def act(_call: Call, _copy: Copy) -> None:
+    async def act(_call: Call, _copy: NamespaceCopy) -> None:
         for number in range(0 if next(calls) else 30):
             await bench.service.link(ROOT_USER, file, await bench.make_dir(ROOT, b"d%d" % number), b"link")
 
@@ -358,13 +358,13 @@ async def test_a_file_with_all_the_names_that_it_can_have_survives_a_move(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The limit is 3 here.  One name is seen both where it was and where it goes."""
-    for module in loading, writing:
+    for module in dump_loading, writing:
         monkeypatch.setattr(module, "LINK_MAX", 3)
     dodger, file = await dodging(bench)
     for name in b"second", b"third":
         await bench.service.link(ROOT_USER, file, ROOT, name)
 
-    async def act(call: Call, _copy: Copy) -> None:
+    async def act(call: Call, _copy: NamespaceCopy) -> None:
         if is_about(call, "fsck.rows", dodger.there) or call.method == "attr.getattr":
             await dodger.move()
 
@@ -438,7 +438,7 @@ async def test_the_work_grows_no_faster_than_the_tree(shape: Callable[..., Await
 class Shelf(dict[bytes, bytes]):
     """This keeps the blocks of a table."""
 
-    seal = Seal(bytes(32))
+    seal = ContentsCipher(bytes(32))
 
     def store(self, plain: bytes) -> bytes:
         sealed = self.seal.seal(plain)
@@ -455,10 +455,10 @@ async def test_a_quiet_tree_comes_out_of_the_table_as_it_went_in(bench: Bench) -
     result = await walk(bench, still_s=0.0)
     assert result.written.moment
     assert result.rows == tree_of(bench.core)
-    builder = Builder((shelf := Shelf()).store)
+    builder = TableBuilder((shelf := Shelf()).store)
     for row in result.table:
         builder.add(*row)
-    frozen = Frozen(shelf, shelf.seal, *builder.finish())
+    frozen = SnapshotReader(shelf, shelf.seal, *builder.finish())
     for obj, rows in result.rows.items():
         calls = [
             query_call(ROOT_USER, f"attr.{what}", obj) for what in ("getattr", "listxattr", "readlink", "contents")

@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from qunfs.fsck import ending
-from qunfs.fsck.ending import end_removed
+from qunfs.fsck import removed_objects
 from qunfs.fsck.findings import Kind
-from qunfs.locks.claims import Claim, Claims
+from qunfs.fsck.removed_objects import end_removed
+from qunfs.locks.claims import Claim, ClaimClient
 from qunfs.locks.ranges import EVERYTHING
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import nfsstat3, sattr3
@@ -16,7 +16,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.objects.revocations import KEPT_NS
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import TOMBSTONE
-from qunfs.scan.census import list_namespace
+from qunfs.scan.object_lists import list_namespace
 from qunfs.scan.walk import SUPERUSER, replies
 from tests.fsck import yard as yards
 
@@ -67,7 +67,7 @@ CLAIM = Claim(yards.KEEPER.to_bytes(4, "big") + bytes(20), held=(EVERYTHING,))
 
 async def nameless(yard) -> int:
     obj = await yard.create(b"locked")
-    await Claims(yard, yards.KEEPER).publish(obj, CLAIM, SUPERUSER, is_new=True)
+    await ClaimClient(yard, yards.KEEPER).publish(obj, CLAIM, SUPERUSER, is_new=True)
     assert (await yard.service.remove(SUPERUSER, ROOT, b"locked")).status is nfsstat3.NFS3_OK
     return obj
 
@@ -81,7 +81,7 @@ async def test_a_nameless_file_is_removed_for_all_tools_and_buried_after_its_las
     bury(yard)
     assert tombstones(yard, obj) == 0
     yard.fill_disks()
-    assert not (await Claims(yard, yards.KEEPER).publish(obj, CLAIM._replace(held=()), SUPERUSER)).status
+    assert not (await ClaimClient(yard, yards.KEEPER).publish(obj, CLAIM._replace(held=()), SUPERUSER)).status
     bury(yard)
     assert tombstones(yard, obj) >= 5
 
@@ -94,9 +94,9 @@ async def test_a_nameless_file_counts_as_removed(yard):
 
 async def test_a_dead_claim_does_not_keep_a_removed_directory(yard, monkeypatch):
     obj = (await yard.service.mkdir(SUPERUSER, ROOT, b"d", sattr3())).obj
-    assert not (await Claims(yard, yards.KEEPER).publish(obj, CLAIM, SUPERUSER, is_new=True)).status
+    assert not (await ClaimClient(yard, yards.KEEPER).publish(obj, CLAIM, SUPERUSER, is_new=True)).status
     assert (await yard.service.rmdir(SUPERUSER, ROOT, b"d")).status is nfsstat3.NFS3_OK
-    monkeypatch.setattr(ending, "time", SimpleNamespace(time_ns=lambda: yard.wall_ns + 2 * KEPT_NS))
+    monkeypatch.setattr(removed_objects, "time", SimpleNamespace(time_ns=lambda: yard.wall_ns + 2 * KEPT_NS))
     for _ in range(2):
         await end(yard)
     bury(yard)
@@ -105,11 +105,11 @@ async def test_a_dead_claim_does_not_keep_a_removed_directory(yard, monkeypatch)
 
 @pytest.mark.parametrize("answers", [False, True])
 async def test_only_a_claim_that_has_long_been_silent_is_taken_from_a_nameless_file(yard, monkeypatch, answers):
-    obj, claims = await nameless(yard), Claims(yard, yards.KEEPER)
+    obj, claims = await nameless(yard), ClaimClient(yard, yards.KEEPER)
     yard.send(yard.on_unused([obj + 6]), range(6))
 
     async def is_claimed_after_a_run(later_ns: int) -> bool:
-        monkeypatch.setattr(ending, "time", SimpleNamespace(time_ns=lambda: yard.wall_ns + later_ns))
+        monkeypatch.setattr(removed_objects, "time", SimpleNamespace(time_ns=lambda: yard.wall_ns + later_ns))
         await end(yard)
         return bool((await claims.look(obj, SUPERUSER)).claims)
 

@@ -10,8 +10,8 @@ from qunfs.protocol.model.history import LogicalTimestamp
 from qunfs.protocol.model.messages import Listed, Roll, RollReply, Status
 from qunfs.protocol.model.quorum import mask_of, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
-from qunfs.scan import census
-from qunfs.scan.census import Census
+from qunfs.scan import object_lists
+from qunfs.scan.object_lists import Census
 from tests.fsck.conftest import VERSION, Bench
 
 OLDER, NEWER = LogicalTimestamp(0, 0, 1, bytes(32)), LogicalTimestamp(2, 0, 1, bytes(32))
@@ -21,14 +21,14 @@ LIAR = 2
 
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(census, "_PAGE", 3)
-    monkeypatch.setattr(census, "_BUSY_S", 0.0)
+    monkeypatch.setattr(object_lists, "_PAGE", 3)
+    monkeypatch.setattr(object_lists, "_BUSY_S", 0.0)
 
 
 @pytest.fixture
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(census, "BUSY_MAX_S", 0.2)
-    monkeypatch.setattr(census, "_BUSY_S", 0.05)  # The test's clock runs only during waits.
+    monkeypatch.setattr(object_lists, "BUSY_MAX_S", 0.2)
+    monkeypatch.setattr(object_lists, "_BUSY_S", 0.05)  # The test's clock runs only during waits.
 
 
 async def taken(bench: Bench, quorums=QUORUMS) -> tuple[Census, list[int]]:
@@ -131,7 +131,7 @@ async def test_a_replica_that_was_late_once_frees_the_census_from_an_endless_lis
 
 async def test_lists_of_what_quorums_hold_are_not_skipped(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     """Replica 0 has everything, each of the others lacks a fifth."""
-    monkeypatch.setattr(census, "_PAGE", 10)
+    monkeypatch.setattr(object_lists, "_PAGE", 10)
     ids = range(5000, 5100)
     for server in range(6):
         held = [Listed(obj, VERSION, True) for obj in ids if obj % 5 + 1 != server]

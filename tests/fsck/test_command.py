@@ -11,7 +11,7 @@ import pytest
 from qunfs import cluster
 from qunfs.cli import fsck
 from qunfs.cli import main as program
-from qunfs.fsck.findings import Fate, Fault, Kind, Report
+from qunfs.fsck.findings import Fault, Kind, RepairStatus, Report
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -95,12 +95,14 @@ def test_an_interruption_at_any_moment(
 
 
 @pytest.mark.parametrize("words", [(), ("--json",)])
-@pytest.mark.parametrize(("fates", "code"), [([], 0), ([Fate.REPAIRED], 1), ([Fate.REPAIRED, Fate.LEFT], 4)])
+@pytest.mark.parametrize(
+    ("fates", "code"), [([], 0), ([RepairStatus.REPAIRED], 1), ([RepairStatus.REPAIRED, RepairStatus.LEFT], 4)]
+)
 def test_the_report_s_exit_codes(
     monkeypatch: pytest.MonkeyPatch,
     capfd: pytest.CaptureFixture[str],
     made: Path,
-    fates: list[Fate],
+    fates: list[RepairStatus],
     code: int,
     words: tuple[str, ...],
 ) -> None:
@@ -116,7 +118,7 @@ def test_a_report_that_cannot_be_shown_is_no_repair(
     def closed(_: Report) -> None:
         raise BrokenPipeError(32, "Broken pipe")
 
-    monkeypatch.setattr(fsck, "_tell", closed)
+    monkeypatch.setattr(fsck, "_print_report", closed)
     ran = Ran(monkeypatch, capfd, made, Report())
     assert ran.code == 8
     assert ran.errors == "qunfs: [Errno 32] Broken pipe\n"

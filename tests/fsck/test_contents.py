@@ -7,7 +7,7 @@ import pytest
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.vfs import power_cuts
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.power_cuts import PowerCuts
 from tests.fsck.conftest import Bench
 from tests.nfs.conftest import ROOT_USER

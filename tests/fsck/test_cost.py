@@ -5,14 +5,14 @@ from collections import Counter
 import pytest
 
 from qunfs.objects.ids import ROOT
-from qunfs.scan.namespace_database import Book, printable
+from qunfs.scan.namespace_database import ScanDatabase, printable
 from qunfs.scan.walk import Walk
 from tests.fsck.conftest import Bench, N
 
 
 async def trips(bench: Bench) -> tuple[int, Counter[str]]:
     core = bench.checker()
-    with Book(N) as book:
+    with ScanDatabase(N) as book:
         await Walk(core, book, N, lambda _: None).from_root()
     return core.trips, core.methods
 
@@ -32,7 +32,7 @@ async def test_progress_counts_the_files_too(bench: Bench) -> None:
     for number in range(3):
         await bench.make(ROOT, b"f%d" % number)
     shown = []
-    with Book(N) as book:
+    with ScanDatabase(N) as book:
         await Walk(bench.checker(), book, N, shown.append).from_root()
     assert shown == ["directories read: 1; files: 0", "directories read: 1; files: 3"]
 
@@ -51,7 +51,7 @@ async def test_a_long_directory_takes_few_pages(bench: Bench) -> None:
 
 async def test_what_was_seen_lies_in_a_file_and_not_in_memory() -> None:
     """The database has a cache of bounded size and a temporary file behind it."""
-    with Book(N) as book:
+    with ScanDatabase(N) as book:
         assert book.number("PRAGMA cache_size") < 0
         assert book.rows("PRAGMA database_list") == [(0, "main", "")]
 

@@ -5,9 +5,9 @@ import pytest
 from qunfs.fsck.checks import suspicions
 from qunfs.fsck.findings import Kind
 from qunfs.nfs.types import nfsstat3, sattr3
-from qunfs.objects.checking import lost_name
+from qunfs.objects.fsck_methods import lost_name
 from qunfs.objects.ids import ROOT, TOPOLOGY
-from qunfs.scan.namespace_database import Book
+from qunfs.scan.namespace_database import ScanDatabase
 from tests.fsck.conftest import Bench, N
 from tests.fsck.indexes import DIRECTORY, FILE, SYMLINK, cookie_key, spoil_index
 from tests.nfs.conftest import ALICE, ROOT_USER
@@ -305,7 +305,7 @@ async def test_a_directory_without_a_name_that_lacks_its_header(bench: Bench, tr
 async def test_a_directory_that_no_loose_one_names_is_in_no_cycle(bench: Bench) -> None:
     """The walk leaves no such book, as far as is known."""
     obj = bench.spoil.fresh(directory=True)
-    with Book(N) as book:
+    with ScanDatabase(N) as book:
         book.add([ROOT], ROOT)
         book.add([obj], 0)
         book.rows("UPDATE object SET state = 1, parent = 1")

@@ -7,14 +7,14 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from qunfs.admin.findings import litter_lines, litter_objects
+from qunfs.admin.scan_reports import litter_lines, litter_objects
 from qunfs.objects.ids import ROOT, TOPOLOGY
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.messages import Listed, Query, QueryItem, QueryReply, Reply, RollReply
-from qunfs.scan import census
+from qunfs.scan import object_lists
+from qunfs.scan.abandoned_records import AbandonedRecords
 from qunfs.scan.histories import histories_of, is_at_rest
 from qunfs.scan.lagging import settle
-from qunfs.scan.litter import Litter
 from tests.fsck.yard import GUEST, KEEPER, Yard
 
 FILE, DIRECTORY, LEASE, LAST = 1 << 61, 1 << 62, 0x80 << 56, (1 << 64) - 1
@@ -23,7 +23,7 @@ EVERYBODY = range(6)
 
 @pytest.fixture
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(census, "_PAGE", 4)
+    monkeypatch.setattr(object_lists, "_PAGE", 4)
 
 
 @pytest.mark.usefixtures("small_pages")
@@ -112,7 +112,7 @@ async def test_what_a_liar_denies_of_a_finished_update_is_no_litter() -> None:
     obj = await yard.create(b"file")
     liar, unused = obj % 6, await yard.ask(0, Query((QueryItem((FILE,), (b"",)),)), 1.0)
     yard.lies[liar] = lambda reply: unused if isinstance(reply, QueryReply) else reply
-    litter = Litter(yard, yard.quorums)
+    litter = AbandonedRecords(yard, yard.quorums)
     await litter.examine([obj], EVERYBODY)
     assert litter.by_client() == {}
 
@@ -129,7 +129,7 @@ async def test_an_update_that_is_under_way_is_no_litter() -> None:
         return reply
 
     yard.lies = dict.fromkeys(EVERYBODY, goes_on)
-    litter = Litter(yard, yard.quorums)
+    litter = AbandonedRecords(yard, yard.quorums)
     await litter.examine([FILE], EVERYBODY)
     assert litter.by_client() == {}
 
@@ -204,7 +204,7 @@ async def test_creations_that_fail_within_a_group_are_no_litter() -> None:
 @pytest.mark.usefixtures("small_pages")
 async def test_replicas_that_were_late_once_are_asked_again_after_the_lists(autojump_clock, monkeypatch) -> None:
     """Else no quorum is left to show that objects are at rest, and a collection rewrites them all."""
-    monkeypatch.setattr(census, "_AGAIN_S", 0.0)
+    monkeypatch.setattr(object_lists, "_AGAIN_S", 0.0)
     yard = Yard()
     for number in range(24):
         await yard.create(b"%d" % number)

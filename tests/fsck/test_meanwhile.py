@@ -11,7 +11,7 @@ from qunfs.fsck.findings import Fault
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.scan import walk
-from qunfs.scan.namespace_database import Book
+from qunfs.scan.namespace_database import ScanDatabase
 from tests.fsck.conftest import Bench
 from tests.nfs.conftest import ROOT_USER
 from tests.nfs.tree import check_tree
@@ -32,7 +32,7 @@ async def test_no_moment_of_a_busy_namespace_looks_faulty(
     """Before every few queries of the check another client does something, in the next run something else."""
     suspected: Counter[str] = Counter()
 
-    def counting(book: Book) -> list[Fault]:
+    def counting(book: ScanDatabase) -> list[Fault]:
         found = suspicions(book)
         suspected.update(fault.kind.value for fault in found)
         return found

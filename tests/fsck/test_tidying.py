@@ -3,12 +3,12 @@
 import os
 from types import SimpleNamespace
 
-from qunfs.fsck import tidying
+from qunfs.fsck import expired_sessions
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
-from qunfs.scan.census import list_namespace
+from qunfs.scan.object_lists import list_namespace
 from qunfs.scan.walk import SUPERUSER
 from tests.fsck import yard as yards
 
@@ -16,7 +16,7 @@ from tests.fsck import yard as yards
 async def test_idle_objects_that_hold_much_get_an_update(monkeypatch):
     yard = yards.Yard()
     monkeypatch.setattr(yards, "_SECONDS_MAX", 10_000)
-    monkeypatch.setattr(tidying, "time", SimpleNamespace(time_ns=lambda: yard.wall_ns))
+    monkeypatch.setattr(expired_sessions, "time", SimpleNamespace(time_ns=lambda: yard.wall_ns))
     busy, quiet = await yard.create(b"busy"), await yard.create(b"quiet")
     await yard.update(Call("counter.increment", ((5000, "counter"),), NO_ARGUMENT, SUPERUSER, 5000))
     for number in range(20):
@@ -31,7 +31,9 @@ async def test_idle_objects_that_hold_much_get_an_update(monkeypatch):
         return [len(list(view.scan(start, stop))) for start, stop in ((b"\0d", b"\0e"), (b"\0o", b"\0p"))]
 
     async def tidy():
-        return await tidying.tidy(yard, await list_namespace(yard, yard.quorums, lambda _: None), lambda _: None)
+        return await expired_sessions.tidy(
+            yard, await list_namespace(yard, yard.quorums, lambda _: None), lambda _: None
+        )
 
     assert (await tidy(), rows(busy), rows(ROOT)) == (0, [20, 0], [2, 41])
     yard.now += 3700

@@ -9,7 +9,7 @@ import trio
 
 from qunfs.admin.rebuild import LOOK_S, await_ready
 from qunfs.dump.taking import Dump
-from qunfs.dump.writing import Written
+from qunfs.dump.writing import DumpStats
 from qunfs.fsck.check import Check
 from qunfs.fsck.findings import Report
 from qunfs.nfs.service import MetadataService
@@ -29,7 +29,7 @@ from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin, Replica
 from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.inventory import Inventory
-from qunfs.upkeep.survey import Survey
+from qunfs.upkeep.reference_scan import ReferenceScan
 from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.support.harness import Harness
 
@@ -130,11 +130,11 @@ class Yard(Harness):
         """As gc does (``settle``) or scrub: the root of each file, and the litter."""
         roots: dict[int, bytes] = {}
         with Inventory(self.quorums.n) as inventory:
-            survey = Survey(self, SimpleNamespace(quorums=self.quorums), None, inventory, _quiet)
+            survey = ReferenceScan(self, SimpleNamespace(quorums=self.quorums), None, inventory, _quiet)
             await survey.find_files(lambda obj, _, root: roots.update({obj: root}), settle)
         return roots, survey.litter
 
-    async def dump(self) -> Written:
+    async def dump(self) -> DumpStats:
         """Of a namespace that does not stand still: only then are the lists needed."""
 
         class Restless(Dump):

@@ -12,7 +12,7 @@ import sys
 import pyfuse3
 
 from qunfs.fuse_client import mount
-from qunfs.fuse_client.binding.handlers import Conflict
+from qunfs.fuse_client.binding.handlers import LockConflict
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.locks.ranges import END
 from tests.fuse.served import main
@@ -29,7 +29,9 @@ class Locks:
         return False
 
     async def getlk(self, request):
-        return {7: Conflict(fcntl.F_WRLCK, 7, 8, 0), 100: Conflict(fcntl.F_RDLCK, 100, END, 1)}.get(request.start)
+        return {7: LockConflict(fcntl.F_WRLCK, 7, 8, 0), 100: LockConflict(fcntl.F_RDLCK, 100, END, 1)}.get(
+            request.start
+        )
 
     async def setlk(self, request):
         note("lock", request.is_flock, request.kind, request.start, request.end, request.pid, request.owner)

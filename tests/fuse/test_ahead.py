@@ -16,25 +16,25 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.fuse_client import operations, prefetch, purposes
+from qunfs.fuse_client import caller_syscalls, operations, prefetch
 from qunfs.fuse_client.binding import interrupts
-from qunfs.fuse_client.kernel_names import together
+from qunfs.fuse_client.dentry_cache import run_concurrently
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
 from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 
 FAR_S, NEAR_S = 0.01, 0.001
 OWNER = Credentials(1000, 1000)
-NUMBERS = {purpose: number for number, purpose in purposes._PURPOSES.items()} | {
-    purposes.Purpose.OPENS: max(purposes._FLAGS_AT, key=int)
+NUMBERS = {purpose: number for number, purpose in caller_syscalls._PURPOSES.items()} | {
+    caller_syscalls.SyscallKind.OPENS: max(caller_syscalls._FLAGS_AT, key=int)
 }
-STAT, OPEN = NUMBERS[purposes.Purpose.LOOKS], NUMBERS[purposes.Purpose.OPENS]
+STAT, OPEN = NUMBERS[caller_syscalls.SyscallKind.LOOKS], NUMBERS[caller_syscalls.SyscallKind.OPENS]
 
 
 class Distant(ReplicatedQu):
@@ -151,7 +151,7 @@ class Site:
 async def site(tmp_path, monkeypatch, nursery, autojump_clock):
     monkeypatch.setattr(pyfuse3, "readdir_reply", lambda shown, *entry: shown.append(entry) or True)
     monkeypatch.setattr(pyfuse3, "invalidate_inode", lambda *_, **__: None)
-    monkeypatch.setattr(purposes, "call_of", lambda *_: made.call + b" 0x0 0x0 0x0")
+    monkeypatch.setattr(caller_syscalls, "call_of", lambda *_: made.call + b" 0x0 0x0 0x0")
     store = ContentStore(tmp_path)
     made = Site(store)
     nursery.start_soon(made.mount.ahead.run)
@@ -404,6 +404,6 @@ async def test_a_soft_mount_outlives_what_it_gives_up_in_the_background(site, au
 
     nursery.start_soon(interrupts.watch, give_up, 1.0)
     await trio.sleep(FAR_S)
-    assert site.mount.ahead.start(partial(together, wait_in_vain, wait_in_vain))
+    assert site.mount.ahead.start(partial(run_concurrently, wait_in_vain, wait_in_vain))
     await trio.sleep(5)
     assert not site.mount.ahead._jobs

@@ -14,10 +14,10 @@ from qunfs import cluster
 from qunfs.cli.handover import handover
 from qunfs.cluster import Cluster, changing
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs import belonging, journal
-from qunfs.vfs.belonging import open_folder
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs import journal, store_ownership
+from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.power_cuts import PowerCuts
+from qunfs.vfs.store_ownership import open_folder
 
 STORE = "0b1c6a52-7a0e-4d0b-9c57-3f7d2f1f8a11\n"
 
@@ -102,13 +102,13 @@ def test_a_copy_that_is_still_tied_to_its_cluster_is_refused(
     def refused(why: str, path: Path) -> None:
         with pytest.raises(LocalError, match=why):
             open_folder(second, path)
-        assert belonging.is_own(first, path)
+        assert store_ownership.is_own(first, path)
 
     copy = shutil.copytree(folder, folder.with_name("copy"))
     refused("by links", shutil.copytree(copy, folder.with_name("linked"), copy_function=os.link))
     shutil.rmtree(folder.with_name("linked"))
     with monkeypatch.context() as full:
-        full.setattr(belonging, "assign", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        full.setattr(store_ownership, "assign", Mock(side_effect=OSError(errno.ENOSPC, "full")))
         refused("cannot be given", copy)
     for listed in ('{"format": 1, "state": 1, "hosts": [["192.0.2.7", "ann"]]}', "damaged"):
         (copy / "lock-clients.json").write_text(listed)
@@ -157,11 +157,11 @@ def test_a_released_folder_may_hold_the_directory_of_its_cluster(first: Cluster,
     old = released(tmp_path / "old", first.genesis.time_ns + 1)
     moved = cluster.load(first.directory.rename(old / "cluster"))
     open_folder(moved, old).close()
-    assert belonging.is_own(moved, old)
+    assert store_ownership.is_own(moved, old)
 
 
 def test_a_full_disk_does_not_keep_its_cluster_out(first: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(belonging, "assign", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    monkeypatch.setattr(store_ownership, "assign", Mock(side_effect=OSError(errno.ENOSPC, "full")))
     open_folder(first, released(first.contents_directory("client-1"), 0)).close()
 
 
@@ -179,9 +179,9 @@ def test_no_handover_of_what_is_still_tied_to_its_cluster(
     def refused(why: str, path: Path = folder) -> None:
         with pytest.raises(LocalError, match=why):
             handover(path, second.directory)
-        assert belonging.is_own(first, folder)
+        assert store_ownership.is_own(first, folder)
 
-    refused("no contents folder", tmp_path)
+    refused("not a contents folder", tmp_path)
     with closing(ContentStore(folder)):
         refused("in use")
     refused("by links", shutil.copytree(folder, tmp_path / "linked", copy_function=os.link))

@@ -15,7 +15,7 @@ import trio
 
 from qunfs.compat.old_capabilities import Capabilities
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
-from qunfs.host.threads import Capability, held_by
+from qunfs.host.thread_status import Capability, held_by
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials

@@ -11,7 +11,7 @@ import trio.testing
 from qunfs.delegation.holder import Mode
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.write_back import WriteBack
 from tests.delegation.calls import DIR, SERVERS, stat
 from tests.delegation.stage import Actor, Stage

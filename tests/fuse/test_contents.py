@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs import folder as contents
-from qunfs.vfs.folder import ContentStore, is_marked, mark, unmark, write_all
+from qunfs.vfs import content_store as contents
+from qunfs.vfs.content_store import ContentStore, is_marked, mark, unmark, write_all
 from tests.fuse.conftest import refused
 
 OLD, NEW = 0x10AB, 0x20CD

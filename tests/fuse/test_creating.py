@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.fuse_client.purposes import flags_of_creation
+from qunfs.fuse_client.caller_syscalls import flags_of_creation
 from qunfs.vfs.name_cache import PATIENCE_MIN
 from tests.fuse.conftest import FROZEN, as_user, needs_stacks, refused
 

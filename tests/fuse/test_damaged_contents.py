@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from qunfs.vfs.folder import read_all
+from qunfs.vfs.content_store import read_all
 from tests.fuse.conftest import refused
 from tests.fuse.crashes import content_file
 

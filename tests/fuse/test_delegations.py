@@ -12,7 +12,7 @@ from functools import partial
 
 import pytest
 
-from qunfs.delegation.tenure import UPDATES_BEFORE
+from qunfs.delegation.lease_lifecycle import UPDATES_BEFORE
 from qunfs.driver.wall_clock import WALL
 from tests.fuse.conftest import as_user, refused
 from tests.fuse.holders import ASKING, fsync, names, running_site

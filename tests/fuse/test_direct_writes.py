@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 from qunfs.fuse_client.binding.handlers import Write
 from qunfs.fuse_client.binding.notifications import to_kernel
-from qunfs.fuse_client.page_cache import KernelCaches, KernelPages
+from qunfs.fuse_client.page_cache import KernelCaches, PageCacheIO
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.open_file import OpenFile
 
@@ -102,7 +102,7 @@ async def test_pages_that_come_back_while_they_are_dropped_get_the_write(monkeyp
             await request(*page, b"....", True)
 
     monkeypatch.setattr(to_kernel, "send", drop)
-    pages = KernelPages(KernelCaches(lambda _: None, Inodes(1.0)), None, SimpleNamespace(write=write))
+    pages = PageCacheIO(KernelCaches(lambda _: None, Inodes(1.0)), None, SimpleNamespace(write=write))
     assert await request(file, 3, b"abc", False) == 3
     await request(file, 0, b"....", True)
     assert came == [b"abc", b"...a", b"bc..", b"....", b"....", b"...."]

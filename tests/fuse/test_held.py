@@ -11,8 +11,8 @@ import pytest
 
 from qunfs.nfs.types import fattr3, ftype3
 from qunfs.vfs import files as files_module
-from qunfs.vfs.files import Files
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
+from qunfs.vfs.files import FileTable
 from qunfs.vfs.inodes import Inodes
 from tests.fuse.conftest import refused
 from tests.fuse.test_present_names import held
@@ -96,7 +96,7 @@ def test_a_kill_leaks_nothing(mounter, namespace):
 def test_only_so_many_are_kept(tmp_path, monkeypatch):
     monkeypatch.setattr(files_module, "REMOVED_MAX", 2)
     store = ContentStore(tmp_path)
-    files, objects = Files(store, Inodes(1.0)), [2001, 2002, 2003]
+    files, objects = FileTable(store, Inodes(1.0)), [2001, 2002, 2003]
     for obj in objects:
         os.close(store.create(obj))
         files.hold(obj, fattr3(ftype3.NF3REG, 0o644, 0, 0, 0, 0, 0, (0, 0), 1, obj, 0, 0, 0, store.identity, 0))

@@ -15,7 +15,7 @@ import pytest
 from qunfs.fuse_client.binding.attributes import entry_attributes, in_kernel
 from qunfs.fuse_client.binding.handlers import Handlers
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
-from qunfs.fuse_client.callers import Callers, Capability, CredentialCache, Need, to_open, to_set
+from qunfs.fuse_client.callers import AccessCheck, Capability, CredentialCache, NonRootRunner, to_open, to_set
 from qunfs.nfs.types import fattr3, ftype3
 from qunfs.protocol.model.operation import Credentials
 from tests.fuse.conftest import REPOSITORY, as_user, needs_root, refused
@@ -106,14 +106,14 @@ async def test_nor_if_the_kernel_may_have_ignored_the_new_owner():
     async def getattr_(who, obj):
         return SimpleNamespace(obj_attributes=now)
 
-    callers = Callers(
+    callers = NonRootRunner(
         SimpleNamespace(getattr=getattr_), SimpleNamespace(inodes=SimpleNamespace(now=float)), CredentialCache()
     )
     entry_attributes(now._replace(uid=USER), 1.0)
     entry_attributes(now, 1.0)
     for user, is_capable in ((USER, False), (USER + 1, True)):
         who = Credentials(user, user)
-        assert await callers._reconsider(0, who, [Need(7777, 0, True, Capability.FOWNER)]) == (who, is_capable)
+        assert await callers._reconsider(0, who, [AccessCheck(7777, 0, True, Capability.FOWNER)]) == (who, is_capable)
     del in_kernel.of[7777], in_kernel.former_owners[7777]
 
 
@@ -152,7 +152,7 @@ def tell():
             return SimpleNamespace(obj_attributes=now)
 
         files = SimpleNamespace(inodes=SimpleNamespace(now=float))
-        callers = Callers(SimpleNamespace(getattr=getattr_), files, CredentialCache())
+        callers = NonRootRunner(SimpleNamespace(getattr=getattr_), files, CredentialCache())
         return lambda *needs: callers._reconsider(0, WHO, needs)
 
     yield tell
@@ -174,7 +174,7 @@ async def test_a_check_by_the_former_group_proves_no_membership(tell):
 
 async def test_a_mode_that_a_write_may_have_sent_proves_no_capability(tell):
     tell(0o4666, 0, 0)
-    assert await tell(0o600, 0, 0)(Need(FILE, 0, True, Capability.FOWNER)) == (WHO, False)
+    assert await tell(0o600, 0, 0)(AccessCheck(FILE, 0, True, Capability.FOWNER)) == (WHO, False)
 
 
 @pytest.mark.parametrize("mode", [0o600, 0o660])
@@ -198,7 +198,7 @@ async def test_a_former_owner_is_remembered_while_the_kernel_keeps_the_file(tell
     tell(0o644, USER, USER)
     await Handlers.forget(SimpleNamespace(on_forget=forgotten.append), [(FILE, 1)])
     assert forgotten == ([] if is_kept else [FILE])
-    assert await tell(0o644, 0, 0)(Need(FILE, 0, True, Capability.FOWNER)) == (WHO, not is_kept)
+    assert await tell(0o644, 0, 0)(AccessCheck(FILE, 0, True, Capability.FOWNER)) == (WHO, not is_kept)
 
 
 def test_a_thread_that_acts_for_somebody_else_is_hidden():

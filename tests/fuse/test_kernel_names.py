@@ -10,17 +10,17 @@ import pyfuse3
 import pytest
 import trio
 
-from qunfs.fuse_client import purposes
-from qunfs.fuse_client.kernel_names import SLACK_S, Dentries
+from qunfs.fuse_client import caller_syscalls
+from qunfs.fuse_client.dentry_cache import SLACK_S, DentryTracker
 from qunfs.fuse_client.operations import QunfsOperations
-from qunfs.nfs.beliefs import BELIEF_S
+from qunfs.nfs.name_cache_waits import NAME_CACHE_TIMEOUT_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.files import Files
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
+from qunfs.vfs.files import FileTable
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.name_cache import NameCache
 from tests.fuse.namespace import SERVERS, new_core
@@ -45,8 +45,8 @@ def store(tmp_path):
 @pytest.fixture
 def opening(monkeypatch):
     """Have /proc show every thread in an open(2), unless it is hidden."""
-    call = max(purposes._FLAGS_AT, key=int) + b" 0x0 0x0 0x0"
-    monkeypatch.setattr(purposes, "call_of", lambda thread, *_: call if thread else b"")
+    call = max(caller_syscalls._FLAGS_AT, key=int) + b" 0x0 0x0 0x0"
+    monkeypatch.setattr(caller_syscalls, "call_of", lambda thread, *_: call if thread else b"")
 
 
 async def make_path(service, *names):
@@ -96,7 +96,7 @@ async def test_an_expired_path_is_confirmed_by_its_first_lookup(autojump_clock, 
     mount, path = QunfsOperations(service, store), [b"a", b"b", b"c", b"d"]
     await make_path(service, *path)
     await walk(mount, *path)
-    await trio.sleep(2 * BELIEF_S)
+    await trio.sleep(2 * NAME_CACHE_TIMEOUT_S)
     asked = record_lookups(service, monkeypatch)
     await walk(mount, b"a")
     assert sorted(asked) == path
@@ -135,7 +135,7 @@ async def test_the_retry_after_estale_gets_the_new_directory(autojump_clock, ser
     for name in ((old, b"entry"), (outer, b"b"), (ROOT, b"a")):
         await service.rmdir(WHO, *name)
     _, new = await make_path(service, b"a", b"b")
-    await trio.sleep(BELIEF_S / 10)
+    await trio.sleep(NAME_CACHE_TIMEOUT_S / 10)
     assert await walk(mount, b"a", b"b") == old
     await fails_with(errno.ESTALE, walk(mount, b"a", b"b", b"f"))
     assert await walk(mount, b"a", b"b") == new
@@ -156,7 +156,9 @@ async def test_only_an_unconfirmed_move_leads_to_a_placeholder(autojump_clock, s
 
 
 async def test_a_name_is_not_forgotten_for_lack_of_room_while_it_may_be_used(autojump_clock, store):
-    dentries = Dentries(Files(store, Inodes(1.0, trio.current_time, 3), NameCache()), 1.0)  # The root has an inode too.
+    dentries = DentryTracker(
+        FileTable(store, Inodes(1.0, trio.current_time, 3), NameCache()), 1.0
+    )  # The root has an inode too.
     for obj in (2001, 2002, 2003):
         dentries.bind(ROOT, b"%d" % obj, obj, trio.current_time())
     assert [dentry.name for dentry in dentries.of(2001)] == [b"2001"]
@@ -209,7 +211,7 @@ async def test_truncations_spare_a_file_renamed_since_their_lookups(autojump_clo
         nursery.start_soon(
             fails_with, errno.ESTALE, mount.lookup(ROOT, b"backup", SimpleNamespace(uid=0, gid=0, pid=0))
         )
-        await trio.sleep(BELIEF_S)
+        await trio.sleep(NAME_CACHE_TIMEOUT_S)
         await walk(mount, b"backup")
         for caller in callers:
             await fails_with(errno.ESTALE, truncate(caller))
@@ -221,9 +223,9 @@ async def test_truncations_spare_a_file_renamed_since_their_lookups(autojump_clo
 
 
 async def test_the_purpose_is_read_when_the_caller_has_gone_to_sleep(autojump_clock, monkeypatch):
-    call = max(purposes._FLAGS_AT, key=int) + b" 0x0 0x0 0x0"
-    monkeypatch.setattr(purposes, "read_proc", lambda _: b"running" if trio.current_time() < 1 else call)
-    assert await purposes.wait_for_purpose(THREAD) is purposes.Purpose.OPENS
+    call = max(caller_syscalls._FLAGS_AT, key=int) + b" 0x0 0x0 0x0"
+    monkeypatch.setattr(caller_syscalls, "read_proc", lambda _: b"running" if trio.current_time() < 1 else call)
+    assert await caller_syscalls.wait_for_purpose(THREAD) is caller_syscalls.SyscallKind.OPENS
 
 
 @pytest.mark.parametrize("case", ["overtaken", "given up"])

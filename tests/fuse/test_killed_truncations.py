@@ -22,7 +22,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs import open_file
-from qunfs.vfs.folder import ContentStore, is_cut
+from qunfs.vfs.content_store import ContentStore, is_cut
 from tests.fuse.conftest import Mount, Mounter
 from tests.fuse.crashes import content_file, crash
 from tests.fuse.namespace import Namespace, new_core

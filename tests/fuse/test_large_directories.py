@@ -11,12 +11,12 @@ import pyfuse3
 import pytest
 import trio
 
-from qunfs.fuse_client import operations, prefetch, purposes
+from qunfs.fuse_client import caller_syscalls, operations, prefetch
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.open_file import SUPERUSER
 from tests.fuse.namespace import new_core
 from tests.fuse.test_ahead import FAR_S, NEAR_S, NUMBERS, OWNER, STAT, Site
@@ -93,7 +93,7 @@ class Large(Site):
 async def site(tmp_path, monkeypatch, nursery, autojump_clock):
     monkeypatch.setattr(pyfuse3, "readdir_reply", lambda shown, *entry: shown.append(entry) or True)
     monkeypatch.setattr(pyfuse3, "invalidate_inode", lambda *_, **__: None)
-    monkeypatch.setattr(purposes, "call_of", lambda *_: made.call + b" 0x0 0x0 0x0")
+    monkeypatch.setattr(caller_syscalls, "call_of", lambda *_: made.call + b" 0x0 0x0 0x0")
     store = ContentStore(tmp_path)
     made = Large(store)
     nursery.start_soon(made.mount.ahead.run)
@@ -190,7 +190,7 @@ async def test_a_long_listing_brings_attributes_only_if_they_are_used(site, auto
 async def test_removing_what_was_listed_without_attributes_needs_no_query_for_each(site, autojump_clock):
     await site.fill(3000)
     names = list(await site.list(site.top))
-    site.call, before = NUMBERS[purposes.Purpose.REMOVES], site.core.round_trips
+    site.call, before = NUMBERS[caller_syscalls.SyscallKind.REMOVES], site.core.round_trips
     for name in names:
         await site.mount.lookup(site.top, name, site.user)
         await site.mount.unlink(site.top, name, site.user)

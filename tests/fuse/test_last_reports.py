@@ -9,7 +9,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
 from tests.fuse.namespace import new_core
 
 USER = SimpleNamespace(uid=0, gid=0, pid=1)

@@ -3,15 +3,15 @@
 import pytest
 import trio
 
-from qunfs.fuse_client.kernel_names import NAMES_OF_OBJECT_MAX
-from qunfs.fuse_client.purposes import Purpose
+from qunfs.fuse_client.caller_syscalls import SyscallKind
+from qunfs.fuse_client.dentry_cache import NAMES_OF_OBJECT_MAX
 from qunfs.objects.ids import ROOT
 from tests.fuse.test_ahead import NUMBERS, site  # noqa: F401 - a fixture
 
 
 @pytest.mark.parametrize("pause_s", [0, 0.1])
 async def test_later_links_cost_as_the_first(site, autojump_clock, pause_s):  # noqa: F811 - the fixture
-    obj, site.call, costs = await site.file(ROOT, b"f"), NUMBERS[Purpose.CLAIMS], []
+    obj, site.call, costs = await site.file(ROOT, b"f"), NUMBERS[SyscallKind.CLAIMS], []
     for number in range(4 * NAMES_OF_OBJECT_MAX):
         before = site.core.round_trips
         await site.mount.lookup(ROOT, b"f", site.user)

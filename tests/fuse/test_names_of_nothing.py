@@ -11,7 +11,7 @@ import pytest
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
 from tests.fuse.namespace import new_core
 
 USER = SimpleNamespace(uid=0, gid=0, pid=1)

@@ -10,13 +10,13 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import trio
 
-from qunfs.fuse_client import caller_memory, purposes
+from qunfs.fuse_client import caller_memory, caller_syscalls
 from tests.fuse.conftest import needs_calls
 from tests.support.programs import PATIENCE_S, eventually
 
 
 def open_call(address):
-    return max(purposes._FLAGS_AT, key=int) + b" 0xffffff9c %#x 0x0 0x0" % address
+    return max(caller_syscalls._FLAGS_AT, key=int) + b" 0xffffff9c %#x 0x0 0x0" % address
 
 
 @pytest.mark.parametrize("before_page_end", [2000, 5, 1])

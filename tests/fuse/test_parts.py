@@ -19,8 +19,8 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, wcc_data
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
+from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.folder import ContentStore
 from qunfs.vfs.inodes import RELATIME_NS, Inodes, relatime_due
 from qunfs.vfs.name_cache import ABSENT, NameCache
 from tests.fuse.namespace import SERVERS, new_core

@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from qunfs.fuse_client.purposes import Purpose, purpose_of
+from qunfs.fuse_client.caller_syscalls import SyscallKind, purpose_of
 from tests.fuse.conftest import Mounter, _open_directory, as_user, needs_calls, refused
 from tests.fuse.namespace import Namespace
 
@@ -354,17 +354,17 @@ def test_nocto_believes_its_cache(mounter, namespace):
 @pytest.mark.parametrize(
     ("call", "purpose"),
     [
-        (f"257 0x1 0x2 {os.O_CREAT | os.O_WRONLY:#x} 0x0", Purpose.OPENS),
-        (f"257 0x1 0x2 {os.O_CREAT | os.O_EXCL:#x} 0x0", Purpose.CLAIMS),
-        (f"257 0x1 0x2 {os.O_PATH:#x} 0x0", Purpose.LOOKS),
-        ("262 0x1 0x2 0x0 0x0", Purpose.LOOKS),
-        ("83 0x1 0x2 0x0 0x0", Purpose.CLAIMS),
-        ("running", Purpose.UNKNOWN),
-        ("", Purpose.UNKNOWN),
+        (f"257 0x1 0x2 {os.O_CREAT | os.O_WRONLY:#x} 0x0", SyscallKind.OPENS),
+        (f"257 0x1 0x2 {os.O_CREAT | os.O_EXCL:#x} 0x0", SyscallKind.CLAIMS),
+        (f"257 0x1 0x2 {os.O_PATH:#x} 0x0", SyscallKind.LOOKS),
+        ("262 0x1 0x2 0x0 0x0", SyscallKind.LOOKS),
+        ("83 0x1 0x2 0x0 0x0", SyscallKind.CLAIMS),
+        ("running", SyscallKind.UNKNOWN),
+        ("", SyscallKind.UNKNOWN),
     ],
 )
 def test_what_proc_shows_of_a_lookup(tmp_path, call, purpose):
     (tmp_path / "77").mkdir()
     (tmp_path / "77/syscall").write_text(f"{call}\n")
     assert purpose_of(77, str(tmp_path)) is purpose
-    assert purpose_of(78, str(tmp_path)) is Purpose.UNKNOWN
+    assert purpose_of(78, str(tmp_path)) is SyscallKind.UNKNOWN

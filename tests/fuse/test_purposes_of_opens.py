@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from qunfs.fuse_client import purposes
-from qunfs.fuse_client.purposes import Purpose, has_o_trunc, purpose_of
+from qunfs.fuse_client import caller_syscalls
+from qunfs.fuse_client.caller_syscalls import SyscallKind, has_o_trunc, purpose_of
 
 pytestmark = pytest.mark.skipif(os.uname().machine != "x86_64", reason="the numbers are those of x86-64")
 
@@ -13,15 +13,15 @@ pytestmark = pytest.mark.skipif(os.uname().machine != "x86_64", reason="the numb
 @pytest.mark.parametrize(
     ("call", "purpose", "truncates"),
     [
-        (b"257 0xffffff9c 0x7ffd 0x241 0x1b6", Purpose.OPENS, True),
-        (b"257 0xffffff9c 0x7ffd 0x1 0x0", Purpose.OPENS, False),
-        (b"2 0x7ffd 0x241 0x1b6 0x0", Purpose.OPENS, True),
-        (b"2 0x7ffd 0xc1 0x3b6 0x0", Purpose.CLAIMS, False),
-        (b"85 0x7ffd 0x1b6 0x0 0x0", Purpose.UNKNOWN, True),  # A 32-bit program's readlink has the number of creat.
-        (b"76 0x7ffd 0x200 0x200 0x0", Purpose.USES, None),
-        (b"", Purpose.UNKNOWN, None),
+        (b"257 0xffffff9c 0x7ffd 0x241 0x1b6", SyscallKind.OPENS, True),
+        (b"257 0xffffff9c 0x7ffd 0x1 0x0", SyscallKind.OPENS, False),
+        (b"2 0x7ffd 0x241 0x1b6 0x0", SyscallKind.OPENS, True),
+        (b"2 0x7ffd 0xc1 0x3b6 0x0", SyscallKind.CLAIMS, False),
+        (b"85 0x7ffd 0x1b6 0x0 0x0", SyscallKind.UNKNOWN, True),  # A 32-bit program's readlink has the number of creat.
+        (b"76 0x7ffd 0x200 0x200 0x0", SyscallKind.USES, None),
+        (b"", SyscallKind.UNKNOWN, None),
     ],
 )
 def test_the_flags_are_read_from_their_place(monkeypatch, call, purpose, truncates):
-    monkeypatch.setattr(purposes, "read_proc", lambda _: call)
+    monkeypatch.setattr(caller_syscalls, "read_proc", lambda _: call)
     assert (purpose_of(1), has_o_trunc(1, True)) == (purpose, truncates)

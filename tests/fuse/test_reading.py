@@ -15,16 +15,16 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.blocks.vault import Vault
-from qunfs.fuse_client import operations, path_resolver, purposes, small_files
+from qunfs.blocks.encrypted_store import EncryptedStore
+from qunfs.fuse_client import caller_syscalls, file_prefetch, operations, path_resolver
 from qunfs.fuse_client.binding.handlers import Read
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.files import Files
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
+from qunfs.vfs.files import FileTable
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.replication import Replication
@@ -42,7 +42,7 @@ class Writer:
 
     def __init__(self, replicas, store, replication):
         self.service = MetadataService(ReplicatedQu(replicas, 1), 6, random.Random(1).getrandbits)
-        files = Files(store, Inodes(0), now_ns=lambda: replicas.wall_ns, replication=replication)
+        files = FileTable(store, Inodes(0), now_ns=lambda: replicas.wall_ns, replication=replication)
         self.layer = FileLayer(self.service, store, files)
 
     async def place(self, path):
@@ -114,11 +114,11 @@ async def pair(request, tmp_path, monkeypatch, nursery, blocks, autojump_clock):
 
     monkeypatch.setattr(pyfuse3, "readdir_reply", lambda *_: True)
     monkeypatch.setattr(pyfuse3, "invalidate_inode", lambda *_, **__: None)
-    monkeypatch.setattr(purposes, "call_of", lambda *_: OPEN + b" 0x0 0x0 %#x" % reader.flags)
+    monkeypatch.setattr(caller_syscalls, "call_of", lambda *_: OPEN + b" 0x0 0x0 %#x" % reader.flags)
     monkeypatch.setattr(path_resolver, "path_of_open", path_of_open)
     replicas = Replicas(genesis_rows(1000, 1000, 0o777, WALL_ORIGIN_NS))
     with closing(ContentStore(tmp_path / "w")) as there, closing(ContentStore(tmp_path / "r")) as here:
-        one, other = (Replication(Vault(blocks, SEAL), lambda: None, nursery) for _ in range(2))
+        one, other = (Replication(EncryptedStore(blocks, SEAL), lambda: None, nursery) for _ in range(2))
         reader = Reader(replicas, here, other, **getattr(request, "param", {}))
         nursery.start_soon(reader.mount.ahead.run)
         yield reader, Writer(replicas, there, one)
@@ -416,7 +416,7 @@ async def test_single_reads_prefetch_nothing(pair, blocks):
 
 async def test_each_read_prefetches_a_bounded_amount(pair, blocks):
     reader, _ = pair
-    for path in list(await listed(pair, 12, small_files.BYTES_PER_READ // 2))[:3]:
+    for path in list(await listed(pair, 12, file_prefetch.BYTES_PER_READ // 2))[:3]:
         await reader.read(path)
     await trio.testing.wait_all_tasks_blocked()
     assert blocks.fetched == 2 + 2 * 2

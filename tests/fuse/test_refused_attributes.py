@@ -6,8 +6,8 @@ from types import SimpleNamespace
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
-from qunfs.vfs.files import Files
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
+from qunfs.vfs.files import FileTable
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.name_cache import NameCache
@@ -20,7 +20,7 @@ async def test_the_first_use_after_a_refusal_asks_the_replicas(tmp_path):
     true = await house.stat(await house.make(ROOT, b"file"))
     cache, write_back = Inodes(3600), SimpleNamespace(refused=0, spared=(), tell_lost_writes=lambda *_: None)
     with closing(ContentStore(tmp_path)) as contents:
-        files = Files(contents, cache, NameCache(lifetime_s=3600, now=cache.now), write_back=write_back)
+        files = FileTable(contents, cache, NameCache(lifetime_s=3600, now=cache.now), write_back=write_back)
         files.learn(true._replace(mode=0o777, ctime=true.ctime + 1), cache.now())
         write_back.refused, write_back.spared = 1, {true.fileid}
         with files.using(true.fileid) as file:

@@ -13,7 +13,7 @@ import trio
 import trio.testing
 
 from qunfs.fuse_client.binding import request_loop
-from qunfs.fuse_client.binding.request_loop import TICK_S, ReadLock, RequestWait, Ticks
+from qunfs.fuse_client.binding.request_loop import TICK_S, ReadLock, ReadWatchdog, RequestWait
 
 
 @pytest.fixture
@@ -209,14 +209,14 @@ async def test_after_a_wait_in_trio_it_is_asked_again(pipe, monkeypatch) -> None
 
 
 @pytest.fixture
-def ticks() -> Iterator[Ticks]:
+def ticks() -> Iterator[ReadWatchdog]:
     before = signal.getsignal(signal.SIGALRM)
-    yield Ticks()
+    yield ReadWatchdog()
     signal.setitimer(signal.ITIMER_REAL, 0)
     signal.signal(signal.SIGALRM, before)
 
 
-async def test_a_read_that_finds_nothing_ends(pipe: tuple[int, int], ticks: Ticks) -> None:
+async def test_a_read_that_finds_nothing_ends(pipe: tuple[int, int], ticks: ReadWatchdog) -> None:
     """The kernel takes a request back when its program is killed.  Like pyfuse3's, this read holds the interpreter."""
     kernel, buffer = RequestWait(None, ticks), ctypes.create_string_buffer(10)
     read, errors = ctypes.PyDLL(None, use_errno=True).read, []
@@ -236,7 +236,7 @@ async def test_a_read_that_finds_nothing_ends(pipe: tuple[int, int], ticks: Tick
     assert errors == [errno.EINTR] * 3
 
 
-def test_nothing_ticks_where_nobody_reads(ticks: Ticks) -> None:
+def test_nothing_ticks_where_nobody_reads(ticks: ReadWatchdog) -> None:
     ticks.read_follows()
     assert signal.getitimer(signal.ITIMER_REAL)[1] == TICK_S
     end = time.monotonic() + 30

@@ -12,7 +12,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
 from tests.fuse.namespace import new_core
 
 TIMEOUT_S = 0.2

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-from qunfs.nfs.beliefs import BELIEF_S
+from qunfs.nfs.name_cache_waits import NAME_CACHE_TIMEOUT_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.protocol.model.operation import Credentials
@@ -195,7 +195,7 @@ def contents_of(mount, name):
 
 
 @pytest.mark.parametrize("ask", [lambda path: path.stat(), lambda path: path.open(), lambda path: os.truncate(path, 0)])
-@pytest.mark.parametrize("pause_s", [0, 4 * BELIEF_S])
+@pytest.mark.parametrize("pause_s", [0, 4 * NAME_CACHE_TIMEOUT_S])
 def test_contents_go_when_the_file_turns_out_to_be_no_more(believing, ask, pause_s):
     a, b = believing
     (a.path / "f").write_bytes(b"of a")

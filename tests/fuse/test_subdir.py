@@ -15,7 +15,7 @@ from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
 from tests.fuse.namespace import SERVERS, new_core
 
 

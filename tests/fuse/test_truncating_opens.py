@@ -18,7 +18,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
 from tests.fuse.conftest import as_user, in_child, needs_calls, refused
 from tests.fuse.namespace import SERVERS, new_core
 from tests.fuse.samples import FIELDS

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from qunfs.vfs.folder import is_marked
+from qunfs.vfs.content_store import is_marked
 from tests.fuse.crashes import close, content_file, crash
 
 SET_NS = 2

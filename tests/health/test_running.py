@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from qunfs.bench.system import temporary_replicas
-from qunfs.health import dial
+from qunfs.health import direct_queries
 from qunfs.host import processes
 from qunfs.net.reactor import Reactor
 from qunfs.protocol.model.errors import LocalError
@@ -16,7 +16,7 @@ from tests.watching.tools import ASYNC, here, restart_with_a_wrong_clock, told
 
 @pytest.fixture
 def house(monkeypatch):
-    monkeypatch.setattr(dial, "TIMEOUT_S", 60.0)
+    monkeypatch.setattr(direct_queries, "TIMEOUT_S", 60.0)
     with temporary_replicas(1, "async", contents="replicated") as system:
         house = House(system.cluster)
         house.do(User.write, b"file", b"contents")

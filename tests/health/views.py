@@ -3,15 +3,15 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
-from qunfs.blocks.messages import Entered, Usage
+from qunfs.blocks.messages import CatalogRow, Usage
 from qunfs.health.replicas import ClusterStatus
-from qunfs.health.view import BlockServer, ClusterView, Probe, Records, Resize, Stage
+from qunfs.health.view import BlockServerStatus, ClusterView, ProbeResult, RegisterRecords, ResizeProgress, ResizeStage
 from qunfs.snapshots.catalog import Listing
-from qunfs.upkeep.schedule import Record
+from qunfs.upkeep.schedule import JobRecord
 
 NOW, DAY = 4_000_000_000, 86400
 FULL = Usage(0, 0, 0, 0, 1 << 40, {})
-SNAPSHOT = Entered(bytes(32), 1, False, NOW * 10**9, (NOW + DAY) * 10**9)
+SNAPSHOT = CatalogRow(bytes(32), 1, False, NOW * 10**9, (NOW + DAY) * 10**9)
 
 
 def view_of(made, replicas=None, blocks=None, **fields):
@@ -20,9 +20,9 @@ def view_of(made, replicas=None, blocks=None, **fields):
     healthy |= {"protocol": made.protocol, "newest_protocol": made.protocol}
     changes = [(replicas or {}).get(server, {}) for server in range(made.n)]
     status = ClusterStatus(made, [None if change is None else healthy | change for change in changes])
-    store = BlockServer(True, None, FULL._replace(free=1 << 40), 0, [SNAPSHOT])
+    store = BlockServerStatus(True, None, FULL._replace(free=1 << 40), 0, [SNAPSHOT])
     stores = {server: replace(store, **(blocks or {}).get(server, {})) for server in range(made.n)}
-    return ClusterView(status, NOW, blocks=stores, **{"records": Records(True), **fields})
+    return ClusterView(status, NOW, blocks=stores, **{"records": RegisterRecords(True), **fields})
 
 
 def mount(**fields):
@@ -35,10 +35,10 @@ def everywhere(**change):
 
 
 CASES = {
-    "UNAVAILABLE": {"probe": Probe("a read did not finish")},
+    "UNAVAILABLE": {"probe": ProbeResult("a read did not finish")},
     "NO_SPACE": {"replicas": everywhere(room="none")},
     "BLOCKS_UNWRITABLE": {"blocks": everywhere(usage=FULL)},
-    "RESIZE_PAUSED": {"resize": Resize(Stage.SEALED, [])},
+    "RESIZE_PAUSED": {"resize": ResizeProgress(ResizeStage.SEALED, [])},
     "REPLICA_DOWN": {"replicas": {0: None}},
     "REPLICA_STARTING": {"replicas": {0: {"stage": "asking"}}},
     "REPLICA_REBUILDING": {"replicas": {0: {"stage": "learning"}}},
@@ -51,33 +51,33 @@ CASES = {
     "CONFIG_OUTDATED": {"replicas": {0: {"file_version": 1}}},
     "CONFIG_FORKED": {"replicas": {0: {"file_hash": "another"}}},
     "BLOCK_SERVER_DOWN": {"blocks": {0: {"is_up": False}}},
-    "BLOCK_SERVER_FAILING": {"probe": Probe(None, {0: "Input/output error"})},
+    "BLOCK_SERVER_FAILING": {"probe": ProbeResult(None, {0: "Input/output error"})},
     "BLOCKS_LOST": {"blocks": {0: {"losses": 1}}},
     "BLOCK_DISK_FULL": {"blocks": {0: {"usage": FULL}}},
     "BLOCK_SPACE_LOW": {"blocks": {0: {"usage": FULL}}},
     "SNAPSHOTS_HOLD_SPACE": {"blocks": {0: {"usage": FULL}}},
     "SNAPSHOTS_HOLD_QUOTA": {
         "blocks": everywhere(usage=Usage(0, 9, 2 << 30, 1 << 40, 1 << 40, {1: 1 << 30})),
-        "records": Records(True, gc={"bytes": 9 << 30}),
+        "records": RegisterRecords(True, gc={"bytes": 9 << 30}),
     },
-    "FILES_UNREADABLE": {"records": Records(True, {"lost_files": 3})},
-    "SNAPSHOTS_DAMAGED": {"records": Records(True, {"damaged_snapshots": 1})},
-    "COPIES_MISSING": {"records": Records(True, {"short": 1})},
-    "BLOCK_SERVER_ACCUSED": {"records": Records(True, {"suspects": [{"server": 0, "evidence": "malformed"}]})},
-    "UPKEEP_FAILED": {"records": Records(True, upkeep={"gc": Record(NOW, failures=1)})},
-    "UPKEEP_LATE": {"records": Records(True, upkeep={"gc": Record(NOW - 4 * DAY)})},
+    "FILES_UNREADABLE": {"records": RegisterRecords(True, {"lost_files": 3})},
+    "SNAPSHOTS_DAMAGED": {"records": RegisterRecords(True, {"damaged_snapshots": 1})},
+    "COPIES_MISSING": {"records": RegisterRecords(True, {"short": 1})},
+    "BLOCK_SERVER_ACCUSED": {"records": RegisterRecords(True, {"suspects": [{"server": 0, "evidence": "malformed"}]})},
+    "UPKEEP_FAILED": {"records": RegisterRecords(True, upkeep={"gc": JobRecord(NOW, failures=1)})},
+    "UPKEEP_LATE": {"records": RegisterRecords(True, upkeep={"gc": JobRecord(NOW - 4 * DAY)})},
     "SNAPSHOT_MISSED": {"blocks": everywhere(catalog=[])},
     "SNAPSHOT_INCONSISTENT": {"inconsistent_snapshot": Listing(SNAPSHOT.at_ns, SNAPSHOT.head, SNAPSHOT.until_ns, (1,))},
     "NAMESPACE_LOST": {"has_lost_namespace": True},
-    "RESIZE_UNFINISHED": {"resize": Resize(Stage.SWITCHED, [])},
+    "RESIZE_UNFINISHED": {"resize": ResizeProgress(ResizeStage.SWITCHED, [])},
     "BLOCKS_UNKNOWN": {"blocks": {0: {"losses": None}}},
-    "SCRUB_UNKNOWN": {"records": Records()},
-    "NO_CLIENT_KEYS": {"has_client_keys": False, "records": Records()},
+    "SCRUB_UNKNOWN": {"records": RegisterRecords()},
+    "NO_CLIENT_KEYS": {"has_client_keys": False, "records": RegisterRecords()},
     "CLIENT_OUTDATED": {"mounts": [mount(file_version=1)]},
     "CLIENT_CUT_OFF": {"replicas": {0: {"clients": []}}},
     "CLOCK_SKEWED": {"replicas": {0: {"clock_ahead_s": 60.0}}},
     "UPGRADE_UNFINISHED": {"replicas": {0: {"newest_protocol": 99}}},
-    "RESIZE_RUNNING": {"resize": Resize(Stage.COPYING, [2])},
+    "RESIZE_RUNNING": {"resize": ResizeProgress(ResizeStage.COPYING, [2])},
     "MOUNT_KILLED": {"killed_mounts": [(mount(), "qunfs umount '/part I'")]},
     "MOUNT_WAITING": {"mounts": [mount(waiting="1 operation waiting")]},
     "MOUNT_EXPIRED": {"mounts": [mount(statistics={"snapshot expired": 1})]},

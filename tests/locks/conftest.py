@@ -8,17 +8,17 @@ import random
 import pytest
 import trio
 
-from qunfs.blocks.vault import Vault
+from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.locks.ranges import END, Kind, Lock
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OutcomeUnknown
-from qunfs.vfs.files import Files
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
+from qunfs.vfs.files import FileTable
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.locking import FileLocks, Seat
+from qunfs.vfs.locking import FileLocks, LockerIdentity
 from qunfs.vfs.replication import Replication
 from tests.contents.conftest import ALICE, SEAL, SUPERUSER, Blocks
 from tests.fuse.namespace import new_core
@@ -71,9 +71,9 @@ class Site:
     def __init__(self, core, store, blocks, nursery, place):
         self.core, self.link = core, Link(core)
         service = MetadataService(self.link, 6, random.Random(core.client).getrandbits)
-        replication = Replication(Vault(blocks, SEAL), lambda: None, nursery, grace_s=lambda: 86400)
-        self.files = files = Files(store, Inodes(1.0, trio.current_time), replication=replication)
-        seat = Seat(core.client, place, f"site {core.client}", nursery)
+        replication = Replication(EncryptedStore(blocks, SEAL), lambda: None, nursery, grace_s=lambda: 86400)
+        self.files = files = FileTable(store, Inodes(1.0, trio.current_time), replication=replication)
+        seat = LockerIdentity(core.client, place, f"site {core.client}", nursery)
         self.locks = FileLocks(service, seat, files, lambda s, locker: NoPages(FileLayer(s, store, files, locker)))
         self.locker, self.service, self.layer = self.locks.locker, self.locks.service, self.locks.pages.layer
 

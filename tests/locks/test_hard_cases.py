@@ -6,14 +6,14 @@ import operator
 import pytest
 import trio
 
-from qunfs.locks.bell import RELY_S
-from qunfs.locks.claims import Claim, Claims
+from qunfs.locks.claims import Claim, ClaimClient
+from qunfs.locks.interfaces import ClockReading
 from qunfs.locks.keeper import BUSY_S
-from qunfs.locks.probes import SILENCE_S
 from qunfs.locks.ranges import EVERYTHING
-from qunfs.locks.surroundings import Moment
+from qunfs.locks.recall_mailbox import RELY_S
+from qunfs.locks.recall_tracker import SILENCE_S
 from qunfs.nfs.types import nfsstat3, sattr3
-from qunfs.objects.lock_names import bell_of
+from qunfs.objects.lock_names import mailbox_of
 from qunfs.objects.locks import HELD_MAX, WANTED_MAX
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.lease import RECALL
@@ -198,7 +198,7 @@ async def test_a_lock_keeps_only_the_commits_that_it_guards_out_of_write_back(si
 
 async def test_a_holder_that_never_says_what_it_holds_does_not_hold_up_who_will_not_wait(site, clock, nursery):
     a, b = site(), site()
-    obj, claims = await a.create(), Claims(a.link, a.core.client)
+    obj, claims = await a.create(), ClaimClient(a.link, a.core.client)
     claim = raw_claim(a, is_exact=False, held=(EVERYTHING,))
     await claims.publish(obj, claim, ALICE, is_new=True)
 
@@ -218,13 +218,13 @@ async def test_a_claim_cannot_say_that_it_holds_what_another_does(site, clock):
     a, b = site(), site()
     obj = await a.create()
     assert await a.take(lock(obj))
-    view = await Claims(b.core, b.core.client).publish(obj, raw_claim(b, held=(EVERYTHING,)), ALICE, is_new=True)
+    view = await ClaimClient(b.core, b.core.client).publish(obj, raw_claim(b, held=(EVERYTHING,)), ALICE, is_new=True)
     assert (view.status, len(view.claims)) == (nfsstat3.NFS3ERR_INVAL, 1)
 
 
 async def test_a_revoked_claim_does_not_come_back_with_a_late_answer(site, clock):
     a = site()
-    obj, claims, claim = await a.create(), Claims(a.core, a.core.client), raw_claim(a, held=(EVERYTHING,))
+    obj, claims, claim = await a.create(), ClaimClient(a.core, a.core.client), raw_claim(a, held=(EVERYTHING,))
     await claims.publish(obj, claim, ALICE, is_new=True)
     await claims.revoke(obj, claim, ALICE)
     assert (await claims.publish(obj, claim, ALICE)).claims == ()
@@ -232,7 +232,7 @@ async def test_a_revoked_claim_does_not_come_back_with_a_late_answer(site, clock
 
 async def test_an_answer_that_comes_just_before_the_revocation_saves_the_claim(site, clock):
     a = site()
-    obj, claims, claim = await a.create(), Claims(a.core, a.core.client), raw_claim(a, held=(EVERYTHING,))
+    obj, claims, claim = await a.create(), ClaimClient(a.core, a.core.client), raw_claim(a, held=(EVERYTHING,))
     await claims.publish(obj, claim, ALICE, is_new=True)
     number = (await claims.ask(obj, claim, ALICE)).named(claim.name).asked
     await claims.publish(obj, claim._replace(answered=number), ALICE)
@@ -264,13 +264,15 @@ async def test_the_bell_does_not_speak_for_a_claim_whose_answer_is_stuck(site, c
     assert not a.locker.admits(ALICE.uid, obj)
 
 
-@pytest.mark.parametrize("jump", [Moment(RELY_S, 0), Moment(0, int(RELY_S * 1e9))], ids=["monotonic", "wall"])
+@pytest.mark.parametrize(
+    "jump", [ClockReading(RELY_S, 0), ClockReading(0, int(RELY_S * 1e9))], ids=["monotonic", "wall"]
+)
 async def test_either_clock_ends_the_reliance(site, clock, monkeypatch, jump):
     """The wall clock may be set back, and the other stands still in a suspend."""
     a = site()
     obj, now = await a.create(), TrioRuntime.now
     assert await a.take(lock(obj))
-    monkeypatch.setattr(TrioRuntime, "now", lambda self: Moment(*map(operator.add, now(self), jump)))
+    monkeypatch.setattr(TrioRuntime, "now", lambda self: ClockReading(*map(operator.add, now(self), jump)))
     assert not a.locker.admits(ALICE.uid, obj)
 
 
@@ -282,13 +284,13 @@ async def test_the_spans_of_a_claim_are_bounded(site, clock, which, most):
     a = site()
     claim = raw_claim(a, **{which: (EVERYTHING,) * (most + 1)})
     with pytest.raises(ValueError, match="too many spans"):
-        await Claims(a.core, a.core.client).publish(await a.create(), claim, ALICE, is_new=True)
+        await ClaimClient(a.core, a.core.client).publish(await a.create(), claim, ALICE, is_new=True)
 
 
 async def test_a_bell_is_bounded(site, clock, monkeypatch):
     monkeypatch.setattr("qunfs.objects.locks.RINGS_MAX", 2)
     a = site()
-    claims, claim = Claims(a.core, a.core.client), raw_claim(a, held=(EVERYTHING,))
+    claims, claim = ClaimClient(a.core, a.core.client), raw_claim(a, held=(EVERYTHING,))
     for name in (b"f", b"g", b"h"):
         obj = await a.create(name)
         await claims.publish(obj, claim, ALICE, is_new=True)
@@ -299,7 +301,7 @@ async def test_a_bell_is_bounded(site, clock, monkeypatch):
 
 async def test_nobody_can_give_a_bell_another_type(site, clock):
     a, b = site(), site()
-    bell = bell_of(a.core.client)
+    bell = mailbox_of(a.core.client)
     with pytest.raises(AssertionError, match="WRONG_TYPE"):
         await b.core.update(Call(RECALL, ((bell, "file"),), pack(0), BOB, bell))
 

@@ -7,11 +7,11 @@ import pytest
 import trio
 
 from qunfs.locks.claims import Claim
+from qunfs.locks.competing_claims import CompetingClaims
 from qunfs.locks.keeper import BUSY_S
-from qunfs.locks.probes import EVASIONS_MAX
 from qunfs.locks.ranges import EVERYTHING, Kind, Span, covers, in_the_way, outline
-from qunfs.locks.rivals import Rivals
-from qunfs.locks.table import Request, Table
+from qunfs.locks.recall_tracker import EVASIONS_MAX
+from qunfs.locks.table import LockTable, Request
 from qunfs.objects.locks import HELD_MAX
 from tests.contents.conftest import ALICE
 from tests.locks.conftest import fails, lock
@@ -92,8 +92,11 @@ async def test_a_waiter_outlasts_a_long_commit_of_a_rough_claim(site, clock, mon
 
 
 def test_a_test_is_not_refused_before_a_rough_claim_was_shown_its_span():
-    table = Table()
-    rivals, request = Rivals(table), Request(byte(1, 101), ALICE, trio.Event(), is_test=True, questions={b"a": 1})
+    table = LockTable()
+    rivals, request = (
+        CompetingClaims(table),
+        Request(byte(1, 101), ALICE, trio.Event(), is_test=True, questions={b"a": 1}),
+    )
     table.requests.append(request)
     rivals.saw([Claim(b"a", 1, 1, True, "", (lock(1).span.roughened(),), (), ())], 0)
     rivals.judge(request, None)

@@ -7,13 +7,13 @@ import pytest
 import trio
 
 from qunfs.delegation.holder import Mode
-from qunfs.locks.claims import Claim, Claims
+from qunfs.locks.claims import Claim, ClaimClient
 from qunfs.locks.ranges import EVERYTHING
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects import REGISTRY, revocations
 from qunfs.objects.contents import COMMIT, PUSH
 from qunfs.objects.ids import ROOT, type_of
-from qunfs.objects.lock_names import badge_of, bell_of, ledger_of
+from qunfs.objects.lock_names import badge_of, mailbox_of, revocation_list_of
 from qunfs.objects.locks import HEAR, REVOKE, UNDER
 from qunfs.objects.revocations import UNLESS, guard_of
 from qunfs.objects.state import ACCESS, LEDGER_ROW
@@ -44,11 +44,11 @@ class Blocking:
 
 def claim_by(holder, number=0, obj=LOCKED):
     claim = Claim((1).to_bytes(4, "big") + bytes([number]) * 20, held=(EVERYTHING,))
-    return trio.run(lambda: Claims(Blocking(holder), 1).publish(obj, claim, USER, is_new=True)).named(claim.name)
+    return trio.run(lambda: ClaimClient(Blocking(holder), 1).publish(obj, claim, USER, is_new=True)).named(claim.name)
 
 
 def take_away(stage, claim, obj=LOCKED, who=USER):
-    assert not trio.run(Claims(Blocking(stage.other), 2).revoke, obj, claim, who).status
+    assert not trio.run(ClaimClient(Blocking(stage.other), 2).revoke, obj, claim, who).status
 
 
 def under(claim, call, known=0):
@@ -178,14 +178,14 @@ def test_a_claim_stays_if_its_revocation_cannot_be_noted(stage, holder, monkeypa
     assert stage.other.do(chmod(LOCKED, 0o600)).ok
     claim = claim_by(holder)
     assert stage.other.do(chmod(LOCKED, 0o666)).ok
-    objects = ((LOCKED, type_of(LOCKED)), (bell_of(1), LEASE_TYPE), (ledger_of(1), LEASE_TYPE))
+    objects = ((LOCKED, type_of(LOCKED)), (mailbox_of(1), LEASE_TYPE), (revocation_list_of(1), LEASE_TYPE))
     call = Call(REVOKE, objects, pack((claim.name, 0)), STRANGER, LOCKED, lease=badge_of(2))
     status, _, _, rows = msgpack.unpackb(stage.other.end(stage.other.begin(call)).result)
     assert (status, len(rows)) == (nfsstat3.NFS3ERR_ACCES, 1)
 
 
 def test_a_revocation_must_say_whose_it_is():
-    views = {obj: Overlay(NO_ROWS, b"", {}) for obj in (LOCKED, bell_of(0), ledger_of(0))}
+    views = {obj: Overlay(NO_ROWS, b"", {}) for obj in (LOCKED, mailbox_of(0), revocation_list_of(0))}
     with pytest.raises(ValueError, match="who revokes"):
         REGISTRY.find(REVOKE, 1).body(views, Context(tuple(views), (bytes(24), 0), USER, 0))
 
@@ -213,7 +213,7 @@ def test_the_ledger_of_an_earlier_release_counts_until_it_is_old(ledger, door):
 
 def test_only_its_client_hears_a_bell(stage, holder):
     def hear(actor, lease):
-        return actor.end(actor.begin(Call(HEAR, ((bell_of(1), LEASE_TYPE),), pack(0), USER, lease=lease)))
+        return actor.end(actor.begin(Call(HEAR, ((mailbox_of(1), LEASE_TYPE),), pack(0), USER, lease=lease)))
 
     take_away(stage, claim_by(holder))
     assert msgpack.unpackb(hear(holder, badge_of(1)).result[0].value)[2] == [LOCKED]
@@ -223,7 +223,7 @@ def test_only_its_client_hears_a_bell(stage, holder):
 
 def test_a_guard_names_only_the_ledger_of_its_own_client():
     argument = (guard_of(0, [(2).to_bytes(4, "big") + claim_of(0)[4:]]),)
-    context = Context((FILE, ledger_of(2)), argument, USER, 0, new_lease(1, b"tag", 1))
+    context = Context((FILE, revocation_list_of(2)), argument, USER, 0, new_lease(1, b"tag", 1))
     with pytest.raises(ValueError, match="the caller's ledger"):
         REGISTRY.find(UNLESS + "attr.setattr", 1).body({}, context)
 

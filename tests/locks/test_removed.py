@@ -6,10 +6,10 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from qunfs.locks.claims import Claim, Claims
+from qunfs.locks.claims import Claim, ClaimClient
 from qunfs.locks.keeper import IDLE_S, LINGER_S
-from qunfs.locks.probes import ASK_AGAIN_S, SILENCE_S
 from qunfs.locks.ranges import EVERYTHING, Kind, Span
+from qunfs.locks.recall_tracker import ASK_AGAIN_S, SILENCE_S
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.objects.locks import CLIENT_CLAIMS_MAX, END, HELD_MAX, HOST_BYTES_MAX
@@ -114,7 +114,7 @@ async def test_a_removed_file_is_final_with_its_last_claim(site, clock, end):
     if end == "closed":
         await a.locker.close()
     elif end == "revoked":
-        await Claims(b.core, b.core.client).revoke(obj, (await claims_on(b, obj))[0], SUPERUSER)
+        await ClaimClient(b.core, b.core.client).revoke(obj, (await claims_on(b, obj))[0], SUPERUSER)
         await trio.sleep(1)
         await fails(a.locks.unlock(lock(obj)))
     else:
@@ -182,7 +182,7 @@ async def test_a_queued_removal_that_is_refused_gives_no_right_to_lock(site, clo
 async def test_the_claims_in_a_final_file_of_an_earlier_release_count_for_nothing(site, clock):
     a, b = site(), site()
     obj = await a.create()
-    await Claims(a.core, a.core.client).publish(obj, claim_of(a), ALICE, is_new=True)
+    await ClaimClient(a.core, a.core.client).publish(obj, claim_of(a), ALICE, is_new=True)
     await remove(a)
     a.core.state.put(obj, FINAL_KEY, bytes(20))
     a.core.state.put(obj, NAMELESS_ROW, None)
@@ -196,7 +196,7 @@ async def test_who_may_not_open_a_removed_file_cannot_hold_it_up(site, clock):
     assert await a.take(lock(obj))
     await remove(a)
     only_as(b, BOB)
-    claims, (claim,) = Claims(b.link, b.core.client), await claims_on(a, obj)
+    claims, (claim,) = ClaimClient(b.link, b.core.client), await claims_on(a, obj)
     views = [await call(obj, claim, BOB) for call in (claims.ask, claims.revoke)]
     views.append(await claims.publish(obj, claim_of(b), BOB, is_new=True))
     assert {view.status for view in views} == {nfsstat3.NFS3ERR_ACCES}
@@ -210,7 +210,7 @@ async def test_the_claims_of_a_reader_make_no_request_of_the_holder_longer(site,
     spans = tuple(Span(Kind.RECORD, at, at + 1, False, 1 << 62, b"h" * HOST_BYTES_MAX) for at in starts)
     for number in range(CLIENT_CLAIMS_MAX):
         claim = claim_of(reader, number, spans)
-        assert not (await Claims(reader.core, reader.core.client).publish(obj, claim, BOB, is_new=True)).status
+        assert not (await ClaimClient(reader.core, reader.core.client).publish(obj, claim, BOB, is_new=True)).status
     a.link.update = lambda call: (sizes.append(len(call.argument)), update(call))[1]
     assert await a.take(lock(obj, end=1))
     await remove(reader)

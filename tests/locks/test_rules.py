@@ -6,11 +6,11 @@ import random
 import pytest
 import trio
 
-from qunfs.locks.bell import RELY_S
-from qunfs.locks.claims import Claims
+from qunfs.locks.claims import ClaimClient
 from qunfs.locks.keeper import IDLE_S
-from qunfs.locks.probes import ASK_AGAIN_S, SILENCE_S
 from qunfs.locks.ranges import Kind
+from qunfs.locks.recall_mailbox import RELY_S
+from qunfs.locks.recall_tracker import ASK_AGAIN_S, SILENCE_S
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX, RINGS_MAX
@@ -21,12 +21,12 @@ from tests.locks.conftest import fails, lock
 
 
 async def claims_on(site, obj):
-    return (await Claims(site.core, site.core.client).look_at([obj], ALICE))[0].claims
+    return (await ClaimClient(site.core, site.core.client).look_at([obj], ALICE))[0].claims
 
 
 async def revoke(site, obj):
     for claim in await claims_on(site, obj):
-        await Claims(site.core, site.core.client).revoke(obj, claim, SUPERUSER)
+        await ClaimClient(site.core, site.core.client).revoke(obj, claim, SUPERUSER)
 
 
 # --- excluding --------------------------------------------------------------------------------------------------------
@@ -399,7 +399,7 @@ async def test_who_may_not_open_a_file_cannot_hold_it_up(site, clock):
                 raise OperationRefused
             return await b.core.update(call)
 
-    claims = Claims(AsBob(), b.core.client)
+    claims = ClaimClient(AsBob(), b.core.client)
     own = claim._replace(name=b.core.client.to_bytes(4, "big") + bytes(20), held=(), wanted=claim.held)
     views = [await claims.ask(obj, claim, BOB), await claims.revoke(obj, claim, BOB)]
     views.append(await claims.publish(obj, own, BOB, is_new=True))
@@ -413,7 +413,7 @@ async def test_a_claim_is_its_clients_alone(site, clock):
     assert await a.take(lock(obj))
     (claim,) = await claims_on(a, obj)
     with pytest.raises(ValueError, match="not a name of the caller's"):
-        await Claims(b.core, b.core.client).publish(obj, claim._replace(held=()), ALICE)
+        await ClaimClient(b.core, b.core.client).publish(obj, claim._replace(held=()), ALICE)
 
 
 async def test_a_client_that_may_not_write_gets_no_locks(site, clock):

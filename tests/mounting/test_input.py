@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
-from qunfs.cli import manual
+from qunfs.cli import man_pages
+from qunfs.cli.command_tree import outline
 from qunfs.cli.main import plain_errors
-from qunfs.cli.outline import outline
 from qunfs.cluster import Cluster, changing, tables
 from qunfs.cluster.file import text_of
 from qunfs.daemons.mount_options import parse_options, typed_options
@@ -117,7 +117,7 @@ def test_options_that_mean_nothing_are_refused(options: str) -> None:
 
 
 def test_the_helper_has_a_page_in_section_8() -> None:
-    page = manual.files(outline())["man/man8/mount.qunfs.8"]
+    page = man_pages.files(outline())["man/man8/mount.qunfs.8"]
     assert page.startswith(".TH MOUNT.QUNFS 8 ")
     assert "timeo=N" in page
 

@@ -10,8 +10,8 @@ from qunfs.driver import base as driver
 from qunfs.driver import busy_polling
 from qunfs.driver.base import _ALONE_MAX_S, _Waiter
 from qunfs.driver.client import QuClient
-from qunfs.fuse_client.kernel_names import together
-from qunfs.fuse_client.prefetch import Ahead
+from qunfs.fuse_client.dentry_cache import run_concurrently
+from qunfs.fuse_client.prefetch import DirectoryPrefetcher
 
 
 @pytest.mark.parametrize(
@@ -65,11 +65,11 @@ async def test_only_a_task_that_works_alone_blocks_trio(how: str, nursery: trio.
             await client._finish(1)
 
     if how == "in the background":
-        ahead = Ahead(None, SimpleNamespace(inodes=SimpleNamespace(now=None)), None)
+        ahead = DirectoryPrefetcher(None, SimpleNamespace(inodes=SimpleNamespace(now=None)), None)
         nursery.start_soon(ahead.run)
         await trio.testing.wait_all_tasks_blocked()
         assert ahead.start(ask)
         await trio.testing.wait_all_tasks_blocked()
     else:
-        await together(ask, *[trio.lowlevel.checkpoint] * (how == "together"))
+        await run_concurrently(ask, *[trio.lowlevel.checkpoint] * (how == "together"))
     assert bool(blocked) == (how == "alone")

@@ -11,7 +11,7 @@ import pytest
 
 from qunfs.net.limits import NetworkLimits
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.server.turns import Turns
+from qunfs.server.fair_scheduler import Turns
 
 FRAME_MAX = DEFAULT_LIMITS.frame_bytes_max
 

@@ -15,8 +15,8 @@ from qunfs.net.connection import Connection
 from qunfs.net.frames import frame_header
 from qunfs.net.handshake import _PLAIN, GREETING
 from qunfs.net.limits import NetworkLimits
-from qunfs.net.local import NAME, LocalListener, call_locally, is_trusted
 from qunfs.net.tls import TlsChannel, TlsIdentity, make_contexts
+from qunfs.net.unix_sockets import NAME, LocalListener, call_locally, is_trusted
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from tests.net.conftest import received_now, shake_hands

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from qunfs.net.local import is_trusted
+from qunfs.net.unix_sockets import is_trusted
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can be somebody else")

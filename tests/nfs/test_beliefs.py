@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from qunfs.nfs.beliefs import WAIT_S
+from qunfs.nfs.name_cache_waits import WAIT_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_EXCHANGE, createmode3, nfsstat3, sattr3
 from qunfs.objects.ids import ROOT

@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from qunfs.nfsd.records import RecordDecoder, marked
+from qunfs.nfsd.record_marking import RecordDecoder, marked
 from tests.nfsd.guest import PATIENCE_S
 
 _PROCEDURES: Final = {

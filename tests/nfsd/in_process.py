@@ -23,7 +23,7 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import AFTER_RECEIPT_ROWS, RECEIPTS_ROW
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
 from tests.nfsd.caller import Caller
 from tests.nfsd.rfc1813 import FIFO, FILE_SYNC, GUARDED
 from tests.support.local_qu import LocalQu

@@ -12,7 +12,7 @@ import pytest
 
 from qunfs.nfsd import local_users
 from qunfs.nfsd.admission import Admission
-from qunfs.nfsd.connections import Bounds
+from qunfs.nfsd.connections import ConnectionLimits
 from qunfs.nfsd.exports import Exports, default_exports
 from qunfs.nfsd.rpc import Peer
 from qunfs.nfsd.server import listen
@@ -44,7 +44,7 @@ async def test_a_stranger_is_told_so_on_every_call(site, nfs, top, caplog):
 
 
 async def test_strangers_take_neither_connections_nor_room_from_clients(site):
-    nfs = site.start("/ 127.0.0.1", bounds=Bounds(connections=2))
+    nfs = site.start("/ 127.0.0.1", bounds=ConnectionLimits(connections=2))
     async with listening(nfs) as connect:
         clients, strangers = [await connect(), await connect()], []
         for number in range(2, 6):

@@ -13,10 +13,10 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.nfsd.connections import Bounds, address_of
-from qunfs.nfsd.crowd import Crowd
+from qunfs.nfsd.connections import ConnectionLimits, address_of
+from qunfs.nfsd.eviction import EvictionOrder
 from qunfs.nfsd.file_data import UNSTABLE_FILES_MAX
-from qunfs.nfsd.room import Room
+from qunfs.nfsd.memory_budget import MemoryBudget
 from tests.nfsd.caller import SUCCESS, ok, result_in
 from tests.nfsd.in_process import nfs, site, together, top
 from tests.nfsd.on_tcp import LARGEST, PATIENCE_S, calls_at, held, listening, record, until
@@ -51,7 +51,7 @@ async def test_a_slow_call_is_overtaken_and_answered_after_the_client_has_stoppe
 
 
 async def test_calls_beyond_the_bounds_wait(site, top):
-    nfs = site.start(bounds=Bounds(calls=40))
+    nfs = site.start(bounds=ConnectionLimits(calls=40))
     async with listening(nfs) as connect:
         links, answer = [await connect(), await connect()], held(nfs.server.core.before_query, 200)
         for link, running in zip(links, (32, 40), strict=True):
@@ -86,7 +86,7 @@ async def test_a_call_that_is_cut_off_leaves_nothing(nfs):
 
 
 async def test_garbage_loses_only_its_own_connection(site):
-    async with listening(site.start(bounds=Bounds(calls=1))) as connect:
+    async with listening(site.start(bounds=ConnectionLimits(calls=1))) as connect:
         good = await connect()
         for garbage in (b"GET / HTTP/1.1\r\n", record(b""), record(words(9) + SUCCESS), bytes(20_000)):
             link = await connect()
@@ -97,7 +97,7 @@ async def test_garbage_loses_only_its_own_connection(site):
 
 
 async def test_a_slow_reader_holds_up_nobody_and_misses_nothing(site, top):
-    nfs = site.start(bounds=Bounds(calls=2, calls_of_connection=4))
+    nfs = site.start(bounds=ConnectionLimits(calls=2, calls_of_connection=4))
     file = await nfs.file(top, size=LARGEST)
     async with listening(nfs) as connect:
         slow = await connect()
@@ -110,7 +110,7 @@ async def test_a_slow_reader_holds_up_nobody_and_misses_nothing(site, top):
 
 
 async def test_readers_wait_for_room_and_lose_nothing(site, top):
-    nfs = site.start(bounds=Bounds(buffered_bytes=5 * LARGEST, stalled_s=PATIENCE_S))
+    nfs = site.start(bounds=ConnectionLimits(buffered_bytes=5 * LARGEST, stalled_s=PATIENCE_S))
     file, connections = await nfs.file(top, size=LARGEST), nfs.server.connections
 
     async def read(link):
@@ -130,7 +130,7 @@ async def test_readers_wait_for_room_and_lose_nothing(site, top):
 
 
 async def test_running_writes_count_and_further_ones_stay_unread(site, top):
-    nfs = site.start(bounds=Bounds(buffered_bytes=9 * LARGEST, stalled_s=PATIENCE_S))
+    nfs = site.start(bounds=ConnectionLimits(buffered_bytes=9 * LARGEST, stalled_s=PATIENCE_S))
     file = await nfs.file(top)
 
     async def write(link):
@@ -148,7 +148,7 @@ async def test_running_writes_count_and_further_ones_stay_unread(site, top):
 
 @pytest.mark.parametrize(("connections", "running"), [(1, 3), (40, 63)])
 async def test_a_connection_and_an_address_get_only_their_share_of_room(site, top, connections, running):
-    nfs = site.start(bounds=Bounds(buffered_bytes=128 * 10_000))
+    nfs = site.start(bounds=ConnectionLimits(buffered_bytes=128 * 10_000))
     file = await nfs.file(top)
     async with listening(nfs) as connect:
         answer = held(nfs.server.core.before_query, running)
@@ -171,7 +171,7 @@ def test_other_long_replies_get_room_too(nfs, call):
 
 @pytest.mark.parametrize("stops", ["reading", "sending"])
 async def test_who_stops_is_dropped_only_when_another_waits_for_the_room(site, top, caplog, stops):
-    nfs = site.start(bounds=Bounds(buffered_bytes=LARGEST, stalled_s=0.02))
+    nfs = site.start(bounds=ConnectionLimits(buffered_bytes=LARGEST, stalled_s=0.02))
     file = await nfs.file(top, size=LARGEST)
     async with listening(nfs) as connect:
         stalled, other = await connect(), await connect("127.0.0.2")
@@ -184,12 +184,12 @@ async def test_who_stops_is_dropped_only_when_another_waits_for_the_room(site, t
         assert "is closed" not in caplog.text
         await other.ask("read", file, 0, 10)
         ok(result_in(await other.reply(), "read"))
-        assert "127.0.0.1 is closed: it has all but stopped" in caplog.text
+        assert "127.0.0.1 is closed: it has nearly stopped" in caplog.text
 
 
 @pytest.mark.parametrize(("step", "is_kept"), [(40_000, True), (100, False)])
 async def test_a_slow_sender_keeps_its_room_and_a_trickling_one_does_not(site, top, mock_clock, step, is_kept):
-    nfs = site.start(bounds=Bounds(buffered_bytes=LARGEST))
+    nfs = site.start(bounds=ConnectionLimits(buffered_bytes=LARGEST))
     file, message = await nfs.file(top), record(nfs.message("null") + bytes(LARGEST))
     async with listening(nfs) as connect:
         slow, other = await connect(), await connect("127.0.0.2")
@@ -215,7 +215,7 @@ async def stall(connect, nfs, sources, each):
 
 
 async def test_addresses_that_stall_leave_room_for_another(site, top):
-    nfs = site.start(bounds=Bounds(buffered_bytes=33 * LARGEST, stalled_s=math.inf))
+    nfs = site.start(bounds=ConnectionLimits(buffered_bytes=33 * LARGEST, stalled_s=math.inf))
     file = await nfs.file(top)
     async with listening(nfs) as connect:
         await stall(connect, nfs, ["127.0.0.2", "127.0.0.3", "127.0.0.4"], 9)
@@ -226,7 +226,7 @@ async def test_addresses_that_stall_leave_room_for_another(site, top):
 
 @pytest.mark.skipif(os.getuid() != 0, reason="only root has ports below 1024")
 async def test_a_user_who_stalls_leaves_room_for_the_kernel_of_that_machine(site, top):
-    nfs = site.start(bounds=Bounds(buffered_bytes=33 * LARGEST, stalled_s=math.inf))
+    nfs = site.start(bounds=ConnectionLimits(buffered_bytes=33 * LARGEST, stalled_s=math.inf))
     file = await nfs.file(top)
     async with listening(nfs) as connect:
         await stall(connect, nfs, ["127.0.0.2"], 9)
@@ -236,7 +236,7 @@ async def test_a_user_who_stalls_leaves_room_for_the_kernel_of_that_machine(site
 
 
 async def test_a_queue_of_stalled_senders_is_waited_for_once(site, top, mock_clock):
-    nfs = site.start(bounds=Bounds(buffered_bytes=LARGEST))
+    nfs = site.start(bounds=ConnectionLimits(buffered_bytes=LARGEST))
     file = await nfs.file(top)
     async with listening(nfs) as connect, trio.open_nursery() as nursery:
         await stall(connect, nfs, ["127.0.0.1"], 5)
@@ -267,7 +267,7 @@ async def test_idle_connections_hold_nothing_of_their_last_call(nfs):
 
 
 async def test_the_address_with_the_most_connections_loses_its_idlest(site):
-    async with listening(site.start(bounds=Bounds(connections=3))) as connect:
+    async with listening(site.start(bounds=ConnectionLimits(connections=3))) as connect:
         modest, busy, idle = await connect(), await connect("127.0.0.2"), await connect("127.0.0.2")
         assert all([await link.is_served() for link in (modest, idle, busy)])
         new = await connect("127.0.0.3")
@@ -311,9 +311,9 @@ async def test_a_thousand_connections(nfs, top, descriptors):
 
 @pytest.mark.parametrize("limit", [1024, 2048, 2800, 4096, 6144, 1 << 19])
 def test_connections_leave_descriptors_for_every_call_and_unstable_file(limit):
-    bounds = Bounds().within(limit)
+    bounds = ConnectionLimits().within(limit)
     assert bounds.connections + 2 * bounds.few + bounds.calls + UNSTABLE_FILES_MAX + 128 <= limit
-    assert (bounds == Bounds()) == (limit >= 6144)
+    assert (bounds == ConnectionLimits()) == (limit >= 6144)
 
 
 def test_the_idlest_is_found_without_a_look_at_the_others():
@@ -325,7 +325,7 @@ def test_the_idlest_is_found_without_a_look_at_the_others():
             return int(self)
 
     def cost(size, groups):
-        crowd = Crowd()
+        crowd = EvictionOrder()
         for number in range(size):
             crowd.add(Watched(number % groups), Watched(number))
         looks.clear()
@@ -338,25 +338,25 @@ def test_the_idlest_is_found_without_a_look_at_the_others():
 
 
 async def test_room_is_given_in_order_and_none_is_lost_by_giving_up():
-    whole, got = Room(10), []
-    await whole.take(8)
+    whole, got = MemoryBudget(10), []
+    await whole.acquire(8)
 
-    async def take(count, task_status):
+    async def acquire(count, task_status):
         with trio.CancelScope() as scope:
             task_status.started(scope)
-            await Room(10, whole).take(count)
+            await MemoryBudget(10, whole).acquire(count)
             got.append(count)
 
     async with trio.open_nursery() as nursery:
         scopes = []
         for count in (9, 1, 7):
-            scopes.append(await nursery.start(take, count))
+            scopes.append(await nursery.start(acquire, count))
             await trio.testing.wait_all_tasks_blocked()
         assert got == []
         scopes[0].cancel()
         await trio.testing.wait_all_tasks_blocked()
         scopes[2].cancel()
-        whole.give(8)  # which is its turn
+        whole.release(8)  # which is its turn
     assert (got, whole.held) == ([1], 1)
 
 

@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from qunfs.nfsd.records import RecordDecoder
-from qunfs.nfsd.xdr import Garbage
+from qunfs.nfsd.record_marking import RecordDecoder
+from qunfs.nfsd.xdr import DecodeError
 from tests.nfs.tree import check_tree
 from tests.nfsd import rfc1813 as rfc
 from tests.nfsd.caller import GARBAGE_ARGS, SUCCESS, result_in
@@ -65,7 +65,7 @@ async def test_spoilt_calls(site, nfs, top, seed):
     chance, calls = Random(seed), [*(await furnish(nfs, top)).items(), ("mnt", (b"/d",))]
     for name, arguments in chance.choices(calls, k=3000):
         message = spoilt(nfs.message(name, *arguments), chance)
-        with contextlib.suppress(Garbage):
+        with contextlib.suppress(DecodeError):
             assert (await nfs.send(message))[4:] != SYSTEM_ERR, message
     check_tree(site.state)
 
@@ -114,7 +114,7 @@ def records_in(parts):
         for part in parts:
             decoder.feed(part)
             records.extend(iter(decoder.take_untrusted, None))
-    except Garbage:
+    except DecodeError:
         return records, "garbage"
     return records, decoder.held
 

@@ -5,9 +5,9 @@ from ipaddress import ip_address
 
 import pytest
 
+from qunfs.nfsd.export_overlaps import overlap_warnings
 from qunfs.nfsd.exports import parse_line, read_file
 from qunfs.nfsd.handles import load_key
-from qunfs.nfsd.overlaps import surprises
 from qunfs.protocol.model.errors import LocalError
 from tests.nfsd.in_process import exports_of
 
@@ -125,7 +125,7 @@ def test_the_innermost_path_and_the_smallest_network_count():
 )
 def test_overlaps_that_the_kernels_server_decides_otherwise_are_named(clients, here, there):
     lines = ["/other 10.0.0.0/7(all_squash)", *(f"/a {client}" for client in clients.split())]
-    told = surprises(exports_of(*lines).given)
+    told = overlap_warnings(exports_of(*lines).given)
     assert len(told) == bool(here)
     assert all(f"options of {here} count, but by exports(5) those of {there} would" in line for line in told)
 

@@ -9,10 +9,10 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.blocks.vault import Vault
+from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.driver.wall_clock import WALL
-from qunfs.nfsd import arrival
-from qunfs.nfsd.arrival import RECENT_S, Arrivals, Late
+from qunfs.nfsd import arrival_times
+from qunfs.nfsd.arrival_times import RECENT_S, CallExpired, TimestampingReader
 from qunfs.vfs import replicated
 from qunfs.vfs.replication import Replication
 from tests.contents.conftest import SEAL, Blocks
@@ -47,7 +47,7 @@ async def servers(site, nursery, blocks, monkeypatch, request):
 
     monkeypatch.setattr(trio.to_thread, "run_sync", here)
     if getattr(request, "param", "replicated") == "replicated":
-        site.replication = Replication(Vault(blocks, SEAL), lambda: None, nursery)
+        site.replication = Replication(EncryptedStore(blocks, SEAL), lambda: None, nursery)
     both = site.start(), site.start()
     for one in both:
         nursery.start_soon(one.server.data.report_idle)
@@ -123,7 +123,7 @@ async def test_a_call_that_has_waited_for_the_replicas_undoes_nothing(servers, f
     async def ask():
         try:
             await old.call(*stale)
-        except Late:
+        except CallExpired:
             return
 
     async with trio.open_nursery() as calls:
@@ -145,7 +145,7 @@ async def test_a_late_write_does_not_take_over_an_emptied_file(servers, file, au
         ok(await new.setattr(file, {"size": 0}))
 
     old.server.core.before_query.append(meanwhile)
-    with pytest.raises(Late):
+    with pytest.raises(CallExpired):
         await old.put(file, b"old", how=FILE_SYNC)
     assert await new.contents(file) == b""
 
@@ -160,7 +160,7 @@ async def test_a_write_that_has_waited_for_block_servers_undoes_nothing(servers,
         await blocks.put(some)
 
     blocks.put = meanwhile
-    with pytest.raises(Late):
+    with pytest.raises(CallExpired):
         await old.put(file, b"old", how=FILE_SYNC)
     assert await new.contents(file) == b"newer"
 
@@ -174,7 +174,7 @@ async def test_a_late_chmod_of_a_directory_undoes_nothing(servers, autojump_cloc
         ok(await new.setattr(top, {"mode": 0o700}))
 
     old.server.core.before_update.append(meanwhile)
-    with pytest.raises(Late):
+    with pytest.raises(CallExpired):
         await old.setattr(top, {"mode": 0o777})
     assert (await new.stat(top)).mode == 0o700
 
@@ -212,7 +212,7 @@ async def test_a_late_removal_spares_the_next_file_of_that_name(site, servers, f
         await new.file(top)
 
     old.server.core.before_update.append(meanwhile)
-    with pytest.raises(Late):
+    with pytest.raises(CallExpired):
         await old.remove(top, b"f")
     assert await new.names(top) == [b"f"]
 
@@ -251,7 +251,7 @@ async def test_a_call_that_lay_in_a_stopped_servers_socket_closes_it(servers, fi
     async with listening(old) as connect:
         link = await connect()
         assert await link.is_served()
-        monkeypatch.setattr(arrival, "RECENT_S", 0.1)
+        monkeypatch.setattr(arrival_times, "RECENT_S", 0.1)
         sock = link.stream.socket
         with socket.fromfd(sock.fileno(), sock.family, sock.type) as known, socket.socket() as fresh:
             if not accepted:
@@ -261,7 +261,7 @@ async def test_a_call_that_lay_in_a_stopped_servers_socket_closes_it(servers, fi
             time.sleep(0.2)  # noqa: ASYNC251 - the server stands still
             await trio.lowlevel.wait_readable(sender)
             assert sender.recv(100) == b""
-        monkeypatch.setattr(arrival, "RECENT_S", RECENT_S)
+        monkeypatch.setattr(arrival_times, "RECENT_S", RECENT_S)
     assert await old.contents(file) == b"first"
 
 
@@ -276,8 +276,8 @@ def ends():
 
 
 async def test_what_follows_bytes_that_lay_unread_is_late_too(ends, monkeypatch):
-    client, arrivals = ends[0], Arrivals(ends[1])
-    monkeypatch.setattr(arrival, "RECENT_S", 0.1)
+    client, arrivals = ends[0], TimestampingReader(ends[1])
+    monkeypatch.setattr(arrival_times, "RECENT_S", 0.1)
     client.send(b"a")
     await trio.sleep(0.2)
     assert arrivals.receive(9) == b"a"
@@ -288,8 +288,8 @@ async def test_what_follows_bytes_that_lay_unread_is_late_too(ends, monkeypatch)
 
 async def test_a_suspend_makes_late(ends, monkeypatch):
     clocks = SimpleNamespace(time=lambda: 0.0, monotonic=lambda: 0.0)
-    monkeypatch.setattr(arrival, "time", clocks)
-    client, arrivals = ends[0], Arrivals(ends[1])
+    monkeypatch.setattr(arrival_times, "time", clocks)
+    client, arrivals = ends[0], TimestampingReader(ends[1])
     client.send(b"a")
     clocks.time = lambda: RECENT_S + 1
     assert arrivals.receive(9) == b"a"

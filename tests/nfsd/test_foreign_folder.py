@@ -8,7 +8,7 @@ import pytest
 from qunfs import cluster
 from qunfs.daemons import nfs_process
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.belonging import open_folder
+from qunfs.vfs.store_ownership import open_folder
 
 
 @pytest.mark.parametrize("standby", [False, True])

@@ -7,9 +7,9 @@ from ipaddress import ip_address
 import trio
 
 from qunfs.nfsd import new_addresses
-from qunfs.nfsd.arrival import RECENT_S
+from qunfs.nfsd.arrival_times import RECENT_S
 from qunfs.nfsd.connections import Connections
-from qunfs.nfsd.new_addresses import NewAddresses
+from qunfs.nfsd.new_addresses import AddressWatcher
 from qunfs.nfsd.rpc import Dispatcher, Program
 from qunfs.nfsd.server import listen
 from tests.nfsd.locks.client import NSM, Client
@@ -19,7 +19,7 @@ MOVED, OTHER = ip_address("192.0.2.1"), ip_address("192.0.2.2")
 
 
 async def test_all_but_loopback_are_new_at_the_start(autojump_clock):
-    addresses, now = NewAddresses(), trio.current_time()
+    addresses, now = AddressWatcher(), trio.current_time()
     assert addresses.old_at(MOVED) == now + RECENT_S
     assert addresses.old_at(ip_address("::1")) <= now
 
@@ -29,7 +29,7 @@ async def test_a_server_that_may_not_ask_the_kernel_says_so(monkeypatch, caplog)
         raise PermissionError
 
     monkeypatch.setattr(new_addresses, "_subscribe", refuse)
-    await NewAddresses().watch()
+    await AddressWatcher().watch()
     assert "allow this process AF_NETLINK" in caplog.text
 
 
@@ -50,7 +50,7 @@ async def test_no_call_is_read_until_then(nursery):
 
 def test_the_kernel_tells_of_an_address(tmp_path):
     async def watch():
-        addresses = NewAddresses()
+        addresses = AddressWatcher()
         async with trio.open_nursery() as nursery:
             await nursery.start(addresses.watch)
             first, before = addresses.old_at(OTHER), trio.current_time()

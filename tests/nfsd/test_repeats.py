@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from qunfs.delegation.holder import Mode
-from qunfs.nfsd import duplicates
+from qunfs.nfsd import reply_cache
 from qunfs.protocol.model.disk_space import Room
 from tests.delegation.stage import Actor, Stage
 from tests.nfsd.caller import ok
@@ -107,8 +107,8 @@ async def test_no_reply_is_repeated_to_a_port_that_is_kept_out(site, top):
 
 async def test_a_server_forgets_old_replies(nfs, top, monkeypatch):
     now = 0
-    monkeypatch.setattr(duplicates, "time", SimpleNamespace(monotonic=lambda: now))
-    monkeypatch.setattr(duplicates, "KEPT", 2)
+    monkeypatch.setattr(reply_cache, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(reply_cache, "KEPT", 2)
     first = [await nfs.but(xid=xid).setattr(top) for xid in (1, 2, 3)]
     now = 299
     assert await nfs.but(xid=2).setattr(top) == first[1]

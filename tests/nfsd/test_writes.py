@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from qunfs.nfsd import file_data
-from qunfs.nfsd.arrival import Late
+from qunfs.nfsd.arrival_times import CallExpired
 from qunfs.protocol.model.errors import OperationGivenUp
 from tests.nfsd.caller import ok
 from tests.nfsd.in_process import nfs, site, together, top
@@ -284,7 +284,7 @@ def slowed(function, chance):
 
 async def sent_until_answered(nfs, *call):
     while True:
-        with contextlib.suppress(Late):
+        with contextlib.suppress(CallExpired):
             return await nfs.call(*call)
 
 

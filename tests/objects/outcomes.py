@@ -16,7 +16,7 @@ import msgpack
 from qunfs.objects import REGISTRY, locks, receipts
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, new_id, type_of
-from qunfs.objects.lock_names import bell_of, ledger_of
+from qunfs.objects.lock_names import mailbox_of, revocation_list_of
 from qunfs.objects.locks import PUBLISH
 from qunfs.objects.revocations import GUARDED, UNLESS, guard_of
 from qunfs.objects.state import ACCESS, unpack_attributes, unpack_header
@@ -414,10 +414,10 @@ def _named(tree: Tree, method: str, argument: Any) -> set[int]:
     if kind == "lease":
         return {_there(tree) if name == "take" else object_of(_lease(0))}
     if method.startswith(UNLESS):
-        return _named(tree, method.removeprefix(UNLESS), argument[1:]) | {ledger_of(9)}
+        return _named(tree, method.removeprefix(UNLESS), argument[1:]) | {revocation_list_of(9)}
     if kind == "lock":
-        file, bell = tree.locked, bell_of(9)
-        return {"hear": {bell}, "ask": {file, bell}, "revoke": {file, bell, ledger_of(9)}}.get(name, {file})
+        file, bell = tree.locked, mailbox_of(9)
+        return {"hear": {bell}, "ask": {file, bell}, "revoke": {file, bell, revocation_list_of(9)}}.get(name, {file})
     if kind == "once":
         return {_entry(tree)[0]} if name == "find" else _named(tree, name, argument[1])
     if kind == "load":

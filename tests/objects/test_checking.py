@@ -7,7 +7,7 @@ import pytest
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects import REGISTRY
-from qunfs.objects.checking import MENDS_MAX
+from qunfs.objects.fsck_methods import MENDS_MAX
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, new_id, type_of
 from qunfs.objects.state import cookie_key, cookie_of, pack_entry, unpack_entry, unpack_header

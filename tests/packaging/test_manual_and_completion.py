@@ -13,8 +13,8 @@ from typing import Annotated
 import pytest
 import typer
 
-from qunfs.cli import completion, manual
-from qunfs.cli.outline import Command, outline
+from qunfs.cli import completion, man_pages
+from qunfs.cli.command_tree import Command, outline
 from qunfs.cli.program import program
 from tests.packaging.environments import run
 
@@ -53,7 +53,7 @@ def top() -> Command:
 
 @pytest.fixture
 def share(top: Command, tmp_path: Path) -> Path:
-    for name, text in (manual.files(top) | completion.files(top) | {"work/some-file": ""}).items():
+    for name, text in (man_pages.files(top) | completion.files(top) | {"work/some-file": ""}).items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text, "utf-8")
     return tmp_path
@@ -128,5 +128,5 @@ def test_fish_finds_its_script_and_completes(share: Path) -> None:
 
 
 def test_the_commands_load_without_what_a_wheel_is_built_without() -> None:
-    loading = "import sys; from qunfs.cli.outline import outline; outline(); print(*sys.modules)"
+    loading = "import sys; from qunfs.cli.command_tree import outline; outline(); print(*sys.modules)"
     assert set(run(sys.executable, "-c", loading).split()) & {"typer", "pyfuse3", "matplotlib"} == {"typer"}

@@ -37,7 +37,7 @@ def service(done: list[str]) -> Any:
         _replica=SimpleNamespace(step=act, tick=act, news=bytes),
         _lost=set(),
         _store=SimpleNamespace(commit=lambda: done.append("commit"), damaged=()),
-        _damaged_told=0,
+        _damaged_logged=0,
         _reactor=SimpleNamespace(flush=lambda: done.append("flush")),
         _origins={connection: origin},
         _links={1: connection},

@@ -9,7 +9,7 @@ import pytest
 from qunfs.protocol.client.contention import got_on, lost
 from qunfs.protocol.client.quorum_rpc import MatchingReplies
 from qunfs.protocol.client.repair_plan import Inline
-from qunfs.protocol.client.update_round import _Adoption, _note_complaints
+from qunfs.protocol.client.update_round import _InlineRepairRound, _note_complaints
 from qunfs.protocol.model.history import ZERO, Kind
 from qunfs.protocol.model.messages import AskTurns, Status, Type, UpdateReply
 from qunfs.protocol.replica import turns
@@ -189,7 +189,7 @@ def test_a_client_has_a_few_objects_go_by_turns_and_not_for_long() -> None:
 
 def test_a_liar_does_not_say_how_long_to_wait() -> None:
     """One correct replica puts the client off for a moment, and a liar for as long as it can."""
-    phase = _Adoption(Worker(Site(), 1).client._context, Inline(BEGUN, 0), FOUGHT_FOR, True)
+    phase = _InlineRepairRound(Worker(Site(), 1).client._context, Inline(BEGUN, 0), FOUGHT_FOR, True)
     for server, wait in enumerate((b"999999999", b"50000")):
         alike = MatchingReplies(b"", UpdateReply(Status.BUSY, answer=wait), 0)
         alike.servers = 1 << server
@@ -204,7 +204,7 @@ def test_whoever_has_the_turn_refuses_nothing() -> None:
     context.trust.refused(0, 1)
     context.trust.reconsider()
     for status in (Status.BUSY, Status.FAIL) * 10:
-        phase = _Adoption(context, Inline(BEGUN, 0), FOUGHT_FOR, True)
+        phase = _InlineRepairRound(context, Inline(BEGUN, 0), FOUGHT_FOR, True)
         alike = MatchingReplies(b"", UpdateReply(status, answer=b"1000"), 0)
         phase.alike, phase.asked, phase.replied = [alike], dict.fromkeys(range(6), 0.0), 0b111110
         alike.servers = phase.replied

@@ -14,13 +14,13 @@ from qunfs.protocol.model.errors import LocalError, MalformedMessage, OperationR
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.registers import messages
 from qunfs.registers.channels import ReliableChannels
-from qunfs.registers.choosing import record_read, time_to_exceed
 from qunfs.registers.client import RegisterClient, Unsettled
 from qunfs.registers.limits import READ_TRIES, WINDOW
 from qunfs.registers.records import key_of, latest_time, new_record
 from qunfs.registers.rounds import Round
 from qunfs.registers.server import RegisterServer
 from qunfs.registers.table import Table, cost
+from qunfs.registers.value_selection import record_read, time_to_exceed
 from qunfs.registers.variants import a_masking, all_variants, self_timed_masking, u_dissemination, u_masking
 from qunfs.server.registers import RegisterService
 from tests.registers.liars import Keys

@@ -7,10 +7,10 @@ import pytest
 
 from qunfs import cluster
 from qunfs.objects.genesis import genesis_rows
-from qunfs.server import sweep as sweep_module
+from qunfs.server import version_pruner as sweep_module
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.store import open_store
-from qunfs.server.sweep import Sweep
+from qunfs.server.version_pruner import VersionPruner
 
 pytestmark = pytest.mark.pure
 
@@ -37,7 +37,7 @@ def test_a_killed_replica_opens_whole_and_shrinks(tmp_path, monkeypatch, kind) -
     store = open_store(old.data_directory(1), genesis)
     before, size = needed(store), sum(len(key) + len(value) for key, value in store.disk.scan(b""))
     monkeypatch.setattr(sweep_module, "HURRIED_IDLE_S", 0.0)
-    sweep = Sweep(store)
+    sweep = VersionPruner(store)
     sweep.hurry()
     while sweep.is_hurried:
         sweep.step(has_room=True)

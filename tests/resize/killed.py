@@ -11,8 +11,8 @@ from qunfs.admin import resize as command
 from qunfs.admin.resize import as_key
 from qunfs.cli.main import main
 from qunfs.cluster import resizing
-from qunfs.health.dial import status_as
-from qunfs.mirror.notes import Notes
+from qunfs.health.direct_queries import status_as
+from qunfs.mirror.copy_progress import CopyProgress
 from tests.support.programs import eventually
 
 
@@ -60,11 +60,11 @@ def die_after_calling(key, count):
 
 STEPS = {
     "first-file": lambda: die_after(resizing, "begin"),
-    "notes": lambda: die_after(Notes, "take_copied"),
-    "sealing": lambda: die_after(command.Resizing, "_reach", "sealing"),
+    "notes": lambda: die_after(CopyProgress, "take_copied"),
+    "sealing": lambda: die_after(command.ResizeRun, "_reach", "sealing"),
     "some-sealed": lambda: die_after_calling("seal", lambda old: old.t + 1),
     "all-sealed": lambda: die_after_calling("seal", lambda old: old.n),
-    "decided": lambda: die_after(command.Resizing, "_reach", "decided"),
+    "decided": lambda: die_after(command.ResizeRun, "_reach", "decided"),
     "some-open": lambda: die_after_calling("open", lambda new: new.b + 1),
     "all-open": lambda: die_after_calling("open", lambda new: new.n),
     "last-file": lambda: die_after(resizing, "end"),

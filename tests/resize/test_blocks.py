@@ -12,23 +12,23 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.admin.resize import Resizing, as_key
+from qunfs.admin.resize import ResizeRun, as_key
 from qunfs.block_server import pins
 from qunfs.block_server.log import SUFFIX, footprint
 from qunfs.blocks import messages, placing
 from qunfs.blocks.client import BlockClient
-from qunfs.blocks.messages import GET, PROMISE, Entered, Status, Verb
+from qunfs.blocks.encryption import ContentsCipher
+from qunfs.blocks.messages import GET, PROMISE, CatalogRow, Status, Verb
 from qunfs.blocks.names import name_of
-from qunfs.blocks.sealing import Seal
 from qunfs.cluster import changing, resizing
-from qunfs.cluster.gate import Gate
+from qunfs.cluster.resize_gate import ResizeGate
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.news import ROWS_MAX, START, News
 from qunfs.protocol.model.quorum import threshold
 from qunfs.resize.blocks import BlockMover
 from qunfs.snapshots.catalog import Catalog
-from qunfs.snapshots.taking import Taker
+from qunfs.snapshots.taking import SnapshotCreator
 from tests.blocks.samples import blocks_of
 from tests.snapshots.intruder import (
     DAY_NS,
@@ -55,9 +55,9 @@ class Key(Direct):
     def __init__(self, servers):
         super().__init__(servers, "copy")
         one = servers.cluster
-        self._cluster = replace(as_key(one, "copy"), clients=(Gate(one, 0).admitted[one.resize.copy.index],))
+        self._cluster = replace(as_key(one, "copy"), clients=(ResizeGate(one, 0).admitted[one.resize.copy.index],))
 
-    def wait_for_no_last_copy(self):
+    def fail_fast(self):
         """A direct client waits for nobody."""
 
 
@@ -67,7 +67,7 @@ class Move:
     def __init__(self, begun, directory):
         old, new = begun.sets()
         self.old, self.new = Servers(old, directory / "old"), Servers(new, directory / "new")
-        self.seal = Seal(old.contents_key(UPKEEP))
+        self.seal = ContentsCipher(old.contents_key(UPKEEP))
         self._source, self._target = Key(self.old), Key(self.new)
         self.mover = BlockMover(self._target, self.seal, lambda _: None)
 
@@ -417,7 +417,7 @@ async def test_a_liar_can_neither_add_a_snapshot_nor_change_a_date(move):
     (other,) = await move.put(1, 1)
     earliest, *_, latest = sorted(one.store.catalog()[0].at_ns for one in move.old.answerers)
     (true,) = await move.old.catalog().listings()
-    move.old.lies[LIAR] = listing_only(lambda: [Entered(name, 9, False, 1, NEVER) for name in (head, other)])
+    move.old.lies[LIAR] = listing_only(lambda: [CatalogRow(name, 9, False, 1, NEVER) for name in (head, other)])
     await move.one_pass()
     (moved,) = await move.new.catalog().listings()
     assert moved._replace(at_ns=true.at_ns) == true
@@ -444,7 +444,7 @@ async def test_false_snapshots_that_overfill_the_new_catalogs_stop_the_pass_with
     heads = forger.heads(24)
     for pair in range(3):
         await forger.enter(heads[pair::3], at=[2 * pair, 2 * pair + 1])
-    with pytest.raises(LocalError, match="cancel, and drop false ones"):
+    with pytest.raises(LocalError, match="cancel the resize, and drop forged snapshots"):
         await move.one_pass()
 
 
@@ -461,7 +461,7 @@ def test_what_happens_up_to_the_seal_is_there_afterwards():
         pictures = {}
 
         def take():
-            pictures[site.do(lambda user: Taker(user.survey).take(DAY_S)).snapshot.id] = site.live()
+            pictures[site.do(lambda user: SnapshotCreator(user.survey).take(DAY_S)).snapshot.id] = site.live()
 
         def between_passes():
             site.do(lambda user: user.write(b"between", data[::-1]))
@@ -489,7 +489,7 @@ def test_what_happens_up_to_the_seal_is_there_afterwards():
         site.cluster = resizing.begin(site.cluster.directory, threshold(0, 1))
         new = site.cluster.sets()[-1]
         try:
-            site.cluster = Resizing(site.cluster, lambda _: None, at_each_step).run()
+            site.cluster = ResizeRun(site.cluster, lambda _: None, at_each_step).run()
             version, before = late
             assert (site.do(listed), site.do(used)) == before
             site.do(lambda user: user.commit(b"late", version))
@@ -520,7 +520,7 @@ def resized_by_command(site):
 
 def test_pins_that_no_pass_has_heard_of_are_there_when_the_command_ends(monkeypatch):
     """A liar hides them, and the one correct server that has them is slower than the pause."""
-    believed, check = BlockMover._believed, Resizing._check_snapshots
+    believed, check = BlockMover._believed, ResizeRun._check_snapshots
     monkeypatch.setattr(BlockMover, "_believed", lambda *given: believed(*given)._replace(since_ns=0, until_ns=0))
 
     async def after_an_attack(run):
@@ -529,7 +529,7 @@ def test_pins_that_no_pass_has_heard_of_are_there_when_the_command_ends(monkeypa
             assert await destroy(SimpleNamespace(blocks=blocks)) > 0
         return await check(run)
 
-    monkeypatch.setattr(Resizing, "_check_snapshots", after_an_attack)
+    monkeypatch.setattr(ResizeRun, "_check_snapshots", after_an_attack)
     with running(0) as site, resized_by_command(site) as resize:
         before, taken = site.planted(), site.take()
         site.do(remove_all)

@@ -36,7 +36,7 @@ from tests.support.programs import done, eventually, needs_fuse, qunfs, said
 
 _KILLED = """
 import os, sys
-from qunfs.admin.resize import Resizing
+from qunfs.admin.resize import ResizeRun
 from qunfs.cli.main import main
 from qunfs.resize.objects import ObjectMover
 step = sys.argv.pop(1)
@@ -46,11 +46,11 @@ async def finish(self, sealed, finish=ObjectMover.finish):
     await finish(self, sealed)
     die()
 owner, name, instead = {
-    "begun": (Resizing, "_move", die),
+    "begun": (ResizeRun, "_move", die),
     "sealed": (ObjectMover, "finish", finish),
-    "decided": (Resizing, "_open", die),
+    "decided": (ResizeRun, "_open", die),
     "open": (sys.modules["qunfs.cluster.resizing"], "end", lambda *_, **__: die()),
-    "switched": (Resizing, "_clean_up", die),
+    "switched": (ResizeRun, "_clean_up", die),
 }[step]
 setattr(owner, name, instead)
 main()
@@ -330,7 +330,7 @@ def test_other_disks_are_asked_for_and_a_full_one_stops_nobody(tmp_path):
                 new.blocks_directory(server).symlink_to(small / str(server))
             told = said("resize", c, code=1)
             assert "its disk is too small" in told
-            assert "mounts work on" in told
+            assert "mounts keep working" in told
             done("resize", c, "--cancel")
         assert "HEALTHY" in said("status", c, "--check", "--timeout", 60)
     finally:

@@ -13,24 +13,24 @@ import trio
 
 from qunfs import cluster
 from qunfs.admin.members import reload_replicas
-from qunfs.admin.resize import Resizing, as_key
+from qunfs.admin.resize import ResizeRun, as_key
 from qunfs.admin.session import OBJECTS_KEPT
-from qunfs.block_server.answering import Answerer, may_ask
+from qunfs.block_server.request_handler import RequestHandler, may_ask
 from qunfs.block_server.service import BlockService
 from qunfs.block_server.store import BlockStore
 from qunfs.block_server.supervisor import require_running
 from qunfs.blocks.client import BlockClient
-from qunfs.blocks.messages import PUT, QUESTION, Entered, Promise, Request, Verb
+from qunfs.blocks.messages import PUT, QUESTION, BlockMetadata, CatalogRow, Request, Verb
 from qunfs.cluster import resizing
-from qunfs.cluster.gate import CLOSED, SEALED, Gate
+from qunfs.cluster.resize_gate import CLOSED, SEALED, ResizeGate
 from qunfs.driver.client import QuClient, open_client
-from qunfs.driver.lookout import Lookout
+from qunfs.driver.resize_probe import ResizeProbe
 from qunfs.health.collect import block_servers
-from qunfs.health.dial import status_as
+from qunfs.health.direct_queries import status_as
 from qunfs.host import processes
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
-from qunfs.objects import REGISTRY, moving
+from qunfs.objects import REGISTRY, resize_methods
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, OperationRefused
 from qunfs.protocol.model.messages import AskNews, NewsReply
@@ -50,9 +50,9 @@ from tests.support.harness import Harness
 from tests.support.programs import PATIENCE_S, eventually
 
 OBJECT = 1 << 40
-READING = Call(moving.READ, ((OBJECT, ""),), pack((b"", 0)), SUPERUSER, version=RESIZING)
+READING = Call(resize_methods.READ, ((OBJECT, ""),), pack((b"", 0)), SUPERUSER, version=RESIZING)
 _PAGES = pack([(OBJECT, b"", None, [(b"key", 0, b"value")])])
-WRITING = Call(moving.PUT, ((OBJECT, ""),), _PAGES, SUPERUSER, OBJECT, version=RESIZING)
+WRITING = Call(resize_methods.PUT, ((OBJECT, ""),), _PAGES, SUPERUSER, OBJECT, version=RESIZING)
 
 
 def begun(directory, b=0):
@@ -83,7 +83,7 @@ def sets(tmp_path):
 
 def test_only_the_seal_key_seals_and_then_nobody_else_is_admitted(sets):
     old, _ = sets
-    gate = Gate(old, 0)
+    gate = ResizeGate(old, 0)
     others = [peer(old, name) for name in ("client-1", "copy", "open")]
     for caller in (*others, Peer("server", old.resize.seal.index)):
         gate.let_in(caller)
@@ -96,7 +96,7 @@ def test_only_the_seal_key_seals_and_then_nobody_else_is_admitted(sets):
 
 def test_only_the_open_key_opens_and_then_nothing_is_copied_any_more(sets):
     _, new = sets
-    gate = Gate(new, 0)
+    gate = ResizeGate(new, 0)
     others = [peer(new, name) for name in ("client-1", "copy", "seal")]
     for caller in (*others, Peer("server", new.resize.open.index)):
         gate.let_in(caller)
@@ -111,7 +111,7 @@ def test_the_only_key_that_writes_is_copy_at_a_closed_server(sets):
     writers = [
         (one.is_new_set, caller.name)
         for one in sets
-        for caller in Gate(one, 0).admitted.values()
+        for caller in ResizeGate(one, 0).admitted.values()
         if caller.moves and caller.granted.read_write
     ]
     assert writers == [(True, "copy")]
@@ -119,38 +119,38 @@ def test_the_only_key_that_writes_is_copy_at_a_closed_server(sets):
 
 def test_a_gate_is_as_it_was_after_a_restart(sets):
     old, new = sets
-    Gate(old, 0).let_in(peer(old, "seal"))
-    Gate(new, 0).let_in(peer(new, "open"))
+    ResizeGate(old, 0).let_in(peer(old, "seal"))
+    ResizeGate(new, 0).let_in(peer(new, "open"))
     old, new = cluster.load(old.directory).sets()
-    assert welcome(Gate(old, 0), old) == {"seal"}
-    assert welcome(Gate(new, 0), new) == {"client-1", "copy", "open"}
+    assert welcome(ResizeGate(old, 0), old) == {"seal"}
+    assert welcome(ResizeGate(new, 0), new) == {"client-1", "copy", "open"}
 
 
 def test_the_seal_of_a_cancelled_resize_does_not_count_for_the_next(sets):
     old, _ = sets
-    Gate(old, 0).let_in(peer(old, "seal"))
+    ResizeGate(old, 0).let_in(peer(old, "seal"))
     back = resizing.end(old.directory, switch=False)
-    assert not Gate(back, 0).refusal(Peer("client", back.client().index))
+    assert not ResizeGate(back, 0).refusal(Peer("client", back.client().index))
     again = resizing.begin(old.directory, threshold(0))
-    assert welcome(Gate(again, 0), again) == {"client-1", "copy", "seal"}
+    assert welcome(ResizeGate(again, 0), again) == {"client-1", "copy", "seal"}
 
 
 def test_a_seal_is_deleted_only_once_its_resize_is_cancelled(tmp_path):
     before = cluster.create(tmp_path / "c", b=0)
     old = resizing.begin(before.directory, threshold(0))
-    Gate(old, 0).let_in(peer(old, "seal"))
+    ResizeGate(old, 0).let_in(peer(old, "seal"))
     (note,) = old.server_directory(0).glob("sealed-for-*")
     for version in (before, old):
-        Gate(version, 0)
+        ResizeGate(version, 0)
         assert note.exists()
-    Gate(resizing.end(old.directory, switch=False), 0)
+    ResizeGate(resizing.end(old.directory, switch=False), 0)
     assert not note.exists()
 
 
 @contextmanager
 def block_service(one, directory):
     with closing(BlockStore(directory, one.identity, False)) as store:
-        service = BlockService(one, 0, Answerer(store, one.quorums))
+        service = BlockService(one, 0, RequestHandler(store, one.quorums))
         with closing(service.reactor):
             yield service
 
@@ -158,7 +158,7 @@ def block_service(one, directory):
 def test_a_cancel_stops_the_change_log_of_a_block_server(sets, tmp_path):
     old, _ = sets
     with closing(BlockStore(tmp_path, old.identity, False)) as store:
-        answerer, cursor = Answerer(store, old.quorums), store.news(START).cursor
+        answerer, cursor = RequestHandler(store, old.quorums), store.news(START).cursor
         answerer.follow(old)
         assert store.change_log.is_on
         answerer.follow(resizing.end(old.directory, switch=False))
@@ -214,7 +214,7 @@ def test_block_servers_take_the_verbs_of_a_resize_only_from_its_keys(sets):
 
     assert may_ask(old.client(), Request(QUESTION, Verb.DELETE, []))
     assert allowed(old.client()) == []
-    assert allowed(Gate(new, 0).admitted[new.resize.copy.index]) == verbs
+    assert allowed(ResizeGate(new, 0).admitted[new.resize.copy.index]) == verbs
     for key in old.resize.keys:
         assert allowed(key) == [Verb.NEWS]
         assert not may_ask(key, Request(PUT, 0, []))
@@ -238,7 +238,7 @@ def at_a_replica(caller):
 @pytest.mark.parametrize("call", [READING, WRITING], ids=["read", "put"])
 def test_replicas_run_raw_methods_only_for_the_keys(sets, call):
     _, new = sets
-    assert at_a_replica(Gate(new, 0).admitted[new.resize.copy.index])[1](call).error is None
+    assert at_a_replica(ResizeGate(new, 0).admitted[new.resize.copy.index])[1](call).error is None
     assert isinstance(at_a_replica(new.client())[1](call).error, OperationRefused)
 
 
@@ -254,7 +254,7 @@ def test_replicas_tell_news_only_to_the_keys_and_to_root(sets):
 
 
 def test_no_chain_can_hold_a_raw_update():
-    assert REGISTRY.find(moving.PUT, RESIZING).alone
+    assert REGISTRY.find(resize_methods.PUT, RESIZING).alone
 
 
 # ---- the lookout
@@ -276,7 +276,7 @@ def greeters(new, liars, keys=None):
         for server, address in enumerate(new.servers):
             handler = Mock(on_connected=lambda _, server=server: admitted.append(server))
             reactor = stack.enter_context(closing(Reactor(handler, keys or new.server_tls(server), new.peers)))
-            reactor.gate = None if server in liars else Gate(new, server).refusal
+            reactor.gate = None if server in liars else ResizeGate(new, server).refusal
             reactor.listen(address.host, address.port)
             (thread := threading.Thread(target=serve, args=(reactor,))).start()
             stack.callback(thread.join)
@@ -287,17 +287,17 @@ def greeters(new, liars, keys=None):
 
 def test_a_lookout_believes_that_the_new_servers_are_open_when_more_say_so_than_can_lie(tmp_path):
     _, new = begun(tmp_path / "c", b=1)
-    lookout = Lookout(new, "client-1")
+    lookout = ResizeProbe(new, "client-1")
     with greeters(new, liars=[3]) as admitted:
         assert not eventually(lookout.is_open, lambda is_open: is_open or len(admitted) >= 2)
         assert set(admitted) == {3}
-        Gate(new, 5).let_in(peer(new, "open"))
+        ResizeGate(new, 5).let_in(peer(new, "open"))
         eventually(lookout.is_open)
 
 
 def test_a_client_that_listens_at_the_new_addresses_draws_nobody_there(tmp_path):
     _, new = begun(tmp_path / "c", b=0)
-    lookout = Lookout(new, "client-1")
+    lookout = ResizeProbe(new, "client-1")
     with greeters(new, liars=[0], keys=new.client_tls("client-1")):
         assert not lookout.is_open()
     with greeters(new, liars=[0]):
@@ -316,7 +316,7 @@ async def test_a_client_that_has_lost_its_servers_does_not_follow_one_liar(tmp_p
         async with open_client(old, "client-1", REGISTRY) as core:
             await until(lambda: len(admitted) >= 2 or core.cluster.is_new_set)
             assert core.cluster.servers == old.servers
-            Gate(new, 5).let_in(peer(new, "open"))
+            ResizeGate(new, 5).let_in(peer(new, "open"))
             await until(lambda: core.cluster.servers == new.servers)
 
 
@@ -366,8 +366,8 @@ def test_a_client_with_all_rights_can_do_nothing_that_the_keys_can(running):
             await blocks.put({name: block})
             for asking in (
                 lambda: blocks.news(0, START),
-                lambda: blocks.carry(0, {name: Promise(9, 1, 1 << 62)}),
-                lambda: blocks.carry_row(0, Entered(name, 9, False, 1, 1 << 62)),
+                lambda: blocks.carry(0, {name: BlockMetadata(9, 1, 1 << 62)}),
+                lambda: blocks.carry_row(0, CatalogRow(name, 9, False, 1, 1 << 62)),
             ):
                 with pytest.raises(PermissionError):
                     await asking()
@@ -434,7 +434,7 @@ def test_a_resize_that_was_killed_with_open_servers_can_only_be_finished(running
     old, new = running
 
     def run():
-        return Resizing(old, lambda _: None, lambda _: None)
+        return ResizeRun(old, lambda _: None, lambda _: None)
 
     with monkeypatch.context() as patch:
         patch.setattr(resizing, "end", Mock(side_effect=SystemExit))

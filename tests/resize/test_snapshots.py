@@ -6,7 +6,7 @@ import signal
 import pytest
 import trio
 
-from qunfs.admin.resize import Resizing
+from qunfs.admin.resize import ResizeRun
 from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks.names import name_of
 from qunfs.cluster import changing
@@ -21,7 +21,7 @@ from tests.snapshots.site import remove_all, running
 
 def test_a_table_arrives_whose_only_holder_hangs_during_the_pause(monkeypatch):
     """The other server that has promised to keep it is a liar, and has thrown it away."""
-    copy, check, taken = Resizing._copy_beside_mounts, Resizing._check_snapshots, []
+    copy, check, taken = ResizeRun._copy_beside_mounts, ResizeRun._check_snapshots, []
 
     async def take(user):
         forger = Forger(user.blocks, user.survey.seal)
@@ -40,8 +40,8 @@ def test_a_table_arrives_whose_only_holder_hangs_during_the_pause(monkeypatch):
         os.kill(holder, signal.SIGCONT)
         return await check(run)
 
-    monkeypatch.setattr(Resizing, "_copy_beside_mounts", then_hang)
-    monkeypatch.setattr(Resizing, "_check_snapshots", after_waking)
+    monkeypatch.setattr(ResizeRun, "_copy_beside_mounts", then_hang)
+    monkeypatch.setattr(ResizeRun, "_check_snapshots", after_waking)
     with running(0, t=1) as site, resized_by_command(site):
         holder = block_pid(site.cluster, 0)
         said = site.text("resize", "-t", 0)
@@ -89,7 +89,7 @@ def test_a_check_that_runs_into_a_quota_keeps_the_old_servers_for_another_client
 @pytest.mark.parametrize("excused", [0, 1])
 def test_a_missing_block_waits_for_silent_old_servers_and_costs_no_other_its_pin(monkeypatch, excused):
     """A head that tells of a lost block does not tell which, so it may be another one that is missing now."""
-    believed, check = BlockMover._believed, Resizing._check_snapshots
+    believed, check = BlockMover._believed, ResizeRun._check_snapshots
     monkeypatch.setattr(BlockMover, "_believed", lambda *given: believed(*given)._replace(since_ns=0, until_ns=0))
 
     async def forge(user):
@@ -101,13 +101,13 @@ def test_a_missing_block_waits_for_silent_old_servers_and_costs_no_other_its_pin
         processes.stop(run._old, range(run._old.n))
         return await check(run)
 
-    monkeypatch.setattr(Resizing, "_check_snapshots", without_old_servers)
+    monkeypatch.setattr(ResizeRun, "_check_snapshots", without_old_servers)
     with running(0) as site, resized_by_command(site) as resize:
         before, taken = site.planted(), site.take("--keep", "1h")
         site.do(forge)
-        assert "see to the old block servers" in resize(3)
+        assert "bring back the old block servers" in resize(3)
         assert "lacks the last cluster.toml" in site.text("status", "--check", "--timeout", 60, code=1)
-        monkeypatch.setattr(Resizing, "_check_snapshots", None)
+        monkeypatch.setattr(ResizeRun, "_check_snapshots", None)
         said = site.text("resize", "--skip-check")
         site.reread()
         assert ("contents scrub" in said, "you may remove" in said, "waiting" in said) == (True, False, False)

@@ -66,7 +66,7 @@ def test_nothing_is_done_to_a_stopped_cluster(c, successor):
     before, shown = (c / "cluster.toml").read_text(), told(successor, c)
     assert not shown["may_stop"]
     assert "qunfs up " in shown["next_step"]
-    assert "does not run" in successor.said("upgrade", c, "--restart", code=1)
+    assert "is not running" in successor.said("upgrade", c, "--restart", code=1)
     assert "nothing changed" in successor.said("upgrade", c, "--finish", code=1)
     assert "replica 0: refused" in successor.said("upgrade", c, "--wait", "--timeout", 1, code=1)
     assert (c / "cluster.toml").read_text() == before

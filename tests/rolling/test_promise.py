@@ -32,16 +32,33 @@ RECORDED_RESIZES = ("simulation/test_resize_rules.py",)
 """Run only in protocols that can resize. In earlier ones, their updates would wait forever."""
 DEFINES_BYTES = re.compile(r"Struct\(|struct\.pack|^_?(\w+_)?(FORMAT|MAGIC)\b|CREATE TABLE", re.MULTILINE)
 ALSO = (
-    *("blocks/names", "blocks/sealing", "block_server/losses", "net/handshake", "net/introductions", "cluster/history"),
+    *(
+        "blocks/names",
+        "blocks/encryption",
+        "block_server/losses",
+        "net/handshake",
+        "net/version_negotiation",
+        "cluster/history",
+    ),
     *("protocol/model/packing", "protocol/model/private_ids", "protocol/store/resting", "nfsd/locks/monitor_list"),
-    *("objects/genesis", "snapshots/table", "upkeep/notices", "upkeep/records", "nfsd/handles"),
-    *("delegation/backlog", "delegation/commits", "own_types/running", "own_types/values", "own_types/ids"),
+    *("objects/genesis", "snapshots/table", "upkeep/notices", "upkeep/job_records", "nfsd/handles"),
+    *("delegation/backlog", "delegation/commit_timestamps", "own_types/execution", "own_types/values", "own_types/ids"),
     *(f"protocol/replica/{one}" for one in ("startup", "litter", "learning_rule", "queries", "object_sync")),
-    *("protocol/replica/state_machine", "nfsd/duplicates", "locks/locker", "host/mounts", "host/reloading"),
-    *("upkeep/presence", "upkeep/collecting", "upkeep/scrubbing", "cluster/tables"),
+    *("protocol/replica/state_machine", "nfsd/reply_cache", "locks/locker", "host/mounts", "host/reloading"),
+    *("upkeep/presence", "upkeep/garbage_collection", "upkeep/scrubbing", "cluster/tables"),
 )
 """These define formats without the usual signs."""
-NOT_OURS = ("bench/", "cli/", "compat/", "fuse_client/", "nfsd/", "net/tcp", "net/local", "scan/", "upkeep/inventory")
+NOT_OURS = (
+    "bench/",
+    "cli/",
+    "compat/",
+    "fuse_client/",
+    "nfsd/",
+    "net/tcp",
+    "net/unix_sockets",
+    "scan/",
+    "upkeep/inventory",
+)
 """These have the kernel's formats, those of NFS, and temporary files."""
 
 

@@ -10,9 +10,9 @@ import pytest
 from qunfs import cluster
 from qunfs.driver import client as driver
 from qunfs.driver.base import Driver
-from qunfs.net import introductions
-from qunfs.net.introductions import Caller, caller_untrusted, greeted_untrusted, greeting, name_to_call
+from qunfs.net import version_negotiation
 from qunfs.net.tls import Peer
+from qunfs.net.version_negotiation import PeerVersions, caller_untrusted, greeted_untrusted, greeting, name_to_call
 from qunfs.protocol.client.group import Group, as_member
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model import operation
@@ -288,9 +288,9 @@ def test_an_odd_name_says_nothing(name):
 
 @pytest.mark.parametrize("release", ["1.2.3", "1.2.dev3+g0123abc.d20260101", "", "..", "1!2.0", "\xe4 b", "9" * 200])
 def test_every_release_has_a_name_that_tls_takes(release, monkeypatch):
-    monkeypatch.setattr(introductions, "RELEASE", release)
+    monkeypatch.setattr(version_negotiation, "RELEASE", release)
     name = name_to_call(7)
     assert name.encode("idna") == name.encode()
     assert caller_untrusted(name)[:2] == (7, PROTOCOL)
     if release.startswith("1.2."):
-        assert caller_untrusted(name) == Caller(7, PROTOCOL, release)
+        assert caller_untrusted(name) == PeerVersions(7, PROTOCOL, release)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from qunfs.delegation.backlog import _FOLDED, Backlog
 from qunfs.delegation.conflicts import SETATTR
 from qunfs.delegation.holder import TAKE_AFTER, Holder, Mode
-from qunfs.delegation.tenure import THROUGH_MAX, UPDATES_BEFORE
+from qunfs.delegation.lease_lifecycle import THROUGH_MAX, UPDATES_BEFORE
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT, is_directory, type_of

@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from qunfs.locks.claims import Claim, Claims
+from qunfs.locks.claims import Claim, ClaimClient
 from qunfs.locks.ranges import END, Kind, Lock
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
@@ -235,7 +235,7 @@ class LocksWorld(FilesWorld):
 
         async def revoke(name: bytes) -> None:
             self.journal.forced.add(name)
-            await Claims(Core(), other.address.index).revoke(lock.obj, Claim(name), ALICE)
+            await ClaimClient(Core(), other.address.index).revoke(lock.obj, Claim(name), ALICE)
             self.clock.after(0, lambda: site.begin(commit))
 
         site.run(lock, "wait", 3.0)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgpack
 
-from qunfs.locks.errors import LockLost, NoLocks
+from qunfs.locks.errors import LockLost, LocksUnavailable
 from qunfs.locks.fence import Fence
 from qunfs.locks.locker import Locker
 from qunfs.locks.ranges import Kind, Lock
@@ -91,7 +91,7 @@ class Cache:
             while dirty := dict(self._dirty[obj]):
                 if self._world.chance_of("full disk"):
                     self._world.seen["full disks"] += 1
-                    raise OSError(errno.ENOSPC, "no room for blocks")
+                    raise OSError(errno.ENOSPC, "no space for blocks")
                 if self._world.chance_of("slow commit"):
                     await sleep(self._site.chance.choice((3, 25)))
                 old = await self._root(obj)
@@ -188,7 +188,7 @@ class Site(Process):
             return False
         try:
             obstacle = await request.outcome()
-        except NoLocks as error:
+        except LocksUnavailable as error:
             if self.world.seen["answers lost"] == lost and not journal.is_final(lock.obj):
                 raise Violation(f"refusal: {attempt} gets {error}") from error
             raise

@@ -3,7 +3,7 @@
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from qunfs.locks.claims import Claim, Claims, View
+from qunfs.locks.claims import Claim, ClaimClient, FileClaims
 from qunfs.locks.ranges import EVERYTHING, Span
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, client_of
@@ -29,7 +29,7 @@ class Intruder(Process):
 
     def __init__(self, world: "LocksWorld", index: int) -> None:
         super().__init__(world, index, 0)
-        self._claims = Claims(Core(), index)
+        self._claims = ClaimClient(Core(), index)
 
     def abuse(self, deed: str) -> None:
         self.begin(partial(self._abuse, deed))
@@ -47,7 +47,7 @@ class Intruder(Process):
         name = self.address.index.to_bytes(CLIENT_BYTES, "big") + self.chance.randbytes(NAME_BYTES - CLIENT_BYTES)
         return Claim(name, **spans)
 
-    async def _publish(self, obj: int, claim: Claim, claims: Claims | None = None) -> View | None:
+    async def _publish(self, obj: int, claim: Claim, claims: ClaimClient | None = None) -> FileClaims | None:
         try:
             return await (claims or self._claims).publish(obj, claim, MALLORY, is_new=True)
         except OperationRefused:
@@ -79,7 +79,7 @@ class Intruder(Process):
     async def _posing(self, obj: int, victim: Claim | None) -> bool:
         """It gives another's claim back, with its own badge and with the other's."""
         for client in () if victim is None else (self.address.index, client_of(victim.name)):
-            if await self._publish(obj, Claim(victim.name), Claims(Core(), client)) is not None:
+            if await self._publish(obj, Claim(victim.name), ClaimClient(Core(), client)) is not None:
                 raise Violation(f"rights: {self.address} has published the claim of another client")
         return victim is not None
 
@@ -92,5 +92,5 @@ class Intruder(Process):
         return victim is not None
 
 
-def _is_ok(view: View | None) -> bool:
+def _is_ok(view: FileClaims | None) -> bool:
     return view is not None and view.status is nfsstat3.NFS3_OK

@@ -9,7 +9,7 @@ from types import coroutine
 from typing import Any, Final
 
 from qunfs.delegation.holder import Holder
-from qunfs.locks.surroundings import Moment
+from qunfs.locks.interfaces import ClockReading
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.operation import Call
 from tests.simulation.files import FilesWorld
@@ -120,8 +120,8 @@ class Runtime:
         self._process = process
         self.spawn, self.signal = process.spawn, Signal
 
-    def now(self) -> Moment:
-        return Moment(self._process.now(), self._process.wall_ns())
+    def now(self) -> ClockReading:
+        return ClockReading(self._process.now(), self._process.wall_ns())
 
     def tell(self, line: str) -> None:
         self._process.world.trace(f"{self._process.address} logs: {line}")

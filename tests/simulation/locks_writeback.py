@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Mode
 from qunfs.nfs.types import sattr3
-from qunfs.objects.lock_names import ledger_of
+from qunfs.objects.lock_names import revocation_list_of
 from qunfs.objects.state import ATTRIBUTES_ROW, unpack_attributes
 from qunfs.protocol.model.errors import OutcomeUnknown
 from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains, new_lease, object_of
@@ -34,7 +34,7 @@ class QueueingSite(Site):
         world.seen["updates replayed"] += len(backlog.entries)
         lease, n = new_lease(index, place, 0), world.quorums.n
         homes = [home_of_chains(lease, beside, n) for beside in range(n)]
-        world.meet([(obj, LEASE_TYPE) for obj in (object_of(lease), ledger_of(index), *homes)])
+        world.meet([(obj, LEASE_TYPE) for obj in (object_of(lease), revocation_list_of(index), *homes)])
         self.client.wall_ns = self.wall_ns()
         self.client.delegate(Mode.ASYNC, place, backlog, self.chance.randbytes(16), lambda _: None)
 

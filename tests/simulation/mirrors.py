@@ -15,7 +15,7 @@ import trio
 from qunfs.mirror.namespace import Mirror
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ATTRIBUTES_TYPE
-from qunfs.objects.moving import PAGE_BYTES
+from qunfs.objects.resize_methods import PAGE_BYTES
 from qunfs.objects.state import ATTRIBUTES_ROW, unpack_attributes
 from qunfs.protocol.model.news import DEAD, ID_BYTES
 from qunfs.protocol.model.operation import TYPE_KEY

@@ -8,7 +8,7 @@ from types import coroutine
 from typing import TYPE_CHECKING, Any, Final
 
 from qunfs.delegation.backlog import Backlog, Entry
-from qunfs.delegation.commits import NEVER, oldest_stamp, stamped
+from qunfs.delegation.commit_timestamps import NEVER, oldest_stamp, stamped
 from qunfs.delegation.holder import Holder, Mode
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.service import MetadataService

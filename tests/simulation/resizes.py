@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from qunfs.mirror.notes import Notes
+from qunfs.mirror.copy_progress import CopyProgress
 from qunfs.protocol.model.errors import OutcomeUnknown, Removed
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import FINAL_KEY
@@ -66,7 +66,7 @@ class ResizeWorld:
         self._lock = Lock(self) if chance.random() < 0.25 else None
         self._on_files = [part for part in (self._lease, self._lock) if part is not None]
         self._mounts = [*self._writers, *(mount for part in self._on_files for mount in part.mounts)]
-        self._notes = Notes(":memory:")
+        self._notes = CopyProgress(":memory:")
         self._kill = trio.CancelScope()
         self._kills_left, self._restarts_left = chance.choice((0, 0, 1, 2)), chance.choice((0, 0, 1, 2))
         self._work_left = 0
@@ -128,7 +128,7 @@ class ResizeWorld:
             self.trace("the mover is killed")
             self.seen["movers killed"] += 1
             with closing(self._notes) as notes:
-                self._notes = Notes(":memory:")
+                self._notes = CopyProgress(":memory:")
                 notes.db.backup(self._notes.db)
 
     async def _command(self) -> None:

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, Final
 
-from qunfs.objects.moving import PAGE_BYTES
+from qunfs.objects.resize_methods import PAGE_BYTES
 from qunfs.protocol.model.operation import Call, Context, MethodFailed, ObjectView, Registry
 from qunfs.protocol.model.removal import removed_at
 from tests.simulation.clients import CREDENTIALS

@@ -13,7 +13,7 @@ from trio.testing import MockClock
 
 from qunfs.mirror.namespace import Mirror
 from qunfs.objects.ids import ATTRIBUTES_TYPE, ROOT
-from qunfs.objects.moving import PAGE_BYTES, PUT, READ_NAMESPACE
+from qunfs.objects.resize_methods import PAGE_BYTES, PUT, READ_NAMESPACE
 from qunfs.objects.state import ATTRIBUTES_ROW
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.model import lease

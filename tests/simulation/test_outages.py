@@ -89,7 +89,7 @@ def _chains_have_no_home() -> None:
 
 def _inquests_forget_wrong_clocks() -> None:
     """An object counts as closed when more servers say so than can lie."""
-    replace(ThresholdQuorums.exceeds_faulty, ThresholdQuorums.exceeds_malevolent, inside=gone._Inquest.judge)
+    replace(ThresholdQuorums.exceeds_faulty, ThresholdQuorums.exceeds_malevolent, inside=gone._RemovalCheck.judge)
 
 
 def _first_violation(breaks: Callable[[], None], t: int | None, kind: str, detail: str) -> tuple[str, str] | None:

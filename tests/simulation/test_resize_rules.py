@@ -10,13 +10,13 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from qunfs.mirror.notes import Notes
+from qunfs.mirror.copy_progress import CopyProgress
 from qunfs.nfs.calls import changes_of
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ATTRIBUTES_TYPE
 from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, badge_of
 from qunfs.objects.locks import END, PUBLISH
-from qunfs.objects.moving import PAGE_BYTES, PUT, READ
+from qunfs.objects.resize_methods import PAGE_BYTES, PUT, READ
 from qunfs.objects.state import CLAIM_ROWS
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.recall import WAIT_S
@@ -137,7 +137,7 @@ class Scene:
         genesis, self.file = genesis or two_files()[0], two_files()[1]
         self.old, self.new = (Harness(threshold(b), METHODS, genesis, clients=(1, 2)) for b in (1, 0))
         self.old.rights[COPY] = self.new.rights[COPY] = MOVES
-        self.user, self.way, self.notes = User(self.old, 1), Way(self.old), Notes(":memory:")
+        self.user, self.way, self.notes = User(self.old, 1), Way(self.old), CopyProgress(":memory:")
         self.begin_again()
 
     def begin_again(self) -> None:
@@ -297,7 +297,7 @@ def test_nothing_is_built_on_a_final_copy(scene: Scene) -> None:
     final = scene.new.history(0, A).head.src
     scene.user.do(writing([B], b"two"))
     scene.notes.close()
-    scene.notes = Notes(":memory:")
+    scene.notes = CopyProgress(":memory:")
     scene.begin_again()
     assert scene.moved(A, B) == (None, (b"end", b"two"))
     assert scene.new.history(0, A).head.src == final

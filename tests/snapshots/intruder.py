@@ -14,14 +14,14 @@ import pytest
 import trio
 
 from qunfs.block_server import index, pins
-from qunfs.block_server.answering import Answer, Answerer
+from qunfs.block_server.request_handler import Answer, RequestHandler
 from qunfs.block_server.store import BlockStore
 from qunfs.blocks import messages, placing
 from qunfs.blocks.client import BlockClient
-from qunfs.blocks.lanes import Job
-from qunfs.blocks.messages import GET, PUT, QUESTION, Entered, Request, Status, Verb
+from qunfs.blocks.encryption import ContentsCipher
+from qunfs.blocks.messages import GET, PUT, QUESTION, CatalogRow, Request, Status, Verb
 from qunfs.blocks.names import name_of
-from qunfs.blocks.sealing import Seal
+from qunfs.blocks.request_queue import Job
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
 from qunfs.nfs.service import MetadataService
@@ -31,12 +31,12 @@ from qunfs.objects.ids import ROOT, is_directory, new_id
 from qunfs.protocol.model.evidence import Finding
 from qunfs.snapshots.catalog import FORMAT, Catalog, Head, Snapshot
 from qunfs.snapshots.scrubbing import scrub_all
-from qunfs.snapshots.table import ID_BYTES, Builder
-from qunfs.snapshots.taking import Taker
-from qunfs.upkeep.holders import Holders
+from qunfs.snapshots.table import ID_BYTES, TableBuilder
+from qunfs.snapshots.taking import SnapshotCreator
 from qunfs.upkeep.inventory import Inventory
-from qunfs.upkeep.scrubbing import Scrubbed
-from qunfs.upkeep.survey import Survey
+from qunfs.upkeep.reference_scan import ReferenceScan
+from qunfs.upkeep.scrubbing import ScrubResult
+from qunfs.upkeep.server_group import BlockServerGroup
 from tests.upkeep.house import User
 
 DAY_S: Final = 86400
@@ -85,14 +85,14 @@ class Servers:
             answerer.store.close()
         shutil.rmtree(self._directory)
 
-    def _open(self, server: int) -> Answerer:
+    def _open(self, server: int) -> RequestHandler:
         self.folder(server).mkdir(parents=True, exist_ok=True)
         with pytest.MonkeyPatch.context() as patch:  # Nothing here has to outlast a crash.
             for module in (index, pins):
                 patch.setattr(module, "_SCHEMA", module._SCHEMA.replace("synchronous = FULL", "synchronous = OFF"))
             patch.setattr(os, "fsync", lambda _: None)
             store = BlockStore(self.folder(server), bytes(32), False, lambda: time.time_ns() - self.behind_ns[server])
-        answerer = Answerer(store, self.cluster.quorums)
+        answerer = RequestHandler(store, self.cluster.quorums)
         answerer.follow(self.cluster, server)
         store.reserve_bytes = 0
         return answerer
@@ -103,26 +103,26 @@ class Servers:
         assert self.core is not None
         core: Any = _Renamed(self.core, self.cluster.client(client).index)
         with Inventory(self.cluster.n) as inventory, trio.fail_after(120):
-            seal = Seal(self.cluster.contents_key(client))
-            survey = Survey(core, Holders(Direct(self, client)), seal, inventory, lambda *_: None)
+            seal = ContentsCipher(self.cluster.contents_key(client))
+            survey = ReferenceScan(core, BlockServerGroup(Direct(self, client)), seal, inventory, lambda *_: None)
             yield User(survey, MetadataService(self.core, self.cluster.n, secrets.randbits))
 
     async def take(self, client: str = UPKEEP) -> Snapshot:
         async with self.user(client) as user:
-            return (await Taker(user.survey).take(7 * DAY_S)).snapshot
+            return (await SnapshotCreator(user.survey).take(7 * DAY_S)).snapshot
 
-    async def scrub(self, client: str = UPKEEP) -> Scrubbed:
+    async def scrub(self, client: str = UPKEEP) -> ScrubResult:
         async with self.user(client) as user:
             return await scrub_all(user.survey)
 
     def catalog(self) -> Catalog:
-        return Catalog(Holders(Direct(self, UPKEEP)), Seal(self.cluster.contents_key(UPKEEP)))
+        return Catalog(BlockServerGroup(Direct(self, UPKEEP)), ContentsCipher(self.cluster.contents_key(UPKEEP)))
 
     async def ids(self) -> list[str]:
         return [snapshot.id for snapshot in await self.catalog().snapshots()]
 
     def forger(self, client: str = INTRUDER) -> "Forger":
-        return Forger(Direct(self, client), Seal(self.cluster.contents_key(client)))
+        return Forger(Direct(self, client), ContentsCipher(self.cluster.contents_key(client)))
 
 
 class _Renamed:
@@ -182,7 +182,7 @@ def asks(request: Request, verb: Verb) -> bool:
     return request.kind == QUESTION and request.detail == verb
 
 
-def listing_only(rows: Callable[[], Sequence[Entered]]) -> Lie:
+def listing_only(rows: Callable[[], Sequence[CatalogRow]]) -> Lie:
     """Return the lie of a server that makes up its catalog."""
     return lambda request, honest: (Status.OK, messages.pack_catalog(rows())) if asks(request, Verb.CATALOG) else honest
 
@@ -199,7 +199,7 @@ def denying(request: Request, honest: Answer) -> Answer:
 class Forger:
     """A forger has all rights and the contents key."""
 
-    def __init__(self, blocks: BlockClient, seal: Seal) -> None:
+    def __init__(self, blocks: BlockClient, seal: ContentsCipher) -> None:
         self.blocks, self._seal = blocks, seal
         self._unput: dict[bytes, bytes] = {}
         self.until_ns = time.time_ns() + 20 * DAY_NS
@@ -215,7 +215,7 @@ class Forger:
         return head._replace(**fields).pack()
 
     def build(self, table: Table) -> tuple[int, bytes]:
-        builder = Builder(self.add)
+        builder = TableBuilder(self.add)
         for (obj, key), value in sorted(table.items()):
             builder.add(obj.to_bytes(ID_BYTES) + key, value)
         return builder.finish()

@@ -15,14 +15,14 @@ from qunfs.admin.contents import open_catalog
 from qunfs.bench.system import temporary_replicas
 from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks.draft import Draft, Version
-from qunfs.blocks.vault import Vault
+from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.cluster import changing
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ftype3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.catalog import choose
-from qunfs.snapshots.trees import Tree
+from qunfs.snapshots.tree_diff import Tree
 from tests.support.programs import eventually
 from tests.upkeep.house import House, User
 
@@ -30,7 +30,7 @@ NEVER = 1 << 62
 LARGE = bytes(range(256)) * 2500
 
 
-async def picture(core, vault: Vault, n: int) -> dict:
+async def picture(core, vault: EncryptedStore, n: int) -> dict:
     """Return all that a user sees of a tree, by path.  Files with several names show which those are."""
     found, paths = {}, {}
     with Tree(core, n, lambda _: None) as tree:
@@ -111,7 +111,7 @@ class Site(House):
             async with open_catalog(self.cluster, "client-1", 60) as catalog:
                 frozen = catalog.open(choose(await catalog.snapshots(), name))
                 assert (await MetadataService(frozen, 1, secrets.randbits).getattr(SUPERUSER, ROOT)).obj_attributes
-                return await picture(frozen, Vault(frozen._servers, frozen._seal), self.cluster.n)
+                return await picture(frozen, EncryptedStore(frozen._servers, frozen._seal), self.cluster.n)
 
         return trio.run(read)
 

@@ -7,7 +7,7 @@ from itertools import combinations
 import pytest
 
 from qunfs import cluster
-from qunfs.blocks.messages import Entered
+from qunfs.blocks.messages import CatalogRow
 from qunfs.cluster import changing
 from qunfs.cluster.history import is_altered
 from qunfs.cluster.snapshots import Snapshots, parse_schedule
@@ -28,16 +28,16 @@ def snapshot(at_s: float, name: str = "00", **head: object) -> Snapshot:
 @pytest.mark.parametrize("told", [None, -5, 1 << 62])
 def test_liars_alone_list_nothing_and_move_no_time(b: int, t: int, told: int | None) -> None:
     n = 3 * t + 2 * b + 1
-    lies = [] if told is None else [Entered(name, 9, False, told, told) for name in (GOOD, GOOD, FALSE)]
+    lies = [] if told is None else [CatalogRow(name, 9, False, told, told) for name in (GOOD, GOOD, FALSE)]
     for unheard in combinations(range(b, n), t):  # The last t servers have missed the snapshot.
-        rows = {s: [Entered(GOOD, 1, False, 100 + s, 500)] * (s < n - t) for s in range(b, n) if s not in unheard}
+        rows = {s: [CatalogRow(GOOD, 1, False, 100 + s, 500)] * (s < n - t) for s in range(b, n) if s not in unheard}
         (one,) = believed(b, rows | dict.fromkeys(range(b), lies))
         assert (one.name, one.until_ns, one.takers) == (GOOD, 500, (1,))
         assert 100 <= one.at_ns < 100 + n
 
 
 def test_a_scrub_does_not_make_its_client_the_taker() -> None:
-    rows = {server: [Entered(FALSE, 9 if server < 2 else 1, server >= 2, 5, 9)] for server in range(6)}
+    rows = {server: [CatalogRow(FALSE, 9 if server < 2 else 1, server >= 2, 5, 9)] for server in range(6)}
     assert believed(1, rows)[0].takers == (9,)
 
 
@@ -94,11 +94,11 @@ def test_a_schedule_and_a_drop_are_kept_in_the_file(tmp_path) -> None:
     )
     assert not is_altered(made)
     assert is_altered(replace(made, snapshots=Snapshots()))
-    with pytest.raises(LocalError, match="no less"):
+    with pytest.raises(LocalError, match="at least that"):
         changing.set_schedule(made.directory, None, DAY)
 
 
-@pytest.mark.parametrize(("rule", "why"), [("1h", "no rule"), ("2d:1h", "without a snapshot"), ("1m:1d", "limit")])
+@pytest.mark.parametrize(("rule", "why"), [("1h", "not a rule"), ("2d:1h", "without a snapshot"), ("1m:1d", "limit")])
 def test_a_bad_rule_is_explained(rule: str, why: str) -> None:
     with pytest.raises(LocalError, match=why):
         parse_schedule([rule])

@@ -141,7 +141,7 @@ def test_a_failed_swap_leaves_only_a_draft_which_nobody_may_add_to(small: Site, 
     (draft,) = set(small.do(User.names)) - {b"moved", b"note"}
     where = small.do(User.attributes, draft).fileid
     small.do(lambda user: user.service.mkdir(SUPERUSER, where, b"added", sattr3()))
-    assert "remove it" in small.text("snapshot restore", "latest", "/d", "--exact", code=1)
+    assert "move it away" in small.text("snapshot restore", "latest", "/d", "--exact", code=1)
 
 
 @pytest.mark.parametrize("step", [(MetadataService, "rename"), (QuClient, "update")], ids=["renames", "every-update"])

@@ -8,14 +8,14 @@ from pathlib import Path
 
 from qunfs import cluster
 from qunfs.block_server.store import BlockStore
-from qunfs.blocks.sealing import Seal
+from qunfs.blocks.encryption import ContentsCipher
 from qunfs.mirror.namespace import FORMAT, Mirror
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.quorum import threshold
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.catalog import believed, parse_head_untrusted
-from qunfs.snapshots.table import Frozen
+from qunfs.snapshots.table import SnapshotReader
 
 TAKEN_NS = 1798526254 * 10**9
 
@@ -36,12 +36,12 @@ async def test_the_first_snapshot_is_listed_pinned_and_read(tmp_path: Path) -> N
             (tmp_path / member.name).write_bytes(archive.extractfile(member).read())
     identity = bytes.fromhex((tmp_path / "format").read_text().split("\n")[1])
     store = BlockStore(tmp_path, identity, clock=lambda: TAKEN_NS + 10**12)
-    seal = Seal(bytes.fromhex((tmp_path / "contents.key").read_text()))
+    seal = ContentsCipher(bytes.fromhex((tmp_path / "contents.key").read_text()))
     assert not store.delete([listed.name for listed in store.page(b"")], 1 << 62)
     (listing,) = believed(0, {0: store.catalog()})
     head = parse_head_untrusted(seal.open(store.get(listing.name)))
     assert (head.label, head.files, store.condition().losses) == ("first", 1, 0)
-    old = MetadataService(Frozen(Stored(store), seal, head.depth, bytes.fromhex(head.top)), 1, int)
+    old = MetadataService(SnapshotReader(Stored(store), seal, head.depth, bytes.fromhex(head.top)), 1, int)
     root = (await old.contents(SUPERUSER, (await old.lookup(SUPERUSER, ROOT, b"letter")).object)).root
     assert seal.open(store.get(root[1:])) == b"hello"
 

@@ -20,9 +20,9 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots import table
 from qunfs.snapshots.catalog import Catalog, choose
-from qunfs.snapshots.restoring import Pinned, Restore
-from qunfs.snapshots.table import ID_BYTES, Frozen
-from qunfs.snapshots.trees import Tree, follow
+from qunfs.snapshots.restoring import PinCheck, Restore
+from qunfs.snapshots.table import ID_BYTES, SnapshotReader
+from qunfs.snapshots.tree_diff import Tree, follow
 from tests.snapshots.intruder import Forger, Table, attributes, directory, some_id
 from tests.upkeep.house import House, User
 
@@ -99,7 +99,7 @@ def test_odd_rows_are_restored_or_refused(shared: House) -> None:
         name = await forger_of(user).forge(side_by_side([{}, *ODD.values()]))
         catalog = Catalog(user.survey.holders, user.survey.seal)
         snapshot = choose(await catalog.snapshots(), name)
-        frozen, pinned = catalog.open(snapshot), Pinned(catalog, snapshot, 3600)
+        frozen, pinned = catalog.open(snapshot), PinCheck(catalog, snapshot, 3600)
         for path in ([b"%d" % number] for number in range(1 + len(ODD))):
             with Tree(frozen, n, print) as old, Tree(core, n, print) as live:
                 restore = Restore(user.survey, old, live, user.service, pinned, snapshot.listing.name, False, print)
@@ -176,7 +176,7 @@ def test_names_that_cut_the_table_small_cost_no_more_than_their_number(
         top = forger.build(directory(ROOT, dict.fromkeys(names, FILE)))
         await forger.enter([])
         call = query_call(SUPERUSER, "fsck.rows", ROOT, (b"", 1 << 19), large=True)
-        await Frozen(user.blocks, user.survey.seal, *top).query(call)
+        await SnapshotReader(user.blocks, user.survey.seal, *top).query(call)
 
     monkeypatch.setattr(table.TableView, "_below", counting)
     shared.do(read)

@@ -14,10 +14,10 @@ from qunfs.block_server import pins
 from qunfs.block_server.log import footprint
 from qunfs.blocks import messages, placing
 from qunfs.blocks.draft import Version
-from qunfs.blocks.messages import GET, Entered, Request, Status, Verb
+from qunfs.blocks.messages import GET, CatalogRow, Request, Status, Verb
 from qunfs.blocks.names import name_of
 from qunfs.cluster import Cluster
-from qunfs.cluster.snapshots import Drop, Snapshots, parse_schedule
+from qunfs.cluster.snapshots import DropOrder, Snapshots, parse_schedule
 from qunfs.driver.client import open_client
 from qunfs.dump.copy import ASIDE
 from qunfs.objects import REGISTRY
@@ -27,8 +27,8 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots import retention, schedule, scrubbing
 from qunfs.snapshots.catalog import Snapshot
-from qunfs.snapshots.trees import Tree, follow
-from qunfs.upkeep import survey
+from qunfs.snapshots.tree_diff import Tree, follow
+from qunfs.upkeep import reference_scan
 from tests.snapshots.intruder import (
     ACCOMPLICE,
     DAY_NS,
@@ -110,8 +110,8 @@ async def test_snapshot_outlasts_all_verbs_and_a_server_that_denies_it(servers: 
 async def test_liar_neither_backdates_nor_ends_a_snapshot(servers: Servers) -> None:
     good, began_ns = await servers.take(), time.time_ns()
     false = bytes.fromhex(await servers.forger().forge(directory(ROOT, {}), at=[1], began_ns=0))
-    rows = [Entered(good.listing.name, 1, False, 2**63 - 1, -(2**63))]
-    rows += [Entered(false, client, False, -(2**63), 2**63 - 1) for client in range(100)]
+    rows = [CatalogRow(good.listing.name, 1, False, 2**63 - 1, -(2**63))]
+    rows += [CatalogRow(false, client, False, -(2**63), 2**63 - 1) for client in range(100)]
     servers.lies[0] = listing_only(lambda: rows)
     first, second = await servers.catalog().snapshots()
     assert (first.id, first.until_ns) == (good.id, good.until_ns)
@@ -123,7 +123,7 @@ async def test_nothing_is_backdated_with_a_liar_and_a_server_down(tmp_path: Path
     servers = Servers(cluster.create(tmp_path / "c", b=1, t=2, contents="replicated"), tmp_path / "servers")
     began_ns = time.time_ns()
     name = bytes.fromhex(await servers.forger().forge(directory(ROOT, {}), at=range(servers.cluster.n - 2)))
-    servers.lies[0], servers.down = listing_only(lambda: [Entered(name, 1, False, 0, 0)]), {1}
+    servers.lies[0], servers.down = listing_only(lambda: [CatalogRow(name, 1, False, 0, 0)]), {1}
     (found,) = await servers.catalog().snapshots()
     servers.close()
     assert found.listing.at_ns >= began_ns
@@ -326,12 +326,12 @@ async def test_prolonging_waits_for_the_end_of_an_upgrade(servers: Servers) -> N
         await prolong(servers, good)
 
 
-async def prepare_drop(servers: Servers, old: Snapshot) -> Drop:
+async def prepare_drop(servers: Servers, old: Snapshot) -> DropOrder:
     async with servers.user(OPERATOR) as user:
-        return Drop(9, 0, await retention.prepare_drop(user.survey, {old.listing.name}))
+        return DropOrder(9, 0, await retention.prepare_drop(user.survey, {old.listing.name}))
 
 
-async def obey(servers: Servers, order: Drop) -> None:
+async def obey(servers: Servers, order: DropOrder) -> None:
     servers.cluster = replace(servers.cluster, snapshots=Snapshots(drops=(order,)))
     for server in servers.all:
         servers.restart(server)
@@ -354,7 +354,7 @@ async def test_drop_of_the_oldest_spares_a_snapshot_that_is_being_entered(server
     await write(servers)
     old, young = await servers.take(), await servers.take()
     for server in servers.all[1:]:
-        servers.lies[server] = listing_only(lambda: [Entered(old.listing.name, 1, False, 0, old.until_ns)])
+        servers.lies[server] = listing_only(lambda: [CatalogRow(old.listing.name, 1, False, 0, old.until_ns)])
     order = await prepare_drop(servers, old)
     await obey(servers, order)
     assert [row.head for row in servers.answerers[0].store.catalog()] == [young.listing.name]
@@ -377,7 +377,7 @@ async def test_false_snapshots_and_a_liar_do_not_put_off_the_schedule(servers: S
     good, forger = await servers.take(), servers.forger()
     (false,) = await forger.enter(forger.heads(1), [1, 2])
     await servers.scrub()
-    rows = [Entered(name, 1, False, 2**63 - 1, 2**63 - 1) for name in (false, good.listing.name)]
+    rows = [CatalogRow(name, 1, False, 2**63 - 1, 2**63 - 1) for name in (false, good.listing.name)]
     servers.lies[0] = listing_only(lambda: rows)
     assert await due_keep_s(servers, 3600)
 
@@ -408,7 +408,7 @@ async def test_snapshot_gets_to_a_new_server_although_the_root_is_hidden(servers
     good = await servers.take()
     servers.replace(0)
     with pytest.MonkeyPatch.context() as patch, pytest.RaisesGroup(LocalError, flatten_subgroups=True):
-        patch.setattr(survey, "ROOT", some_id(1, is_dir=True))
+        patch.setattr(reference_scan, "ROOT", some_id(1, is_dir=True))
         await servers.scrub()
     assert [row.head for row in await servers.forger().blocks.catalog(0)] == [good.listing.name]
 

@@ -9,7 +9,7 @@ import pytest
 from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks.client import BlockClient
 from qunfs.cluster import changing
-from qunfs.snapshots.taking import Taker
+from qunfs.snapshots.taking import SnapshotCreator
 from tests.snapshots.site import Site, destroy, remove_all, running
 from tests.support.programs import stopped
 from tests.upkeep.house import User, total
@@ -127,7 +127,7 @@ def test_a_taker_that_is_killed_at_any_step_leaves_nothing_listed_that_is_not_pi
         left = step
         with monkeypatch.context() as patch:
             patch.setattr(BlockClient, "_run", until_killed)
-            await Taker(user.survey).take(3600)
+            await SnapshotCreator(user.survey).take(3600)
 
     async def unpinned(user: User) -> set[bytes]:
         """Return the blocks of which fewer than two servers have a pin."""

@@ -23,8 +23,8 @@ from qunfs.objects.ids import ROOT
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots import table, taking
 from qunfs.snapshots.catalog import Snapshot
-from qunfs.snapshots.keeping import Keeper
-from qunfs.snapshots.trees import follow
+from qunfs.snapshots.pinning import SnapshotPinner
+from qunfs.snapshots.tree_diff import follow
 from tests.dump.conftest import quiet
 from tests.snapshots.intruder import DAY_S, UPKEEP, Servers
 from tests.snapshots.site import destroy, picture, plant, remove_all
@@ -48,7 +48,7 @@ class Scene(Servers):
     async def snapshot(self, days: float) -> Snapshot:
         self.read, self.pinned = set(), set()
         async with self.user() as user:
-            return (await taking.Taker(user.survey).take(days * DAY_S)).snapshot
+            return (await taking.SnapshotCreator(user.survey).take(days * DAY_S)).snapshot
 
     async def require_equal_to_live(self, snapshot: Snapshot) -> None:
         async with self.user() as user:
@@ -62,7 +62,7 @@ class Scene(Servers):
 
 @pytest.fixture
 async def scene(running: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Scene]:
-    read, pin = Copier._read, Keeper.pin
+    read, pin = Copier._read, SnapshotPinner.pin
 
     async def counting_read(copier, source, objects, *more):
         made.read.update(objects)
@@ -73,7 +73,7 @@ async def scene(running: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         return await pin(keeper, names, *more)
 
     monkeypatch.setattr(Copier, "_read", counting_read)
-    monkeypatch.setattr(Keeper, "pin", counting_pin)
+    monkeypatch.setattr(SnapshotPinner, "pin", counting_pin)
     monkeypatch.setattr(table, "_ROWS_MIN", 2)
     monkeypatch.setattr(table, "_CUT_BITS", 1)
     mirror_path(running).unlink(missing_ok=True)
@@ -136,9 +136,9 @@ async def test_a_snapshot_that_outlasts_the_earlier_ones_pins_everything(scene: 
 @pytest.mark.parametrize("event", ["drop", "loss", "unlisted"])
 async def test_earlier_pins_are_not_relied_on_after(scene: Scene, event: str, monkeypatch: pytest.MonkeyPatch) -> None:
     await scene.snapshot(30)
-    pins, begin = scene.answerers[0].store._pins, Keeper.begin_checked
+    pins, begin = scene.answerers[0].store._pins, SnapshotPinner.begin_checked
 
-    async def begin_with_loss(keeper: Keeper, keep_s: float) -> None:
+    async def begin_with_loss(keeper: SnapshotPinner, keep_s: float) -> None:
         await begin(keeper, keep_s)
         keeper.conditions[0] = keeper.conditions[0]._replace(losses=1)
 
@@ -146,7 +146,7 @@ async def test_earlier_pins_are_not_relied_on_after(scene: Scene, event: str, mo
     if event == "drop":
         pins.dropped += 1
     elif event == "loss":
-        monkeypatch.setattr(Keeper, "begin_checked", begin_with_loss)
+        monkeypatch.setattr(SnapshotPinner, "begin_checked", begin_with_loss)
     else:
         pins._db.execute("DELETE FROM catalog")
     scene.require_pins(await scene.snapshot(2))

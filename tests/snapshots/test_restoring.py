@@ -8,13 +8,13 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.blocks.sealing import Seal
+from qunfs.blocks.encryption import ContentsCipher
 from qunfs.cluster.times import parse_times
 from qunfs.driver.client import QuClient
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
 from qunfs.scan.walk import SUPERUSER
-from qunfs.upkeep.collecting import collect
+from qunfs.upkeep.garbage_collection import collect
 from tests.snapshots.site import Site, destroy, remove_all, running
 from tests.support.programs import said
 from tests.upkeep.house import User, said_here, total
@@ -170,7 +170,7 @@ def test_a_file_whose_blocks_are_lost_replaces_none(small: Site) -> None:
 def test_a_file_whose_blocks_have_rotted_unnoticed_replaces_none(small: Site) -> None:
     small.do(User.write, b"f", b"rots" * 100)
     small.take()
-    sealed = Seal(small.cluster.contents_key()).seal(b"rots" * 100)
+    sealed = ContentsCipher(small.cluster.contents_key()).seal(b"rots" * 100)
     rotten = 0
     for segment in small.cluster.directory.glob("servers/*/blocks/*.segment"):
         if (at := segment.read_bytes().find(sealed)) >= 0:

@@ -6,25 +6,25 @@ from contextlib import closing
 import msgpack
 import pytest
 
+from qunfs.blocks.encryption import ContentsCipher
 from qunfs.blocks.names import name_of
-from qunfs.blocks.sealing import Seal
 from qunfs.dump.taking import write_copy
-from qunfs.dump.writing import Lines
+from qunfs.dump.writing import LineGenerator
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.scan.walk import SUPERUSER
-from qunfs.snapshots.rows import Rows
-from qunfs.snapshots.table import Builder, Forged, Frozen
-from qunfs.snapshots.trees import Tree
+from qunfs.snapshots.rows import RowSorter
+from qunfs.snapshots.table import MalformedSnapshot, SnapshotReader, TableBuilder
+from qunfs.snapshots.tree_diff import Tree
 from tests.dump.conftest import bench, grow, load, new_core, quiet, tree_of
 from tests.fsck.conftest import N
 from tests.nfs.conftest import ALICE, ROOT_USER
 
 __all__ = ["bench"]
 
-SEAL = Seal(bytes(32))
+SEAL = ContentsCipher(bytes(32))
 
 
 class Shelf(dict):
@@ -39,14 +39,14 @@ class Shelf(dict):
         return [self[name] for name in names]
 
 
-async def freeze(core, shelf: Shelf) -> Frozen:
-    with Tree(core, N, quiet) as tree, closing(Rows()) as rows:
+async def freeze(core, shelf: Shelf) -> SnapshotReader:
+    with Tree(core, N, quiet) as tree, closing(RowSorter()) as rows:
         await tree.read(ROOT)
-        await Lines(tree, rows.put, quiet, True).give()
-        builder = Builder(shelf.add)
+        await LineGenerator(tree, rows.put, quiet, True).give()
+        builder = TableBuilder(shelf.add)
         for key, value in rows.in_order():
             builder.add(key, value)
-    return Frozen(shelf, SEAL, *builder.finish())
+    return SnapshotReader(shelf, SEAL, *builder.finish())
 
 
 async def test_a_table_has_all_of_a_tree_and_refuses_changes(bench) -> None:
@@ -80,12 +80,12 @@ async def test_a_node_that_is_named_twice_makes_a_table_forged() -> None:
     add, root = (shelf := Shelf()).add, ROOT.to_bytes(8)
     leaf = add(msgpack.packb([(root + b"e1", b"")]))
     top = add(msgpack.packb([(root + b"e1", leaf), (root + b"e2", leaf)]))
-    with pytest.raises(Forged):
-        await Frozen(shelf, SEAL, 1, top).query(query_call(SUPERUSER, "fsck.rows", ROOT, (b"", 999)))
+    with pytest.raises(MalformedSnapshot):
+        await SnapshotReader(shelf, SEAL, 1, top).query(query_call(SUPERUSER, "fsck.rows", ROOT, (b"", 999)))
 
 
 @pytest.mark.parametrize("node", [b"", b"\x90", b"\x01", msgpack.packb([(1, 2)]), msgpack.packb([(b"k" * 9, b"")] * 2)])
 async def test_a_node_that_makes_no_sense_is_an_error(node: bytes) -> None:
     top = (shelf := Shelf()).add(node)
-    with pytest.raises(Forged):
-        await Frozen(shelf, SEAL, 0, top).query(query_call(SUPERUSER, "attr.getattr", ROOT))
+    with pytest.raises(MalformedSnapshot):
+        await SnapshotReader(shelf, SEAL, 0, top).query(query_call(SUPERUSER, "attr.getattr", ROOT))

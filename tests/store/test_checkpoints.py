@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from qunfs import native
-from qunfs.server.checkpoints import Checkpoints, roundest
+from qunfs.server.checkpoints import CheckpointScheduler, roundest
 from qunfs.server.disk_rows import ROWS_MAX
 from qunfs.server.store import open_store
 from tests.store.disks import fill as fill_disk
@@ -51,7 +51,7 @@ def checkpoints_of_six(every_ms, rows, plans):
     """When each makes one.  They begin differently full, and every 50 updates another is left out."""
     clock, chance = Clock(), Random(1)
     stores = [Filling(clock, chance.randrange(ROWS_MAX)) for _ in range(6)]
-    planners = [Checkpoints(store, clock) for store in stores] if plans else []
+    planners = [CheckpointScheduler(store, clock) for store in stores] if plans else []
     for update in range(10_000):
         if update % 50 == 0:
             left_out = chance.choice(stores)
@@ -80,7 +80,7 @@ def test_the_roundest_number_is_found():
 @pytest.mark.parametrize("jump_ms", [0, -(10**9)], ids=["steady", "set back"])
 def test_a_store_that_fills_makes_a_checkpoint_before_it_has_to(tmp_path, jump_ms):
     clock, store = Clock(), open_store(tmp_path / "data", {}, "async")
-    planner, before, obj = Checkpoints(store, clock), store.checkpoints, 1000
+    planner, before, obj = CheckpointScheduler(store, clock), store.checkpoints, 1000
     while store.checkpoints == before:
         clock.ms += 1 + (jump_ms if obj == 1010 else 0)
         obj += 1
@@ -97,7 +97,7 @@ def test_a_store_that_fills_makes_a_checkpoint_before_it_has_to(tmp_path, jump_m
 def test_little_is_left_in_the_log_however_long():
     clock = Clock()
     store = Filling(clock, ROWS_MAX // 8)
-    planner = Checkpoints(store, clock)
+    planner = CheckpointScheduler(store, clock)
     for _ in range(100):
         assert planner.step() == math.inf
         clock.ms += 60_000
@@ -109,7 +109,7 @@ def test_little_is_left_in_the_log_however_long():
 def test_a_wrong_clock_at_most_doubles_the_checkpoints(step_ms):
     clock = Clock()
     store = Filling(clock, 0)
-    planner = Checkpoints(store, clock)
+    planner = CheckpointScheduler(store, clock)
     for _ in range(20 * 64):
         clock.ms += step_ms
         store.take(ROWS_MAX // 64)
@@ -119,7 +119,7 @@ def test_a_wrong_clock_at_most_doubles_the_checkpoints(step_ms):
 
 def test_a_planned_checkpoint_needs_no_more_room_and_a_kill_after_it_loses_nothing(small_disk):
     clock, store = Clock(), open_store(small_disk / "data", {}, "async")
-    planner, before, made = Checkpoints(store, clock), store.checkpoints, {}
+    planner, before, made = CheckpointScheduler(store, clock), store.checkpoints, {}
 
     def add_one():
         obj = 1000 + len(made)

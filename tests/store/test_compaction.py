@@ -5,8 +5,8 @@ import shutil
 
 import pytest
 
-from qunfs.server.compaction import PAUSE_S, Compaction
-from qunfs.server.rewriting import FOLDER
+from qunfs.server.compaction import PAUSE_S, CompactionScheduler
+from qunfs.server.database_rewrite import FOLDER
 from qunfs.server.store import open_store
 
 N, SERVER, PATIENCE_S = 6, 2, 600.0
@@ -17,7 +17,7 @@ class Replica:
     def __init__(self, directory):
         self.now = 0.0
         self.store = open_store(directory, {1: {}}, "async")
-        self.compaction = Compaction(self.store, SERVER, N, lambda: self.now)
+        self.compaction = CompactionScheduler(self.store, SERVER, N, lambda: self.now)
 
     def holds(self, megabytes):
         self.store.disk.apply([(key, bytes(1 << 20) if at < megabytes else None) for at, key in enumerate(KEYS)])
@@ -83,7 +83,7 @@ def test_a_failure_is_told_until_the_next_try(replica, monkeypatch, tmp_path, ca
         assert replica.compaction.status() == {"rewrites": 0, "rewriting": 0}
         assert not replica.runs(10)
     assert "free 16 MB or more" in replica.compaction.status()["rewrite_failure"]
-    assert "serves on" in caplog.text
+    assert "keeps serving" in caplog.text
     assert replica.compaction.wait_s() == math.inf
     replica.compaction.ask()
     assert replica.runs(10)

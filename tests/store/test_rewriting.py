@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from qunfs.protocol.model.errors import StorageError
-from qunfs.server import rewriting
+from qunfs.server import database_rewrite
+from qunfs.server.database_rewrite import FOLDER, Rewrite, RewriteAborted
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, LmdbRows
-from qunfs.server.rewriting import FOLDER, NotRewritten, Rewrite
 from qunfs.server.store import open_store
 from tests.store.disks import disk, fill, fill_inodes
 from tests.store.test_disk_rows import killed_at
@@ -133,7 +133,7 @@ def test_killed_at_every_step_nothing_is_lost(tmp_path, durability):
         shutil.copytree(origin, data)
         was_killed, reported = killed_at(point, data, durability, commit_while_rewriting)
         leftovers.add(tuple(sorted(path.name for path in (data / FOLDER).glob("*"))))
-        rewriting.remove_leftovers(data)
+        database_rewrite.remove_leftovers(data)
         rows, store = open_small(data, durability)
         assert number_of(store) - max(4, reported) in (0, 1)
         commit_one(store, number_of(store) + 1)
@@ -150,7 +150,7 @@ def test_leftovers_that_cannot_be_removed_are_not_built_on(tmp_path):
     old.apply([(key, value if key not in left else b"old") for key, value in rows.table.scan(b"")])
     old.close()
     (tmp_path / "data" / FOLDER).symlink_to(tmp_path / "elsewhere")
-    with pytest.raises(NotRewritten, match="is in the way"):
+    with pytest.raises(RewriteAborted, match="is in the way"):
         finish(Rewrite(rows))
     assert dict(rows.scan(b"")) == left
     rows.close()
@@ -177,7 +177,12 @@ def test_a_start_removes_leftovers(tmp_path):
 def test_the_new_file_is_on_the_disk_before_its_name_and_the_name_before_the_end(tmp_path, monkeypatch, durability):
     rows, _ = thinned(tmp_path, durability, 100)
     rewrite, steps = Rewrite(rows), []
-    for owner, name in ((LmdbRows, "_commit"), (LmdbRows, "sync"), (Path, "replace"), (rewriting, "sync_directory")):
+    for owner, name in (
+        (LmdbRows, "_commit"),
+        (LmdbRows, "sync"),
+        (Path, "replace"),
+        (database_rewrite, "sync_directory"),
+    ):
         real = getattr(owner, name)
         monkeypatch.setattr(owner, name, lambda *all, name=name, real=real: (steps.append(name), real(*all))[1])
     finish(rewrite)
@@ -192,7 +197,7 @@ def broken(*_):
 def test_a_rename_that_fails_leaves_the_old_file_in_use(tmp_path, monkeypatch):
     rows, left = thinned(tmp_path, "sync", 100)
     monkeypatch.setattr(Path, "replace", broken)
-    with pytest.raises(NotRewritten, match="Input/output error"):
+    with pytest.raises(RewriteAborted, match="Input/output error"):
         finish(Rewrite(rows))
     rows.apply([(b"new", b"row")])
     assert dict(rows.scan(b"")) == left | {b"new": b"row"}
@@ -202,7 +207,7 @@ def test_a_rename_that_fails_leaves_the_old_file_in_use(tmp_path, monkeypatch):
 
 def test_nothing_is_acknowledged_once_the_name_may_not_last(tmp_path, monkeypatch):
     rows, left = thinned(tmp_path, "sync", 100)
-    monkeypatch.setattr(rewriting, "sync_directory", broken)
+    monkeypatch.setattr(database_rewrite, "sync_directory", broken)
     with pytest.raises(StorageError):
         finish(Rewrite(rows))
     with pytest.raises(StorageError):
@@ -218,7 +223,7 @@ def test_another_database_in_the_place_of_a_moved_one_is_left_alone(tmp_path):
     (tmp_path / "data").rename(tmp_path / "aside")
     DiskRows(tmp_path / "data", "sync").close()
     other = (tmp_path / "data" / "data.mdb").stat()
-    with pytest.raises(NotRewritten, match="was moved"):
+    with pytest.raises(RewriteAborted, match="was moved"):
         Rewrite(rows)
     assert os.path.samestat(other, (tmp_path / "data" / "data.mdb").stat())
     rows.close()
@@ -241,7 +246,7 @@ def test_a_disk_that_fills_before_any_step_loses_nothing(tmp_path, durability, u
                     if rewrite.step():
                         break
                 outcomes.append("done")
-            except NotRewritten as error:
+            except RewriteAborted as error:
                 outcomes.append("free" in str(error))
             assert not (small / "data" / FOLDER).exists()
             rows.apply([(b"new", b"row")])
@@ -260,7 +265,7 @@ def test_a_quota_that_the_disk_does_not_tell_of_loses_nothing(tmp_path, monkeypa
         rows, left = thinned(small / "data", durability, kept=1)
         rewrite = Rewrite(rows)
         fill(small / "filler")
-        with pytest.raises(NotRewritten, match="free space"):
+        with pytest.raises(RewriteAborted, match="free space"):
             finish(rewrite)
         assert dict(rows.scan(b"")) == left
         assert not (small / "data" / FOLDER).exists()

@@ -28,7 +28,7 @@ def service_with(step: Any) -> tuple[Any, Any]:
         _shunned={},
         _turns=Mock(),
         _store=Mock(damaged=()),
-        _damaged_told=0,
+        _damaged_logged=0,
         _reactor=Mock(),
         _origins={connection: ORIGIN},
         _links={1: connection},

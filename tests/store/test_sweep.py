@@ -6,9 +6,9 @@ import pytest
 
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.server import store as store_module
-from qunfs.server import sweep as sweep_module
+from qunfs.server import version_pruner as sweep_module
 from qunfs.server.store import open_store
-from qunfs.server.sweep import SLICE_S, Sweep
+from qunfs.server.version_pruner import SLICE_S, VersionPruner
 from tests.store.test_forgetting import change
 
 pytestmark = pytest.mark.pure
@@ -24,7 +24,7 @@ class Swept:
         for module in (store_module, sweep_module):
             monkeypatch.setattr(module, "time", self)
         self.store = open_store(directory, {}, "async")
-        self.sweep = Sweep(self.store)
+        self.sweep = VersionPruner(self.store)
         self.tried, rest_soon = [], self.store.rest_soon
 
         def slowly(obj):

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from qunfs.net.tls import Peer
-from qunfs.server.turns import ALONE_AFTER_S, FINISH_S, LONG_TURN_S, STORE_S_PER_BYTE, TURN_S, Turns
+from qunfs.server.fair_scheduler import ALONE_AFTER_S, FINISH_S, LONG_TURN_S, STORE_S_PER_BYTE, TURN_S, Turns
 
 pytestmark = pytest.mark.pure  # connections are played
 

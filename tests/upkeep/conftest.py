@@ -3,14 +3,14 @@ from collections.abc import Iterator
 import pytest
 
 from qunfs.bench.system import temporary_replicas
-from qunfs.health import dial
+from qunfs.health import direct_queries
 from tests.upkeep.house import House, User
 
 
 @pytest.fixture(autouse=True)
 def patient_status(monkeypatch: pytest.MonkeyPatch) -> None:
     """Raise the timeout of ``qunfs status``, which on a busy machine would otherwise omit the registers."""
-    monkeypatch.setattr(dial, "TIMEOUT_S", 60.0)
+    monkeypatch.setattr(direct_queries, "TIMEOUT_S", 60.0)
 
 
 @pytest.fixture(scope="package")

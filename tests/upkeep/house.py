@@ -17,8 +17,8 @@ from qunfs.adversary.lying_blocks import lying
 from qunfs.block_server.supervisor import require_running
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.draft import Draft, Version
+from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.blocks.names import BLOCK_BYTES
-from qunfs.blocks.vault import Vault
 from qunfs.cli.program import program
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client
@@ -27,13 +27,13 @@ from qunfs.nfs.types import createmode3, fattr3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
 from qunfs.scan.walk import SUPERUSER
-from qunfs.upkeep.collecting import collect
-from qunfs.upkeep.survey import Survey
+from qunfs.upkeep.garbage_collection import collect
+from qunfs.upkeep.reference_scan import ReferenceScan
 
 
 @dataclass
 class User:
-    survey: Survey
+    survey: ReferenceScan
     service: MetadataService
 
     @property
@@ -41,9 +41,9 @@ class User:
         return self.survey.holders.blocks
 
     @property
-    def vault(self) -> Vault:
+    def vault(self) -> EncryptedStore:
         """With nothing cached."""
-        return Vault(self.blocks, self.survey.seal)
+        return EncryptedStore(self.blocks, self.survey.seal)
 
     async def create(self, name: bytes) -> int:
         return (await self.service.create(SUPERUSER, ROOT, name, createmode3.UNCHECKED, sattr3(mode=0o644))).obj

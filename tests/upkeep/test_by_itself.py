@@ -18,12 +18,12 @@ from qunfs.cluster.file import text_of
 from qunfs.cluster.times import parse_times
 from qunfs.daemons import upkeep_run
 from qunfs.driver.registers import open_registers
-from qunfs.host import processes, whereabouts
+from qunfs.host import directory_tracking, processes
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
-from qunfs.upkeep import records
-from qunfs.upkeep.collecting import collect
-from qunfs.upkeep.schedule import Record
+from qunfs.upkeep import job_records
+from qunfs.upkeep.garbage_collection import collect
+from qunfs.upkeep.schedule import JobRecord
 from tests.support.clusters import ASYNC
 from tests.support.programs import QUNFS, done, eventually, qunfs
 from tests.upkeep.house import DATA, House, User, deleted
@@ -40,12 +40,14 @@ def small(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
     done("down", made.directory)
 
 
-def record_of(made: Cluster, job: str = "gc", put: Record | None = None, client: str = "client-1") -> Record | None:
-    async def run() -> Record | None:
+def record_of(
+    made: Cluster, job: str = "gc", put: JobRecord | None = None, client: str = "client-1"
+) -> JobRecord | None:
+    async def run() -> JobRecord | None:
         async with open_registers(made, client=client) as registers:
             if put is not None:
-                await records.write(registers, job, client, put)
-            return await records.read(registers, job)
+                await job_records.write(registers, job, client, put)
+            return await job_records.read(registers, job)
 
     return trio.run(run)
 
@@ -108,7 +110,7 @@ def test_a_period_outlasts_a_restart_and_upkeep_does_not_outlast_its_cluster(sma
     assert not first.has_run
 
     pid = upkeep_pid(small)
-    eventually(lambda: str(small.run_directory) in dict(whereabouts.open_files(pid)).values())
+    eventually(lambda: str(small.run_directory) in dict(directory_tracking.open_files(pid)).values())
     processes.stop(small, [0])
     shutil.rmtree(small.run_directory)
     assert processes.wait_gone([pid], 120) == []
@@ -118,18 +120,18 @@ def test_of_two_machines_one_runs_and_the_other_takes_over_from_the_dead(
     shared: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hosts, won = iter(range(9)), []
-    monkeypatch.setattr(records.socket, "gethostname", lambda: f"host{next(hosts)}")
+    monkeypatch.setattr(job_records.socket, "gethostname", lambda: f"host{next(hosts)}")
 
     async def claim(client: str) -> None:
         async with open_registers(shared.cluster, client=client) as registers:
-            won.append((await records.claim(registers, "gc", client, DAY))[1])
+            won.append((await job_records.claim(registers, "gc", client, DAY))[1])
 
     async def both() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(claim, "client-1")
             nursery.start_soon(claim, "client-2")
 
-    record_of(shared.cluster, put=Record(int(time.time()) - DAY - 1))
+    record_of(shared.cluster, put=JobRecord(int(time.time()) - DAY - 1))
     trio.run(both)
     assert sorted(won) == [False, True]
     trio.run(claim, "client-3")
@@ -146,8 +148,8 @@ def test_a_failure_is_told_to_all_and_a_run_by_hand_ends_it(house: House, monkey
         raise LocalError("too few block servers answer")
 
     monkeypatch.setattr(upkeep_run, "collect", fail)
-    monkeypatch.setattr(records, "_RACE_S", 0.0)
-    record_of(house.cluster, put=Record(int(time.time()) - DAY - 1))
+    monkeypatch.setattr(job_records, "_RACE_S", 0.0)
+    record_of(house.cluster, put=JobRecord(int(time.time()) - DAY - 1))
     assert upkeep_run.look(house.cluster, "client-1", "gc").failures == 1
     house.text("contents scrub", "--quick")  # An earlier test's scrub may have found losses.
     told = house.json("status", "--check", "--client", "client-2", "--timeout", 60, code=1)
@@ -172,12 +174,12 @@ def test_gc_does_not_run_when_the_root_cannot_be_read(
     house.do(User.create, b"first")
     runs = []
 
-    def gc_that_is_due() -> Record:
-        record_of(house.cluster, put=Record(int(time.time()) - DAY - 1))
+    def gc_that_is_due() -> JobRecord:
+        record_of(house.cluster, put=JobRecord(int(time.time()) - DAY - 1))
         return upkeep_run.look(house.cluster, "client-1", "gc")
 
     monkeypatch.setattr(upkeep_run, "collect", lambda *given: runs.append(given) or collect(*given))
-    monkeypatch.setattr(records, "_RACE_S", 0.0)
+    monkeypatch.setattr(job_records, "_RACE_S", 0.0)
     with monkeypatch.context() as unreadable:
         unreadable.setattr(f"qunfs.snapshots.schedule.{name}", value)
         refused = gc_that_is_due()
@@ -199,7 +201,7 @@ def test_gc_does_not_go_by_a_grace_that_the_replicas_do_not_have(small: Cluster,
         done("reload", small.directory)
     here = small if reloads else cluster.load(small.directory)
     eventually(lambda: house.do(deleted_in_dry_run))
-    record_of(here, put=Record(int(time.time()) - DAY - 1))
+    record_of(here, put=JobRecord(int(time.time()) - DAY - 1))
     assert "another version of cluster.toml" in upkeep_run.look(here, "client-1", "gc").trouble
     assert house.do(blocks_held) == held
 
@@ -211,7 +213,7 @@ async def deleted_in_dry_run(user: User) -> int:
 def test_a_client_that_may_not_act_for_root_cannot_put_a_job_off(
     shared: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(records, "is_keeper", lambda client: client.name != "client-4")
-    fresh = Record(int(time.time()), has_run=True)
+    monkeypatch.setattr(job_records, "is_keeper", lambda client: client.name != "client-4")
+    fresh = JobRecord(int(time.time()), has_run=True)
     assert record_of(shared.cluster, put=fresh, client="client-4").due(DAY) < time.time()
     assert record_of(shared.cluster, put=fresh._replace(since=1 << 60)).due(DAY) < time.time() + DAY + 2

@@ -6,7 +6,7 @@ import trio
 from qunfs.bench.system import temporary_replicas
 from qunfs.blocks.client import BlockClient, Listed
 from qunfs.blocks.draft import Version
-from qunfs.blocks.vault import Batch
+from qunfs.blocks.encrypted_store import Batch
 from qunfs.cli.contents import SAFE_GRACE_S
 from qunfs.driver.client import QuClient
 from qunfs.objects.contents import FRESH_NS
@@ -15,8 +15,8 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
 from qunfs.scan.walk import SUPERUSER
-from qunfs.upkeep import holders
-from qunfs.upkeep.survey import Survey
+from qunfs.upkeep import server_group
+from qunfs.upkeep.reference_scan import ReferenceScan
 from tests.upkeep.house import AT_ONCE, DATA, House, User, deleted, total
 
 
@@ -52,14 +52,14 @@ def test_a_root_that_comes_late_gets_a_whole_new_grace(house: House) -> None:
 def test_what_is_written_behind_the_survey_stays(house: House, monkeypatch: pytest.MonkeyPatch, grace_ns: int) -> None:
     house.do(User.store, DATA)
     house.do(deleted)
-    find = Survey.find_blocks
+    find = ReferenceScan.find_blocks
 
     async def race(user: User) -> None:
-        async def find_and_write(survey: Survey, settle: bool) -> None:
+        async def find_and_write(survey: ReferenceScan, settle: bool) -> None:
             await find(survey, settle)
             await user.write(b"again", DATA)
 
-        monkeypatch.setattr(Survey, "find_blocks", find_and_write)
+        monkeypatch.setattr(ReferenceScan, "find_blocks", find_and_write)
         await deleted(user, grace_ns)
 
     house.do(race)
@@ -67,15 +67,15 @@ def test_what_is_written_behind_the_survey_stays(house: House, monkeypatch: pyte
 
 
 def test_the_marks_of_a_collector_that_overtakes_are_not_due(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
-    version, find = house.do(User.store, DATA), Survey.find_blocks
+    version, find = house.do(User.store, DATA), ReferenceScan.find_blocks
 
-    async def overtaken(survey: Survey, settle: bool) -> None:
+    async def overtaken(survey: ReferenceScan, settle: bool) -> None:
         await find(survey, settle)
         monkeypatch.undo()
         await trio.to_thread.run_sync(house.do, deleted)
         await trio.to_thread.run_sync(house.do, User.commit, b"late", version)
 
-    monkeypatch.setattr(Survey, "find_blocks", overtaken)
+    monkeypatch.setattr(ReferenceScan, "find_blocks", overtaken)
     assert house.do(deleted) == 0
     assert house.do(User.read, b"late") == DATA
 
@@ -84,31 +84,31 @@ def test_a_scrub_that_a_collector_overtakes_takes_no_file_for_lost(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house.do(User.write, b"file", DATA)
-    find = Survey.find_blocks
+    find = ReferenceScan.find_blocks
 
-    async def overtaken(survey: Survey) -> None:
+    async def overtaken(survey: ReferenceScan) -> None:
         await find(survey)
         monkeypatch.undo()
         await trio.to_thread.run_sync(house.do, User.write, b"file", b"new")
         assert await trio.to_thread.run_sync(house.do, deleted, 0)
 
-    monkeypatch.setattr(Survey, "find_blocks", overtaken)
+    monkeypatch.setattr(ReferenceScan, "find_blocks", overtaken)
     assert house.json("contents scrub")["lost"] == []
 
 
 def test_a_slow_survey_does_not_count_as_grace(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
-    version, find, usage = house.do(User.store, DATA), Survey.find_blocks, BlockClient.usage
+    version, find, usage = house.do(User.store, DATA), ReferenceScan.find_blocks, BlockClient.usage
     house.do(deleted)
 
     async def a_day_later(blocks: BlockClient, server: int) -> object:
         told = await usage(blocks, server)
         return told._replace(now_ns=told.now_ns + 86400 * 10**9)
 
-    async def slowly(survey: Survey, settle: bool) -> None:
+    async def slowly(survey: ReferenceScan, settle: bool) -> None:
         await find(survey, settle)
         monkeypatch.setattr(BlockClient, "usage", a_day_later)
 
-    monkeypatch.setattr(Survey, "find_blocks", slowly)
+    monkeypatch.setattr(ReferenceScan, "find_blocks", slowly)
     assert house.do(deleted, 3600 * 10**9) == 0
     house.do(User.commit, b"late", version)
     assert house.do(User.read, b"late") == DATA
@@ -171,7 +171,7 @@ def test_an_endless_listing_is_given_up(house: House, monkeypatch: pytest.Monkey
     listing = BlockClient.listing
 
     async def endless(blocks: BlockClient, server: int, after: bytes = b"") -> list[Listed]:
-        monkeypatch.setattr(holders, "PATIENCE_S", 0.0)
+        monkeypatch.setattr(server_group, "PATIENCE_S", 0.0)
         if server != 2:
             return await listing(blocks, server, after)
         await trio.sleep(0.01)

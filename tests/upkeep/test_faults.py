@@ -24,9 +24,9 @@ from qunfs.protocol.model.messages import RollReply
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import threshold
-from qunfs.scan.census import Census
+from qunfs.scan.object_lists import Census
 from qunfs.scan.walk import SUPERUSER
-from qunfs.upkeep.holders import PATIENCE_S, Holders
+from qunfs.upkeep.server_group import PATIENCE_S, BlockServerGroup
 from tests.blocks.small_disk import run_on_a_small_disk
 from tests.upkeep.house import AT_ONCE, DATA, House, User, deleted, total
 
@@ -148,7 +148,7 @@ async def test_liars_that_answer_just_in_time_are_left_out(b: int, autojump_cloc
     async def work(server: int) -> None:
         await trio.sleep(10 if server < b else 0.2 if server == b else 0.001)
 
-    holders = Holders(SimpleNamespace(cluster=SimpleNamespace(quorums=threshold(b))))
+    holders = BlockServerGroup(SimpleNamespace(cluster=SimpleNamespace(quorums=threshold(b))))
     for _ in range(50):
         await holders.each(work)
     assert sorted(holders.left_out) == list(range(b))

@@ -5,7 +5,7 @@ from contextlib import closing
 from pathlib import Path
 
 from qunfs import cluster
-from qunfs.vfs.belonging import open_folder
+from qunfs.vfs.store_ownership import open_folder
 from tests.upkeep.house import House, User
 
 

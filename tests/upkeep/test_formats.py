@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from qunfs.driver.registers import open_registers
-from qunfs.dump.lines import Broken, pack_line, parse_line
+from qunfs.dump.lines import InvalidLine, pack_line, parse_line
 from qunfs.nfs.calls import fattr3_of
 from qunfs.nfs.types import nfsstat3
 from qunfs.nfsd.structures import pack_fattr
@@ -42,7 +42,7 @@ def test_a_dumped_root() -> None:
 
 @pytest.mark.parametrize("change", [(b'"00ab', b'"07ab'), (b'"00ab', b'"00'), (b'"ffff', b'"0fff'), (b":9,", b":0,")])
 def test_a_root_that_no_file_can_have(change: tuple[bytes, bytes]) -> None:
-    with pytest.raises(Broken):
+    with pytest.raises(InvalidLine):
         parse_line(LINE.replace(*change))
 
 

@@ -9,7 +9,7 @@ from qunfs.cluster.times import parse_times
 from qunfs.objects.ids import ROOT
 from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep import local_garbage
-from qunfs.vfs.belonging import open_folder
+from qunfs.vfs.store_ownership import open_folder
 from tests.support.clusters import running
 from tests.support.programs import done, eventually
 from tests.upkeep.house import House, User

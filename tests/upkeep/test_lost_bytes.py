@@ -5,14 +5,14 @@ from collections.abc import Iterator
 
 import pytest
 
-from qunfs.admin import findings
+from qunfs.admin import scan_reports
 from qunfs.daemons import upkeep_run
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
-from qunfs.objects.notes import CUT_SHORT
+from qunfs.objects.writer_notes import CUT_SHORT
 from qunfs.scan.walk import SUPERUSER, Walk
-from qunfs.upkeep import records
-from qunfs.upkeep.schedule import Record
+from qunfs.upkeep import job_records
+from qunfs.upkeep.schedule import JobRecord
 from tests.upkeep.house import House, User
 from tests.upkeep.test_by_itself import DAY, record_of
 
@@ -35,9 +35,9 @@ def listed(house: House, command: str, *more: str) -> list[tuple[str, str]]:
 
 @pytest.fixture(autouse=True)
 def nothing_remembered(house: House, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.setattr(findings, "ANSWER_SECONDS_MAX", 60.0)
+    monkeypatch.setattr(scan_reports, "ANSWER_SECONDS_MAX", 60.0)
     yield
-    findings.remember(house.cluster, [])
+    scan_reports.remember(house.cluster, [])
 
 
 def test_fsck_lists_them_with_the_way_out_and_finds_no_fault(house: House) -> None:
@@ -60,7 +60,7 @@ def test_status_lists_them_without_a_walk_until_their_notes_are_gone(
     house.text("fsck")
     assert (house.cluster.run_directory / "lost-bytes.json").stat().st_mode & 0o077 == 0
     monkeypatch.delattr(Walk, "from_root")
-    monkeypatch.setattr(findings, "FILES_SHOWN", 2)
+    monkeypatch.setattr(scan_reports, "FILES_SHOWN", 2)
     said = house.text("status")
     assert [text in said for text in ("/left has lost", "/removed", "1 more file", "cp -p")] == [1, 0, 1, 1]
     house.do(note, "emptied", 0)
@@ -70,12 +70,12 @@ def test_status_lists_them_without_a_walk_until_their_notes_are_gone(
 
 def test_upkeep_finds_them_and_walks_only_then(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
     def collect() -> None:
-        record_of(house.cluster, put=Record(int(time.time()) - DAY - 1))
+        record_of(house.cluster, put=JobRecord(int(time.time()) - DAY - 1))
         assert not upkeep_run.look(house.cluster, "client-1", "gc").trouble
 
     walks, from_root = [], Walk.from_root
     monkeypatch.setattr(Walk, "from_root", lambda self: walks.append(self) or from_root(self))
-    monkeypatch.setattr(records, "_RACE_S", 0.0)
+    monkeypatch.setattr(job_records, "_RACE_S", 0.0)
     house.do(User.create, b"whole")
     collect()
     assert (len(walks), listed(house, "status")) == (0, [])
@@ -87,4 +87,4 @@ def test_upkeep_finds_them_and_walks_only_then(house: House, monkeypatch: pytest
 @pytest.mark.parametrize("text", ["", "{", "7", "[[1]]", '[["a", "b", 1]]', '[[-1, "b", 1]]', "[[99999999, 1, 1e999]]"])
 def test_a_list_that_makes_no_sense_counts_as_empty(house: House, text: str) -> None:
     (house.cluster.run_directory / "lost-bytes.json").write_text(text)
-    assert findings.remembered(house.cluster) == []
+    assert scan_reports.remembered(house.cluster) == []

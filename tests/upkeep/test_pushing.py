@@ -14,9 +14,9 @@ from qunfs.nfs.types import sattr3
 from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep import pushing
-from qunfs.upkeep.collecting import collect
-from qunfs.upkeep.survey import Survey
-from qunfs.vfs.folder import ContentStore, mark, mark_cut, unmark
+from qunfs.upkeep.garbage_collection import collect
+from qunfs.upkeep.reference_scan import ReferenceScan
+from qunfs.vfs.content_store import ContentStore, mark, mark_cut, unmark
 from tests.upkeep.house import House, User
 
 DATA = os.urandom(3 * BLOCK_BYTES + 7)
@@ -85,7 +85,7 @@ def test_a_push_that_is_broken_off_can_be_repeated(
 
 
 def test_a_long_push_outlasts_collections(house: House, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    hold, anchored = pushing._Anchor.hold, []
+    hold, anchored = pushing._AnchorFile.hold, []
 
     async def hold_and_collect(*arguments: object) -> None:
         await hold(*arguments)
@@ -93,7 +93,7 @@ def test_a_long_push_outlasts_collections(house: House, tmp_path: Path, monkeypa
 
     monkeypatch.setattr(pushing, "STEP_BYTES", BLOCK_BYTES)
     monkeypatch.setattr(pushing, "ANCHOR_AFTER_NS", 0)
-    monkeypatch.setattr(pushing._Anchor, "hold", hold_and_collect)
+    monkeypatch.setattr(pushing._AnchorFile, "hold", hold_and_collect)
     house.do(local, tmp_path, b"file", DATA, len(DATA))
     house.text("contents push", "--contents", tmp_path)
     assert anchored == [1, 1, 1]
@@ -104,7 +104,7 @@ def test_a_push_that_ends_during_a_survey_keeps_its_blocks(
     house: House, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The file is read while it is still local, and the anchor when it is gone."""
-    find = Survey.find_files
+    find = ReferenceScan.find_files
 
     async def race(user: User) -> None:
         await local(user, tmp_path, b"file", DATA, len(DATA))
@@ -114,7 +114,7 @@ def test_a_push_that_ends_during_a_survey_keeps_its_blocks(
             await find(*arguments)
             await user.service.push(SUPERUSER, file.fileid, file.ctime, version.root, time.time_ns())
 
-        monkeypatch.setattr(Survey, "find_files", find_and_push)
+        monkeypatch.setattr(ReferenceScan, "find_files", find_and_push)
         await collect(user.survey, 0)
 
     house.do(race)
@@ -122,7 +122,7 @@ def test_a_push_that_ends_during_a_survey_keeps_its_blocks(
 
 
 def test_folders_that_are_not_ready_are_refused(shared: House, tmp_path: Path) -> None:
-    assert "is no contents folder" in shared.text("contents push", "--contents", tmp_path, code=1)
+    assert "is not a contents folder" in shared.text("contents push", "--contents", tmp_path, code=1)
     with closing(ContentStore(tmp_path)):
         assert "is in use" in shared.text("contents push", "--contents", tmp_path, code=1)
     shutil.copy(Path(__file__).parents[1] / "fuse" / "journal-040ff6c-sealed", tmp_path / "journal")

@@ -13,11 +13,11 @@ from qunfs.protocol.model.errors import WrongClock
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, Kind
 from qunfs.protocol.model.messages import Listed, Reply, RollReply
 from qunfs.protocol.model.packing import pack
-from qunfs.scan import census
+from qunfs.scan import object_lists
 from qunfs.scan.histories import histories_of, is_at_rest
 from qunfs.scan.lagging import settle
 from qunfs.scan.walk import SUPERUSER
-from qunfs.upkeep import survey
+from qunfs.upkeep import reference_scan
 from tests.fsck.yard import Yard
 
 OLD, NEW = b"\0" + b"o" * 32, b"\0" + b"n" * 32
@@ -105,7 +105,7 @@ async def test_a_new_file_that_one_list_alone_shows_is_decided(
     away: str, monkeypatch: pytest.MonkeyPatch, autojump_clock
 ) -> None:
     """Three replicas have it: one lists it, one lies, and one is not heard."""
-    monkeypatch.setattr(census, "_PAGE", 4)
+    monkeypatch.setattr(object_lists, "_PAGE", 4)
     yard, obj = Yard(), FILE
     yard.send(yard.on_unused([obj], kind="attr"), [0, 1, 2])
     if away == "down":
@@ -166,7 +166,7 @@ async def test_an_update_that_moves_during_one_look_is_decided(monkeypatch: pyte
         assert all(is_at_rest(yard.quorums, histories) for histories in shown)
         return shown
 
-    monkeypatch.setattr(survey, "histories_of", look)
+    monkeypatch.setattr(reference_scan, "histories_of", look)
     await yard.survey(settle=True)
     assert all(is_at_rest(yard.quorums, yard.histories(obj)) for obj in (ROOT, FILE))
 

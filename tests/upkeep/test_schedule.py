@@ -8,36 +8,38 @@ import pytest
 from qunfs import cluster
 from qunfs.cluster.times import parse_times
 from qunfs.health.problems import verdict
-from qunfs.health.view import Records
+from qunfs.health.view import RegisterRecords
 from qunfs.protocol.model.errors import LocalError
-from qunfs.upkeep.schedule import Record, jobs_on
+from qunfs.upkeep.schedule import JobRecord, jobs_on
 from tests.health import views
 
 DAY = 86400
 
 
 def test_a_period_counts_from_the_end_so_that_the_next_run_finds_marks_as_old() -> None:
-    assert Record(0).after(1000.0, 1500.5, "").due(DAY) == 1501 + DAY
+    assert JobRecord(0).after(1000.0, 1500.5, "").due(DAY) == 1501 + DAY
 
 
 def test_a_failing_job_is_tried_ever_more_rarely_but_once_a_period() -> None:
-    record, pauses = Record(7), []
+    record, pauses = JobRecord(7), []
     for _ in range(2000):
         record = record.after(100.0, 200.0, "no")
         pauses.append(record.due(DAY) - 200)
     assert pauses[:3] == [400, 800, 1600]
     assert pauses[-1] == DAY
     assert record.since == 7
-    assert record.after(300.0, 301.0, "") == Record(301, 301, has_run=True, took_s=1)
+    assert record.after(300.0, 301.0, "") == JobRecord(301, 301, has_run=True, took_s=1)
 
 
 def test_silence_is_a_fault_after_three_periods_unless_the_cluster_has_just_started(tmp_path: Path) -> None:
     def complaints(made, upkeep, up_s=DAY):
-        return verdict(views.view_of(made, {0: {"uptime_s": up_s}}, records=Records(True, upkeep=upkeep))).problems
+        return verdict(
+            views.view_of(made, {0: {"uptime_s": up_s}}, records=RegisterRecords(True, upkeep=upkeep))
+        ).problems
 
     made, now = cluster.create(tmp_path / "c", b=0, contents="replicated"), views.NOW
-    assert not list(complaints(made, {"gc": Record(now - 2 * DAY), "scrub": Record(now - 20 * DAY)}))
-    silent = Record(now - 4 * DAY)
+    assert not list(complaints(made, {"gc": JobRecord(now - 2 * DAY), "scrub": JobRecord(now - 20 * DAY)}))
+    silent = JobRecord(now - 4 * DAY)
     (line,) = complaints(made, {"gc": silent})
     assert line.startswith("no gc has ended since")
     assert line.endswith(f"qunfs upkeep {made.directory}")

@@ -13,9 +13,9 @@ from qunfs.cluster.times import SAFE_GRACE_S, parse_times
 from qunfs.daemons import upkeep_process, upkeep_run
 from qunfs.objects.contents import FRESH_NS
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.upkeep import records
-from qunfs.upkeep.collecting import collect
-from qunfs.upkeep.schedule import Record
+from qunfs.upkeep import job_records
+from qunfs.upkeep.garbage_collection import collect
+from qunfs.upkeep.schedule import JobRecord
 from qunfs.upkeep.shortage import Shortage, shortage_of
 from tests.upkeep.house import User
 from tests.upkeep.test_by_itself import record_of
@@ -59,8 +59,8 @@ def test_a_shortage_makes_gc_due_and_only_full_disks_cut_its_grace(house, monkey
     house.do(User.create, b"first")
     monkeypatch.setattr(upkeep_run, "ask_for_shortage", AsyncMock(return_value=shortage))
     monkeypatch.setattr(upkeep_run, "collect", runs := AsyncMock(wraps=collect))
-    monkeypatch.setattr(records, "_RACE_S", 0.0)
-    record_of(house.cluster, put=Record(int(time.time()) - 60))
+    monkeypatch.setattr(job_records, "_RACE_S", 0.0)
+    record_of(house.cluster, put=JobRecord(int(time.time()) - 60))
     upkeep_run.look(house.cluster, "client-1", "gc")
     assert [call.args[1] // 10**9 for call in runs.call_args_list] == graces_s
 
@@ -73,8 +73,8 @@ def test_hurried_runs_look_for_nameless_files_once_in_a_period(house, monkeypatc
     monkeypatch.setattr(upkeep_run, "time", Mock(time=lambda: (began // every_s + periods) * every_s))
     monkeypatch.setattr(upkeep_run, "ask_for_shortage", AsyncMock(return_value=Shortage(quota=True)))
     monkeypatch.setattr(upkeep_run, "end_nameless", ends := AsyncMock())
-    monkeypatch.setattr(records, "_RACE_S", 0.0)
-    record_of(house.cluster, put=Record(began))
+    monkeypatch.setattr(job_records, "_RACE_S", 0.0)
+    record_of(house.cluster, put=JobRecord(began))
     assert upkeep_run.look(house.cluster, "client-1", "gc").has_run
     assert ends.called == looks
 
@@ -86,7 +86,7 @@ def test_upkeep_warns_when_it_has_deleted_before_the_grace(house, monkeypatch, d
     monkeypatch.setattr(upkeep_run, "ask_for_shortage", AsyncMock(return_value=Shortage(disks, quota=True)))
     monkeypatch.setattr(upkeep_run, "collect", AsyncMock(return_value=done))
     monkeypatch.setattr(upkeep_run, "log", log := Mock())
-    monkeypatch.setattr(records, "_RACE_S", 0.0)
-    record_of(house.cluster, put=Record(int(time.time()) - 60))
+    monkeypatch.setattr(job_records, "_RACE_S", 0.0)
+    record_of(house.cluster, put=JobRecord(int(time.time()) - 60))
     upkeep_run.look(house.cluster, "client-1", "gc")
     assert ("dumps may have lost" in str(log.warning.call_args_list)) == disks

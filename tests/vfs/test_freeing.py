@@ -11,10 +11,10 @@ import trio
 
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
-from qunfs.vfs import freeing
-from qunfs.vfs.folder import ContentStore
-from qunfs.vfs.namespace import KernelNames, Namespace
-from qunfs.vfs.ranges import Ranges
+from qunfs.vfs import background_free
+from qunfs.vfs.content_store import ContentStore
+from qunfs.vfs.namespace import KernelNameHooks, Namespace
+from qunfs.vfs.range_operations import RangeOperations
 from tests.contents.conftest import ALICE, SUPERUSER, Mount
 from tests.fuse.conftest import refused
 from tests.fuse.disks import disk
@@ -25,7 +25,7 @@ MIB = 1 << 20
 BIG = b"b" * (3 * MIB)
 
 
-class Holding(KernelNames):
+class Holding(KernelNameHooks):
     def may_hold(self, _obj):
         return True
 
@@ -51,8 +51,8 @@ def lagging(m):
     goes = threading.Event()
     m.store.freeing.later(goes.wait)
     with pytest.MonkeyPatch.context() as patch:
-        result = freeing.Future.result
-        patch.setattr(freeing.Future, "result", lambda future: goes.set() or result(future))
+        result = background_free.Future.result
+        patch.setattr(background_free.Future, "result", lambda future: goes.set() or result(future))
         try:
             yield goes
         finally:
@@ -114,7 +114,7 @@ async def test_the_room_of_a_removed_file_can_be_used_at_once(m, how):
         await remove(m, obj)
         handle = await m.open(await m.create(b"next"))
         if how == "allocate":
-            await Ranges(m.io, m.files).allocate(handle, 0, 0, len(BIG))
+            await RangeOperations(m.io, m.files).allocate(handle, 0, 0, len(BIG))
         await m.write(handle, 0, BIG)
         with refused(errno.ENOSPC):
             await m.write(handle, len(BIG), BIG)
@@ -156,9 +156,9 @@ async def test_the_next_start_frees_what_a_kill_has_left(m):
             assert used(m) == 0
 
 
-@pytest.mark.parametrize(("descriptors", "waiting"), [(1 << 20, freeing.BEHIND_MAX), (1024, 128)])
+@pytest.mark.parametrize(("descriptors", "waiting"), [(1 << 20, background_free.BEHIND_MAX), (1024, 128)])
 def test_only_so_many_files_wait(request, monkeypatch, descriptors, waiting):
-    monkeypatch.setattr(freeing.resource, "getrlimit", lambda _: (descriptors, descriptors))
+    monkeypatch.setattr(background_free.resource, "getrlimit", lambda _: (descriptors, descriptors))
     m = request.getfixturevalue("m")
     with lagging(m) as goes:
         for _ in range(waiting - 1):

@@ -16,8 +16,8 @@ import trio
 from qunfs.nfs.types import RENAME_EXCHANGE, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.vfs import power_cuts
+from qunfs.vfs.content_store import ContentStore, is_cut, mark_cut
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.folder import ContentStore, is_cut, mark_cut
 from qunfs.vfs.power_cuts import NAME, PowerCuts
 from tests.contents.conftest import ALICE, SUPERUSER, Mount
 from tests.fuse.conftest import refused

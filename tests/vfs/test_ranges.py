@@ -12,18 +12,18 @@ import pytest
 from qunfs.blocks import holes, tree
 from qunfs.blocks.names import BLOCK_BYTES, NAME_BYTES
 from qunfs.nfs.types import nfsstat3, sattr3
-from qunfs.vfs import ranges
+from qunfs.vfs import range_operations
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.power_cuts import Span, true_size
-from qunfs.vfs.ranges import Mode, Ranges
+from qunfs.vfs.power_cuts import PowerCutSpan, true_size
+from qunfs.vfs.range_operations import FallocateMode, RangeOperations
 from tests.contents.conftest import ALICE
 
-PUNCH = Mode.PUNCH_HOLE | Mode.KEEP_SIZE
+PUNCH = FallocateMode.PUNCH_HOLE | FallocateMode.KEEP_SIZE
 DATA = random.Random(0).randbytes(3 * BLOCK_BYTES)
 
 
 def ranges_of(one):
-    return Ranges(one.io, one.files)
+    return RangeOperations(one.io, one.files)
 
 
 async def new(one, name=b"f", data=b""):
@@ -67,7 +67,7 @@ async def test_files_are_arrays_of_bytes_and_holes_have_only_zeros(start, seed):
                 await ranges_of(one).allocate(handle, PUNCH, at, length)
             case "zero":
                 try:
-                    await ranges_of(one).allocate(handle, Mode.ZERO_RANGE, at, length)
+                    await ranges_of(one).allocate(handle, FallocateMode.ZERO_RANGE, at, length)
                     put(at, bytes(length))
                 except StatusError:
                     assert handle.file.replicated is None, "only the folder's disk may lack it"
@@ -105,7 +105,7 @@ async def test_holes_are_found_punched_and_kept_by_a_copy(start):
 
 
 async def test_a_long_copy_returns_early_and_says_how_far_it_came(start, monkeypatch):
-    monkeypatch.setattr(ranges, "COPIED_MAX", 1000)
+    monkeypatch.setattr(range_operations, "COPIED_MAX", 1000)
     one = start()
     source, target = await new(one, b"a", DATA), await new(one, b"b")
     assert await ranges_of(one).copy(source, 5, target, 0, len(DATA)) == 1000
@@ -115,7 +115,7 @@ async def test_a_long_copy_returns_early_and_says_how_far_it_came(start, monkeyp
 async def test_local_contents_reserve_space(mount):
     one = mount(replicated=False)
     handle = await new(one)
-    await ranges_of(one).allocate(handle, Mode.KEEP_SIZE, 0, len(DATA))
+    await ranges_of(one).allocate(handle, FallocateMode.KEEP_SIZE, 0, len(DATA))
     assert handle.file.size == 0
     assert os.fstat(handle.file.local.fd).st_blocks * 512 >= len(DATA)
     with pytest.raises(OSError, match=os.strerror(errno.EFBIG)):
@@ -124,7 +124,7 @@ async def test_local_contents_reserve_space(mount):
 
 
 @pytest.mark.parametrize("flags", [os.O_RDWR, os.O_WRONLY, os.O_WRONLY | os.O_APPEND])
-@pytest.mark.parametrize(("mode", "size"), [(0, 1 << 40), (Mode.KEEP_SIZE, 4)])
+@pytest.mark.parametrize(("mode", "size"), [(0, 1 << 40), (FallocateMode.KEEP_SIZE, 4)])
 async def test_replicated_contents_preallocate_at_once_and_store_nothing(mount, blocks, flags, mode, size):
     one, other = mount(), mount()
     obj, sent = (await new(one, data=b"data")).file.object, blocks.sent
@@ -144,7 +144,7 @@ async def test_growing_changes_no_byte_of_a_commit_that_overtakes_it(mount, thei
     if call == "copy":
         await ranges_of(one).copy(hole, 0, handle, 0, 8)
     else:
-        await ranges_of(one).allocate(handle, Mode.ZERO_RANGE * (call == "zero"), 0, 8)
+        await ranges_of(one).allocate(handle, FallocateMode.ZERO_RANGE * (call == "zero"), 0, 8)
     await one.io.flush(handle)
     assert await other.get(handle.file.object) == theirs.ljust(8, b"\0")
 
@@ -162,7 +162,7 @@ async def test_a_size_keeps_its_place_among_appends_that_move(mount, appends_fir
     assert await other.get(obj) == (b"xya\0\0b" if appends_first else b"xy\0\0\0b")
 
 
-@pytest.mark.parametrize("mode", [0, Mode.ZERO_RANGE])
+@pytest.mark.parametrize("mode", [0, FallocateMode.ZERO_RANGE])
 @pytest.mark.parametrize("hole", [0, 2 << 20])
 async def test_preallocating_more_than_the_servers_can_take_fails(mount, blocks, mode, hole):
     one, blocks.capacity = mount(), 1 << 20
@@ -198,7 +198,7 @@ async def test_zeros_cover_what_another_mount_has_just_put_into_a_hole(mount, by
 
 
 async def test_punched_zeros_do_not_pass_for_those_that_a_power_cut_leaves(mount):
-    one, after_a_cut = mount(replicated=False), SimpleNamespace(spans=[Span(0, math.inf, 0)])
+    one, after_a_cut = mount(replicated=False), SimpleNamespace(spans=[PowerCutSpan(0, math.inf, 0)])
     handle = await new(one, data=b"synced")
     await one.io.fsync(handle)
     await one.write(handle, 6, b"more")

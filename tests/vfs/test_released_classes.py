@@ -12,12 +12,12 @@ from types import SimpleNamespace
 import pyfuse3
 import pytest
 
-from qunfs.blocks.vault import Vault
+from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp
+from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.folder import ContentStore
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.name_cache import NameCache
 from qunfs.vfs.replication import Replication
@@ -50,7 +50,7 @@ def files(one, store):
 @pytest.fixture
 def make(one, store, files, blocks, nursery):
     def make(kind):
-        replication = Replication(Vault(blocks, SEAL), lambda: None, nursery)
+        replication = Replication(EncryptedStore(blocks, SEAL), lambda: None, nursery)
         return kind(one.service, store, files, lambda _: None, *[replication] * issubclass(kind, old(REPLICATED)))
 
     return make
@@ -94,7 +94,7 @@ async def test_an_abandoned_handle_leaves_the_kernel_its_pages(one, make):
 
 
 async def test_roots_keep_track_of_the_kernels_pages(one, store, files, blocks):
-    roots = old("roots:Roots")(one.service, store, files, Vault(blocks, SEAL), lambda _: None)
+    roots = old("roots:Roots")(one.service, store, files, EncryptedStore(blocks, SEAL), lambda _: None)
     with files.using(await one.create()) as file:
         await roots.follow(file, ALICE)
         roots.trust_pages(old("files:Handle")(file, ALICE))

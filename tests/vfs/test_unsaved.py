@@ -12,7 +12,7 @@ from qunfs.nfs.types import RENAME_EXCHANGE, nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.vfs import write_errors
-from qunfs.vfs.write_errors import Unsaved
+from qunfs.vfs.write_errors import UnsavedFileList
 from tests.contents import machines
 from tests.contents.conftest import ALICE, SUPERUSER
 from tests.fuse.conftest import refused
@@ -40,7 +40,7 @@ async def rename(one, name, to, flags=0):
 async def test_it_may_move_but_not_replace_until_it_is_emptied(mount):
     obj, other = (await writing(one := mount())).file.object, mount()
     await after(one, mount)
-    assert not Unsaved(one.store.folder).left
+    assert not UnsavedFileList(one.store.folder).left
     assert await rename(other, b"tmp", b"conf") is nfsstat3.NFS3ERR_IO
     assert await rename(other, b"conf", b"tmp", RENAME_EXCHANGE) is nfsstat3.NFS3ERR_IO
     assert await rename(other, b"tmp", b"tmp.1") is nfsstat3.NFS3_OK
@@ -103,7 +103,7 @@ async def test_a_removed_file_leaves_the_list(mount):
     handle = await writing(one := mount())
     one.files.removed(handle.file.object, handle.file.known)
     await one.io.release(handle)
-    assert not Unsaved(one.store.folder).left
+    assert not UnsavedFileList(one.store.folder).left
 
 
 async def test_without_replicas_the_next_mount_refuses_by_itself_and_keeps_the_list(mount, monkeypatch):
@@ -118,19 +118,19 @@ async def test_without_replicas_the_next_mount_refuses_by_itself_and_keeps_the_l
     await successor.io.notes.take_over()
     with refused(errno.EIO):
         await successor.io.before_naming(ALICE, obj, True)
-    assert Unsaved(one.store.folder).left == {obj: ALICE}
+    assert UnsavedFileList(one.store.folder).left == {obj: ALICE}
 
 
 def test_places_are_used_again_and_the_list_grows_beyond_the_reserved_ones(tmp_path):
     for first in (1, 2001):
-        listed = Unsaved(tmp_path)
+        listed = UnsavedFileList(tmp_path)
         for obj in list(listed.left)[::2]:
             listed.drop(obj)
         for obj in range(first, first + 2000):
             listed.add(obj, ALICE)
         listed.close()
     expected = [*range(1, 2000, 2), *range(2001, 4001)]
-    assert sorted(Unsaved(tmp_path).left) == expected
+    assert sorted(UnsavedFileList(tmp_path).left) == expected
     assert (tmp_path / "unsaved").stat().st_size == 64 + 16 * 3000
 
 
@@ -138,13 +138,13 @@ def test_the_format_stays_and_ends_with_the_machine_s_run(tmp_path, monkeypatch)
     line = b"qunfs unsaved 1 a-boot".ljust(63) + b"\n"
     (tmp_path / "unsaved").write_bytes(line + bytes.fromhex("0000000000000007 000003e8 000003e8 00"))
     monkeypatch.setattr(write_errors, "boot_id", lambda: "a-boot")
-    assert Unsaved(tmp_path).left == {7: ALICE}
+    assert UnsavedFileList(tmp_path).left == {7: ALICE}
     monkeypatch.setattr(write_errors, "boot_id", lambda: "another")
-    assert Unsaved(tmp_path).left == {}
+    assert UnsavedFileList(tmp_path).left == {}
 
 
 def test_a_disk_that_fails_costs_one_warning(tmp_path, caplog):
-    listed = Unsaved(tmp_path / "missing")
+    listed = UnsavedFileList(tmp_path / "missing")
     listed.add(1, ALICE)
     listed.close()
     assert len(caplog.records) == 1

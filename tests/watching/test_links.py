@@ -13,11 +13,11 @@ from qunfs import cluster
 from qunfs.cluster import Cluster
 from qunfs.health import collect
 from qunfs.health.replicas import ClusterStatus
-from qunfs.metrics import page
+from qunfs.metrics import endpoint
 from qunfs.metrics.replica import ReplicaMetrics
 from qunfs.net.tls import Peer
 from qunfs.protocol.replica.state_machine import Replica
-from qunfs.server.links import Links
+from qunfs.server.peer_links import PeerLinks
 from qunfs.server.service import Service
 from qunfs.server.store import open_store
 from tests.support.cuts import deafen, hear
@@ -39,7 +39,7 @@ def answers(six: Cluster, monkeypatch: pytest.MonkeyPatch) -> Answers:
     def ask(*_: object) -> list[dict[str, Any] | None]:
         return [said.get(server, {"unreached": []}) for server in range(six.n)]
 
-    monkeypatch.setattr("qunfs.health.dial.status_as", lambda *_: ClusterStatus(six, ask()))
+    monkeypatch.setattr("qunfs.health.direct_queries.status_as", lambda *_: ClusterStatus(six, ask()))
     monkeypatch.setattr(collect, "run_probe", AsyncMock())
     return said
 
@@ -115,7 +115,7 @@ def test_who_serves_unnoted_is_shown(six: Cluster, answers: Answers) -> None:
 
 def test_a_link_lasts_as_long_as_any_connection_and_one_call_is_made_at_a_time() -> None:
     dial, clock = Mock(), Mock(return_value=100.0)
-    links = Links([1], dial, clock)
+    links = PeerLinks([1], dial, clock)
     first, second = Mock(peer=Peer("server", 1)), Mock(peer=Peer("server", 1))
     links.send(1, b"early")
     links.keep_up()
@@ -140,7 +140,7 @@ def test_a_link_lasts_as_long_as_any_connection_and_one_call_is_made_at_a_time()
 
 def test_the_first_calls_may_take_a_few_seconds() -> None:
     clock = Mock(return_value=100.0)
-    links = Links([1], Mock(), clock)
+    links = PeerLinks([1], Mock(), clock)
     links.keep_up()
     clock.return_value += 4
     assert links.unreached() == {}
@@ -156,7 +156,7 @@ class Unnoted(Replica):
 def pair(six: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Service]]:
     """Servers 0 and 1 on TCP.  They have nothing to say to each other, and the rest is not called."""
     dial = Service._dial
-    monkeypatch.setattr("qunfs.server.links.FIRST_CALLS_S", 0.0)
+    monkeypatch.setattr("qunfs.server.peer_links.FIRST_CALLS_S", 0.0)
     monkeypatch.setattr(Service, "_dial", lambda self, server: server < 2 and dial(self, server))
     with contextlib.ExitStack() as stack:
         services = []
@@ -175,7 +175,7 @@ def serve_until(services: list[Service], condition: Callable[[], object]) -> Non
     while not condition():
         assert time.monotonic() < give_up
         for service in services:
-            service._look_around()
+            service._run_periodic_checks()
             service._turns.poll(service._reactor, 0.01)
 
 
@@ -190,8 +190,8 @@ def test_packets_that_vanish_on_an_idle_link_show(
         (reaches,) = [family for family in metrics._collect() if family.name == "qunfs_replica_reaches"]
         return {sample.labels["peer"]: sample.value for sample in reaches.samples}["1"]
 
-    monkeypatch.setattr(page, "serve", Mock())
-    monkeypatch.setattr("qunfs.metrics.replica.Line", lambda: Mock(ask=pair[0].status))
+    monkeypatch.setattr(endpoint, "serve", Mock())
+    monkeypatch.setattr("qunfs.metrics.replica.MetricsChannel", lambda: Mock(ask=pair[0].status))
     metrics = ReplicaMetrics(six, 0, "0")
     metrics._service = pair[0]
     serve_until(pair, lambda: all(len(service._origins) == 2 for service in pair))
@@ -216,7 +216,7 @@ def test_the_log_tells_once_when_a_server_goes_unnoted_and_once_when_that_ends(
     serve_until(pair, lambda: list(dict(service.status()["unreached"])) == [2, 3, 4, 5])
     with caplog.at_level(logging.INFO, "qunfs.server"):
         for service._replica.is_unnoted in (False, True, True, False, False):
-            service._look_around()
-    began, ended = [record for record in caplog.records if "noted" in record.getMessage()]
+            service._run_periodic_checks()
+    began, ended = [record for record in caplog.records if "how recent" in record.getMessage()]
     assert (began.levelname, ended.levelname) == ("WARNING", "INFO")
     assert "nobody would notice; it cannot reach server 2, server 3, server 4, server 5:" in began.getMessage()

@@ -5,7 +5,7 @@ import re
 import trio
 
 from qunfs import cluster
-from qunfs.health.asking import with_client
+from qunfs.health.status_queries import with_client
 from qunfs.host import processes
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
 from tests.watching.prometheus import address_in, get

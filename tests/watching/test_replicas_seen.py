@@ -13,13 +13,13 @@ import trio
 from qunfs import cluster
 from qunfs.admin import empty_start, inspect
 from qunfs.bench.system import temporary_replicas
-from qunfs.cli import screen
+from qunfs.cli import text_layout
 from qunfs.cli.inspect_view import describe, lines
 from qunfs.cluster import Cluster, changing
 from qunfs.driver import base
 from qunfs.driver.client import QuClient
-from qunfs.health.asking import ask, with_client
 from qunfs.health.replicas import ClusterStatus, progress
+from qunfs.health.status_queries import ask, with_client
 from qunfs.host import processes
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
@@ -164,16 +164,16 @@ def test_what_cannot_be_checked_is_neither_healthy_nor_degraded(tmp_path: Path) 
 
 
 def test_long_names_and_many_replicas_fit() -> None:
-    table = screen.columns(("a", "b", "c"), [("h" * 200 + ":9000", "\x1b[2J", 1)], texts=2, needed=2)
+    table = text_layout.columns(("a", "b", "c"), [("h" * 200 + ":9000", "\x1b[2J", 1)], texts=2, needed=2)
     assert table[1].endswith(r":9000  \x1b[2J")
-    sight = inspect.Sight(1, dict.fromkeys(range(26), ZERO_HISTORY), dict.fromkeys(range(26), b""), {})
+    sight = inspect.ObjectReport(1, dict.fromkeys(range(26), ZERO_HISTORY), dict.fromkeys(range(26), b""), {})
     text = "\n".join([*table, *lines(describe(threshold(5), sight))])
     assert (fits(text), text.count("  x")) == (True, 26)
 
 
 def test_sentences_break_between_clauses_and_never_in_a_command(capsys: pytest.CaptureFixture) -> None:
     first, second, command = "a " * 25 + "b;", "c " * 25 + "run:", f"qunfs up '/{'x; ' * 40}'"
-    screen.tell(f"{first} {second} {command}")
+    text_layout.tell(f"{first} {second} {command}")
     assert capsys.readouterr().out.splitlines() == [first, f"  {second}", f"  {command}"]
 
 

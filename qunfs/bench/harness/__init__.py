@@ -5,7 +5,7 @@ of one command.  A run is *disturbed* if unrelated programs used too much CPU ti
 
 * ``runs`` measures a run.  Read it first.  It works for any protocol whose servers report counters, including PBFT.
 * ``clients`` controls the client processes that generate load, and ``closed_loop`` runs inside them.
-* ``processor``, ``servers``, ``replicas`` and ``latencies`` collect CPU time, memory, counters and percentiles.
-* ``rounds`` alternates between configurations, and ``places`` describes the file systems that are compared.
+* ``cpu_usage``, ``servers``, ``replicas`` and ``latencies`` collect CPU time, memory, counters and percentiles.
+* ``rounds`` alternates between configurations, and ``targets`` describes the file systems that are compared.
 * ``document`` defines the JSON format, and ``drawing`` the style of plots.
 """

@@ -215,7 +215,7 @@ def _stop(members: Sequence[_ClientProcess]) -> None:
         member.process.stdout.close()
 
 
-class Together:
+class MergedReports:
     """The merged reports of all client processes for one run."""
 
     def __init__(self, reports: Sequence[Report]) -> None:

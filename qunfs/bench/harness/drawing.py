@@ -119,7 +119,7 @@ def panels_plot(panels: Mapping[str, Sequence[Line]], title: str, x_label: str) 
     return figure
 
 
-def courses_plot(columns: Sequence[tuple[str, Mapping[str, Sequence[Line]]]], x_label: str) -> "Figure":
+def time_series_plot(columns: Sequence[tuple[str, Mapping[str, Sequence[Line]]]], x_label: str) -> "Figure":
     """Return a grid of time-series plots with one titled column per entry.  Lines with equal labels share a style."""
     import matplotlib
     from matplotlib.figure import Figure

@@ -12,10 +12,10 @@ from typing import Any, Final
 
 from qunfs.bench.harness import closed_loop
 from qunfs.bench.harness.closed_loop import Operation
+from qunfs.bench.harness.cpu_usage import rss_bytes
 from qunfs.bench.harness.document import Figures
-from qunfs.bench.harness.processor import rss_bytes
 from qunfs.bench.harness.replicas import ask_all
-from qunfs.bench.harness.runs import Look, Window, combined, look
+from qunfs.bench.harness.runs import ResourceSample, Window, combined, look
 from qunfs.cluster import Cluster, load
 from qunfs.driver.client import QuClient, open_client
 from qunfs.host.processes import replica_pid
@@ -50,12 +50,12 @@ class Task:
 class _StartSample:
     """Resource usage and counters at the start of a measurement."""
 
-    look: Look
+    look: ResourceSample
     cpu_s: float
     counters: dict[str, int]
 
 
-class Bench:
+class MeteredService:
     """A metadata service together with methods that measure the cost of calls to it."""
 
     def __init__(self, loaded: Cluster, core: QuClient, task: Task) -> None:
@@ -70,7 +70,7 @@ class Bench:
         while True:
             name = f"{prefix}-{secrets.token_hex(6)}".encode()
             made = await self.service.mkdir(self.credentials, ROOT, name, sattr3(mode=0o755))
-            sound(made.status, "MKDIR")
+            require_ok(made.status, "MKDIR")
             if made.obj % self.n == first_server:
                 return made.obj
 
@@ -91,17 +91,17 @@ class Bench:
 
 
 @contextlib.asynccontextmanager
-async def open_bench(task: Task) -> AsyncIterator[Bench]:
-    """Connect to the task's cluster, and yield a :class:`Bench` for it."""
+async def open_bench(task: Task) -> AsyncIterator[MeteredService]:
+    """Connect to the task's cluster, and yield a :class:`MeteredService` for it."""
     cluster = load(Path(task.cluster))
     async with open_client(cluster, task.client, REGISTRY) as core:
-        yield Bench(cluster, core, task)
+        yield MeteredService(cluster, core, task)
 
 
-class Parts:
+class PhasedRun:
     """A benchmark run whose phases are measured separately.  Operations run one at a time."""
 
-    def __init__(self, bench: Bench) -> None:
+    def __init__(self, bench: MeteredService) -> None:
         self._bench = bench
         self._parts: list[Figures] = []
         self._latencies: array[int] = array("Q")
@@ -134,7 +134,7 @@ def step(text: str) -> None:
     closed_loop.say({"step": text})
 
 
-def sound(status: nfsstat3, what: str) -> None:
+def require_ok(status: nfsstat3, what: str) -> None:
     """Raise LocalError unless the NFS procedure ``what`` returned NFS3_OK."""
     if status is not nfsstat3.NFS3_OK:
         raise LocalError(f"{what} failed with {status.name}")

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.bench.harness import passthrough
-from qunfs.bench.harness.runs import Look
+from qunfs.bench.harness.runs import ResourceSample
 from qunfs.bench.harness.servers import grown
 from qunfs.bench.system import System, mount, unmount
 from qunfs.host import mounts
@@ -34,13 +34,13 @@ class NoServers:
         return ()
 
 
-def traffic(before: Look, after: Look, q: int) -> dict[str, float]:
+def traffic(before: ResourceSample, after: ResourceSample, q: int) -> dict[str, float]:
     """Estimate a client's bytes, requests and round trips between two samples from the servers' counters."""
     frames = _grown(before, after, "frames")
     return {"wire_bytes": _grown(before, after, "wire_bytes"), "requests": frames, "round_trips": frames / q}
 
 
-def _grown(before: Look, after: Look, name: str) -> float:
+def _grown(before: ResourceSample, after: ResourceSample, name: str) -> float:
     """Return the increase of a counter between two samples, summed over all servers."""
     pairs = zip(before.servers, after.servers, strict=True)
     return sum(grown(early, late, name) for early, late in pairs)

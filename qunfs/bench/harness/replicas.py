@@ -12,7 +12,7 @@ from qunfs.bench.harness.document import Figures
 from qunfs.bench.system import System
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient, open_client
-from qunfs.health import asking
+from qunfs.health import status_queries
 from qunfs.host import processes
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError
@@ -24,7 +24,7 @@ START_SECONDS_MAX: Final = 30.0
 Opened = contextlib.AbstractAsyncContextManager[QuClient]
 
 
-class Replicas:
+class ReplicaMonitor:
     """A blocking interface to a cluster's replicas, created by :func:`observed`.
 
     It uses a dedicated client that runs in a background thread.
@@ -55,9 +55,9 @@ class Replicas:
         """Return each replica's status counters, or None for a replica that does not reply in time."""
         # A user's cluster may have a server down, so avoid waiting out the full timeout at every sample.
         if not self._system.is_temporary:
-            return trio.from_thread.run(asking.ask_all, self._core, trio_token=self._token)
+            return trio.from_thread.run(status_queries.ask_all, self._core, trio_token=self._token)
         alive, seconds = set(range(self.n)) - self.dead, self.answer_seconds_max
-        return trio.from_thread.run(asking.answers_of, self._core, alive, seconds, trio_token=self._token)
+        return trio.from_thread.run(status_queries.answers_of, self._core, alive, seconds, trio_token=self._token)
 
     def query(self, call: Call) -> Answer:
         """Run a query and return its answer.  Raises LocalError on timeout."""
@@ -76,24 +76,24 @@ class Replicas:
 
 async def ask_all(core: QuClient, n: int, seconds_max: float = ANSWER_SECONDS_MAX) -> list[dict[str, Any] | None]:
     """Return each replica's status counters, or None for a replica that does not reply in time."""
-    return await asking.answers_of(core, range(n), seconds_max)
+    return await status_queries.answers_of(core, range(n), seconds_max)
 
 
 @contextlib.contextmanager
-def observed(system: System, opened: Opened | None = None) -> Iterator[Replicas]:
-    """Connect to a running cluster from a background thread, and yield a :class:`Replicas` monitor.
+def observed(system: System, opened: Opened | None = None) -> Iterator[ReplicaMonitor]:
+    """Connect to a running cluster from a background thread, and yield a :class:`ReplicaMonitor` monitor.
 
     ``opened`` is an async context manager for the client to use, by default a Q/U client.  Raises LocalError if the
     client cannot be started.
     """
     started = threading.Event()
-    monitors: list[Replicas] = []
+    monitors: list[ReplicaMonitor] = []
     failed: list[BaseException] = []
     ended: list[trio.Event] = []
 
     async def observe() -> None:
         async with opened or open_client(system.cluster, system.clients[0], REGISTRY) as core:
-            monitors.append(Replicas(system, core, trio.lowlevel.current_trio_token()))
+            monitors.append(ReplicaMonitor(system, core, trio.lowlevel.current_trio_token()))
             ended.append(trio.Event())
             started.set()
             await ended[0].wait()

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, Protocol
 
-from qunfs.bench.harness.clients import Clients, Progress, Together
+from qunfs.bench.harness.clients import Clients, MergedReports, Progress
+from qunfs.bench.harness.cpu_usage import TICKS_PER_S, CpuSample, children, foreign, moment
 from qunfs.bench.harness.document import FOREIGN_MAX, Figures, per, significant
 from qunfs.bench.harness.latencies import summary
-from qunfs.bench.harness.processor import TICKS_PER_S, Moment, children, foreign, moment
-from qunfs.bench.harness.servers import Counters, ServerMoment, Work, look_at, projected_ops_per_s
+from qunfs.bench.harness.servers import Counters, ServerSample, ServerUsage, look_at, projected_ops_per_s
 
 ATTEMPTS: Final = 3
 """Maximum number of attempts at a run that other programs keep disturbing."""
@@ -28,7 +28,7 @@ REPAIRS: Final = ("barrier", "copy", "inline_repair")
 
 Tell = Callable[[str], object]
 """A callback that receives a one-line progress message."""
-Strike = Callable[[], contextlib.AbstractContextManager[object]]
+FaultScope = Callable[[], contextlib.AbstractContextManager[object]]
 """A context manager factory that wraps the measured part of a run, and may inject a fault during it."""
 
 
@@ -61,31 +61,31 @@ class Timing:
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class ResourceSample:
     """A sample of the machine's CPU usage and of each server's resource usage and counters."""
 
-    at: Moment
-    servers: list[ServerMoment]
+    at: CpuSample
+    servers: list[ServerSample]
 
 
-def look(pids: Sequence[int], told: Sequence[Counters | None], others: Sequence[int] = ()) -> Look:
+def look(pids: Sequence[int], told: Sequence[Counters | None], others: Sequence[int] = ()) -> ResourceSample:
     """Sample the machine and the servers now.  ``told`` holds the counters that the servers have just reported.
 
     ``others`` lists the PIDs of the benchmark's processes other than the servers and this process.
     """
     block_servers = [child for pid in pids for child in children(pid)]
-    return Look(moment({*pids, *block_servers, *others}), look_at(pids, told))
+    return ResourceSample(moment({*pids, *block_servers, *others}), look_at(pids, told))
 
 
 class Window:
     """A measurement interval that starts at one resource sample and computes the results from a second."""
 
-    def __init__(self, n: int, q: int, before: Look) -> None:
+    def __init__(self, n: int, q: int, before: ResourceSample) -> None:
         self._n, self._q, self._before = n, q, before
 
     def figures(
         self,
-        after: Look,
+        after: ResourceSample,
         latencies_ns: Sequence[int],
         seconds: float | None,
         client_cpu_s: float,
@@ -99,7 +99,7 @@ class Window:
         CPU time of the benchmark's own processes that the samples do not include.
         """
         began, ended = self._before.at, after.at
-        work = Work(self._before.servers, after.servers)
+        work = ServerUsage(self._before.servers, after.servers)
         done, length = len(latencies_ns), max(SHORTEST_S, ended.at - began.at)
         seconds = length if seconds is None else max(SHORTEST_S, seconds)
         # Server counters are sampled after the run ends, many milliseconds later at full load, so correct for that.
@@ -139,7 +139,7 @@ def _is_countable(seconds: float, servers_cpu_s: float) -> bool:
     return seconds >= COUNTABLE_S and servers_cpu_s >= 1 / TICKS_PER_S
 
 
-def _memory(work: Work, client_mb: float) -> dict[str, float | None]:
+def _memory(work: ServerUsage, client_mb: float) -> dict[str, float | None]:
     ordered = sorted(work.rss_mb)
     return {
         "server_median": significant(ordered[len(ordered) // 2]) or None if ordered else 0,
@@ -154,8 +154,8 @@ def loops(
     timing: Timing,
     on_progress: Progress | None = None,
     others: Sequence[int] = (),
-    strike: Strike = contextlib.nullcontext,
-) -> tuple[Figures, Together]:
+    strike: FaultScope = contextlib.nullcontext,
+) -> tuple[Figures, MergedReports]:
     """Run the ready clients once, and return the results without the warm-up and the clients' merged reports.
 
     ``others`` lists the PIDs of any further processes that belong to the benchmark.
@@ -166,7 +166,7 @@ def loops(
     window = Window(servers.n, servers.q, look(servers.pids(), servers.ask(), ours))
     with strike():
         clients.follow(schedule.until, schedule.begin, on_progress)
-    ended = Together(clients.reports())
+    ended = MergedReports(clients.reports())
     after = look(servers.pids(), servers.ask(), ours)
     figures = window.figures(after, ended.latencies_ns, timing.seconds, ended.cpu_s, ended.rss_mb, ended.counters)
     return figures, ended

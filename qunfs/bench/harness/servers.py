@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from statistics import median
 from typing import Any, Final
 
+from qunfs.bench.harness.cpu_usage import children, cpu_s, rss_bytes
 from qunfs.bench.harness.document import Figures, per, significant
-from qunfs.bench.harness.processor import children, cpu_s, rss_bytes
 
 Counters = Mapping[str, Any]
 
@@ -15,7 +15,7 @@ FEW: Final = 0.02
 
 
 @dataclass(frozen=True, slots=True)
-class ServerMoment:
+class ServerSample:
     """A sample of one server's CPU time, memory and status counters.  Missing counters are treated as zero."""
 
     cpu_s: float
@@ -23,23 +23,23 @@ class ServerMoment:
     counters: Counters
 
 
-def look_at(pids: Sequence[int], counters: Sequence[Counters | None]) -> list[ServerMoment]:
+def look_at(pids: Sequence[int], counters: Sequence[Counters | None]) -> list[ServerSample]:
     """Sample all servers, including the CPU time of each one's block server.
 
     For a server on another machine, only its self-reported values are available.
     """
     return [
-        ServerMoment(
+        ServerSample(
             sum(map(cpu_s, [pid, *children(pid)])) if pid else _figure(status, "cpu_s"), rss_bytes(pid), status
         )
         for pid, status in zip(pids, (one or {} for one in counters), strict=True)
     ]
 
 
-class Work:
+class ServerUsage:
     """Each server's resource usage between two samples.  Request counts exclude the sampling's own status request."""
 
-    def __init__(self, before: Sequence[ServerMoment], after: Sequence[ServerMoment]) -> None:
+    def __init__(self, before: Sequence[ServerSample], after: Sequence[ServerSample]) -> None:
         pairs = list(zip(before, after, strict=True))
         self.cpu_s = [
             max(0.0, late.cpu_s - early.cpu_s) if early.cpu_s or early.counters else 0.0 for early, late in pairs
@@ -82,7 +82,7 @@ def projected_ops_per_s(n: int, q: int, busiest_us: float, round_trips: float) -
     return significant(n / q / time_s) if time_s > 0 else None
 
 
-def grown(early: ServerMoment, late: ServerMoment, name: str) -> float:
+def grown(early: ServerSample, late: ServerSample, name: str) -> float:
     """Return the increase of a server's counter, or 0 if the server did not reply or a restart lowered the counter."""
     return max(0.0, _figure(late.counters, name) - _figure(early.counters, name)) if early.counters else 0.0
 

@@ -5,6 +5,6 @@ The levels are measured alternately, so that drift in the machine's speed affect
 
 * ``faults`` kills servers or makes them lie during a run.  Read it first.
 * ``turns`` schedules the runs of each level, workload and fault, and ``trials`` performs a single run.
-* ``short_turns`` compares healthy clusters in time slices of tens of milliseconds, using ``turn_client``.
-* ``places`` adds fault injection to the benchmarks that run on a mount.
+* ``time_slices`` compares healthy clusters in time slices of tens of milliseconds, using ``turn_client``.
+* ``faulty_mounts`` adds fault injection to the benchmarks that run on a mount.
 """

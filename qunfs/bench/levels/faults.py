@@ -12,8 +12,8 @@ from typing import Final
 
 from qunfs.base.paths import open_log
 from qunfs.bench.harness.document import DEAD, HEALTHY, LYING, Figures, significant
-from qunfs.bench.harness.replicas import Replicas
-from qunfs.bench.harness.runs import Strike
+from qunfs.bench.harness.replicas import ReplicaMonitor
+from qunfs.bench.harness.runs import FaultScope
 from qunfs.bench.system import System
 from qunfs.block_server.supervisor import block_pid, require_running
 from qunfs.host import processes
@@ -38,14 +38,14 @@ _TRIES: Final = 3
 """Maximum attempts at a run with a fault.  On a busy machine, a short run may end before the fault is injected."""
 
 
-class Missed(LocalError):
+class FaultHadNoEffect(LocalError):
     """Raised when an injected fault came too late to affect the run, or the lying servers never got to lie."""
 
 
-class Faults:
+class FaultInjector:
     """A fault injector for one cluster.  It handles one run at a time."""
 
-    def __init__(self, system: System, servers: Replicas) -> None:
+    def __init__(self, system: System, servers: ReplicaMonitor) -> None:
         self.system, self.servers = system, servers
         self._trigger = system.scratch / "lying"
         """Trigger file.  Lying servers are honest until it exists, and block servers append a byte to it per lie."""
@@ -79,10 +79,10 @@ class Faults:
         """Return the result fields that name a fault and the servers that it affects."""
         return {"fault": fault, "struck": self.victims(fault)}
 
-    def trial(self, fault: str, measure: Callable[[Strike], Figures]) -> Figures:
+    def trial(self, fault: str, measure: Callable[[FaultScope], Figures]) -> Figures:
         """Measure one run with a fault injected, and return its record, including the fault's effects.
 
-        Raises Missed if the fault affected the workload in none of the attempts.
+        Raises FaultHadNoEffect if the fault affected the workload in none of the attempts.
         """
         assert self.among([fault]), "somebody's cluster must never be struck"
         if fault == HEALTHY:
@@ -91,9 +91,11 @@ class Faults:
         for _ in range(_TRIES):
             if (record := self._try_fault(fault, measure)) is not None:
                 return record | self.described(fault)
-        raise Missed(f"the run is too short for a fault of the servers {self.victims(fault)} to show; make it longer")
+        raise FaultHadNoEffect(
+            f"the run is too short for a fault of the servers {self.victims(fault)} to show; make it longer"
+        )
 
-    def _try_fault(self, fault: str, measure: Callable[[Strike], Figures]) -> Figures | None:
+    def _try_fault(self, fault: str, measure: Callable[[FaultScope], Figures]) -> Figures | None:
         """Try one run with a fault.  Return None if the fault missed the run's first half, or no server got to lie."""
         self._prepare(fault)
         effects: Figures = {}

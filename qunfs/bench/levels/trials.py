@@ -8,14 +8,14 @@ from dataclasses import replace
 from qunfs.bench.harness.document import Figures
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.replicas import configuration
-from qunfs.bench.harness.runs import Strike, Tell, Timing
-from qunfs.bench.levels.faults import Faults
+from qunfs.bench.harness.runs import FaultScope, Tell, Timing
+from qunfs.bench.levels.faults import FaultInjector
 from qunfs.bench.workloads.counters import counter
 from qunfs.bench.workloads.postmark import mounted
 from qunfs.bench.workloads.postmark.postmark import Progress
 
 
-def counters(faults: Faults, fault: str, load: counter.Load, timing: Timing, tell: Tell) -> Figures:
+def counters(faults: FaultInjector, fault: str, load: counter.Load, timing: Timing, tell: Tell) -> Figures:
     """Run the counter benchmark once, injecting the fault after the warm-up, and return the result record.
 
     Raises LocalError if the counters have wrong values afterwards.
@@ -26,7 +26,7 @@ def counters(faults: Faults, fault: str, load: counter.Load, timing: Timing, tel
     )
 
 
-def postmark(faults: Faults, fault: str, size: tuple[int, int], tell: Tell) -> Figures:
+def postmark(faults: FaultInjector, fault: str, size: tuple[int, int], tell: Tell) -> Figures:
     """Run PostMark once on a default mount, injecting the fault in the transaction phase, and return the record.
 
     Raises LocalError.
@@ -37,7 +37,7 @@ def postmark(faults: Faults, fault: str, size: tuple[int, int], tell: Tell) -> F
     def watch(progress: Progress) -> None:
         tell(f"PostMark: {progress.phase}, {progress.seconds:.0f} s")
 
-    def measure(strike: Strike) -> Figures:
+    def measure(strike: FaultScope) -> Figures:
         with mounted_with(system, "") as serving:
             return mounted.measure(
                 made, system.mountpoint, system.scratch, size, 1, 1, watch, tell, faults.servers, lambda: serving,

@@ -31,7 +31,7 @@ _BUFFER_BYTES: Final = 4096
 """Size of each read and write.  PostMark uses C stdio, whose buffer has the file system's block size."""
 
 
-class Replay:
+class PostmarkReplay:
     """A replay of PostMark's workload as system calls.  Unlike PostMark itself, it can pause between transactions."""
 
     def __init__(self, directory: Path, files: int) -> None:
@@ -96,7 +96,7 @@ async def run_for(seconds: float, operations: Sequence[Operation]) -> tuple[list
 
 async def run(task: dict[str, Any]) -> None:
     """Connect to the cluster, and run each measurement that the parent process requests."""
-    replay = Replay(Path(task["directory"]), task["files"])
+    replay = PostmarkReplay(Path(task["directory"]), task["files"])
     async with open_client(cluster.load(Path(task["cluster"])), task["client"], REGISTRY) as core:
         loops = [loop_of(core, counter, "increment") for counter in task["counters"]]
         await run_for(_WARM_UP_S, loops)

@@ -14,13 +14,13 @@ from qunfs.bench.harness.document import Figures
 from qunfs.bench.harness.rounds import blamed_on, over_rounds
 from qunfs.bench.harness.runs import Tell, Timing, undisturbed
 from qunfs.bench.levels import trials
-from qunfs.bench.levels.faults import Faults, Missed
+from qunfs.bench.levels.faults import FaultHadNoEffect, FaultInjector
 from qunfs.bench.workloads.counters.counter import Load
 from qunfs.bench.workloads.postmark.postmark import find_program
 from qunfs.host.fuse_checks import require_fuse
 from qunfs.protocol.model.errors import LocalError
 
-Trial = Callable[[Faults, str], Figures]
+Trial = Callable[[FaultInjector, str], Figures]
 """A function that measures one run on a cluster with the named fault, and returns the result record."""
 
 
@@ -66,7 +66,7 @@ def trials_of(plan: Plan, tell: Tell, *, with_postmark: bool = True) -> dict[str
 
 
 def rounds(
-    levels: Sequence[Faults],
+    levels: Sequence[FaultInjector],
     faults: Sequence[str],
     named: dict[str, Trial],
     timing: Timing,
@@ -85,7 +85,7 @@ def rounds(
     If a fault fails to affect a run and ``on_miss`` is given, pass it the run's name and skip the run.  Otherwise a
     failure raises LocalError naming the run.
     """
-    cells: dict[tuple[str, str, Faults], list[list[Figures]]] = {
+    cells: dict[tuple[str, str, FaultInjector], list[list[Figures]]] = {
         (name, fault, one): [] for name in named for fault in faults for one in levels if one.among([fault])
     }
     for number in range(1, timing.repeat + 1):
@@ -101,7 +101,7 @@ def rounds(
                 with blamed_on(what):
                     try:
                         found = undisturbed(partial(named[name], level, fault), timing.attempts, step)
-                    except Missed:
+                    except FaultHadNoEffect:
                         if on_miss is None:
                             raise
                         on_miss(what)

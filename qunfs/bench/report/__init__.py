@@ -1,7 +1,7 @@
 """Present benchmark results as plots, Markdown tables and an HTML page, alongside the Q/U paper's results.
 
 * ``levels`` builds the main table, which compares fault levels.  Read it first.
-* ``answers`` summarizes that table in sentences, ``level_plot`` plots it, and ``markdown`` exports it.
+* ``conclusions`` summarizes that table in sentences, ``level_plot`` plots it, and ``markdown`` exports it.
 * ``projection`` presents the estimated throughput with one machine per server.
 * ``plots``, ``tables`` and ``attack_table`` present the other benchmarks, and ``paper`` holds the paper's numbers.
 * ``html_page`` assembles the self-contained report.

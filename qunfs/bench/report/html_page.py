@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from qunfs.bench.harness.document import MEASURED
 from qunfs.bench.harness.drawing import Panel, as_svg, shares_plot, why_no_plots
-from qunfs.bench.report import answers, level_plot, levels, projection
+from qunfs.bench.report import conclusions, level_plot, levels, projection
 from qunfs.bench.report.plots import plot
 
 Figures = Mapping[str, Any]
@@ -72,9 +72,9 @@ def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[
         f"<h1>{title}</h1>",
         "<p class='small'>At level b, qunfs stays correct and available while b servers lie.</p>" * bool(tables),
         *(f"<p class='damaged'><b>Missing from this page:</b> {html.escape(why)}</p>" for why in missing),
-        *(f"<p>{html.escape(line)}</p>" for line in answers.uncompiled(documents)),
+        *(f"<p>{html.escape(line)}</p>" for line in conclusions.uncompiled(documents)),
         *(_heading(table, len(tables)) + _level_comparison(table) + _projection(table) for table in tables),
-        *(f"<p class='small'>{html.escape(line)}</p>" for line in answers.for_want_of_time(documents)),
+        *(f"<p class='small'>{html.escape(line)}</p>" for line in conclusions.skipped_levels_note(documents)),
         _folded(_title_of_plots(documents), f"<div class='plots'>{''.join(drawn)}</div>", is_open=not tables)
         if drawn
         else "",
@@ -122,8 +122,8 @@ def _projection(table: levels.Table) -> str:
 
 def _level_comparison(table: levels.Table) -> str:
     """Render the summary sentences, table and plots that compare the fault levels."""
-    items = "".join(f"<li>{html.escape(sentence)}</li>" for sentence in answers.sentences(table))
-    items += "".join(f"<li><b>{warning}</b></li>" for warning in answers.warnings(table))
+    items = "".join(f"<li>{html.escape(sentence)}</li>" for sentence in conclusions.sentences(table))
+    items += "".join(f"<li><b>{warning}</b></li>" for warning in conclusions.warnings(table))
     about = "".join(f"<th class='text about'>{name}</th>" for name in ("level", "servers", "survives"))
     figures = "".join(f"<th>{name}</th>" for name in levels.HEAD)
     head = f"<thead><tr>{about}<th class='text'>state</th>{figures}</tr></thead>"

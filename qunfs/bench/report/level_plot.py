@@ -15,7 +15,7 @@ from qunfs.bench.report.levels import (
     THROUGHPUT,
     Figures,
     Level,
-    Measure,
+    Metric,
     Table,
     tables,
 )
@@ -43,7 +43,7 @@ def draw(documents: Sequence[Figures], stem: Path) -> list[Path]:
     return []
 
 
-def plotted(table: Table) -> list[Measure]:
+def plotted(table: Table) -> list[Metric]:
     """Return the metrics that have a healthy result at the first level and at least one other result to compare."""
     first = table.levels[0]
     return [one for one in MEASURES if table.value(first, HEALTHY, one) and len(table.of(one)) > 1]
@@ -85,7 +85,7 @@ def _names(levels: Sequence[Level]) -> list[str]:
     return [level.name.replace(", ", "\n").replace(" (", "\n(").replace("$", r"\$") for level in levels]
 
 
-def _lines(table: Table, measure: Measure) -> list[Line]:
+def _lines(table: Table, measure: Metric) -> list[Line]:
     lines = [Line(_LABELS[fault]) for fault in SHOWN_FAULTS]
     for line, fault, offset in zip(lines, SHOWN_FAULTS, _OFFSETS, strict=True):
         for x, level in enumerate(table.levels):

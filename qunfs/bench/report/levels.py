@@ -1,7 +1,7 @@
 """Build the table that compares fault levels: select its result records, and format its cells and legend.
 
 A *share* is a result relative to that of the first level with healthy servers.  *Short turns* are the brief,
-alternating time slices in which healthy levels are measured (:mod:`qunfs.bench.levels.short_turns`).
+alternating time slices in which healthy levels are measured (:mod:`qunfs.bench.levels.time_slices`).
 """
 
 from collections import Counter
@@ -52,12 +52,12 @@ class Level(NamedTuple):
         return {HEALTHY: HEALTHY, DEAD: f"{self.t} dead", LYING: f"{self.b} lying"}[fault]
 
 
-Place = tuple[Level, str]
+RowKey = tuple[Level, str]
 """A table row's key: a fault level and the name of the injected fault."""
 
 
 @dataclass(frozen=True, slots=True)
-class Measure:
+class Metric:
     """A metric that forms one column of the table.  ``takes`` selects the result records that belong to it."""
 
     name: str
@@ -82,9 +82,9 @@ def _ms(one: Figures, name: str) -> float | None:
     return us / 1000 if us else None
 
 
-POSTMARK: Final = Measure("PostMark", _is_postmark, lambda one: one["ops_per_s"])
-LATENCY: Final = Measure("latency", _is_increment, lambda one: _ms(one, "p50"), is_time=True)
-THROUGHPUT: Final = Measure("throughput", _is_increment, lambda one: one["ops_per_s"])
+POSTMARK: Final = Metric("PostMark", _is_postmark, lambda one: one["ops_per_s"])
+LATENCY: Final = Metric("latency", _is_increment, lambda one: _ms(one, "p50"), is_time=True)
+THROUGHPUT: Final = Metric("throughput", _is_increment, lambda one: one["ops_per_s"])
 MEASURES: Final = (POSTMARK, LATENCY, THROUGHPUT)
 HEAD: Final = (*(measure.name for measure in MEASURES), "p99", "stall")
 
@@ -106,7 +106,7 @@ class Table:
     conditions: str
     without_postmark: str = ""
     """The reason why PostMark was not run, if known."""
-    records: dict[tuple[Level, str, Measure], Figures] = field(default_factory=dict)
+    records: dict[tuple[Level, str, Metric], Figures] = field(default_factory=dict)
     missed: Sequence[str] = ()
     """Names of the runs that were skipped because the injected fault did not affect them."""
     turns: dict[tuple[Level, str], Sequence[float]] = field(default_factory=dict)
@@ -123,7 +123,7 @@ class Table:
         """The table's fault levels in ascending order.  The first is the baseline for relative values."""
         return sorted({level for level, _, _ in self.records})
 
-    def of(self, measure: Measure) -> list[Figures]:
+    def of(self, measure: Metric) -> list[Figures]:
         """Return the result records in a metric's column."""
         return [one for (_, _, its), one in self.records.items() if its is measure]
 
@@ -131,18 +131,18 @@ class Table:
         """Return the faults, including "healthy", under which a level was measured."""
         return [fault for fault in SHOWN_FAULTS if any((level, fault, one) in self.records for one in MEASURES)]
 
-    def value(self, level: Level, fault: str, measure: Measure) -> float | None:
+    def value(self, level: Level, fault: str, measure: Metric) -> float | None:
         """Return a cell's absolute value, or None if it was not measured."""
         if fault == HEALTHY and (level, measure.name) in self.turns:
             return median(self.turns[level, measure.name])
         one = self.records.get((level, fault, measure))
         return None if one is None else measure.value(one)
 
-    def runs(self, level: Level, fault: str, measure: Measure) -> list[float]:
+    def runs(self, level: Level, fault: str, measure: Metric) -> list[float]:
         """Return a cell's value in each individual run, omitting missing and zero values."""
         return [value for run in self.records[level, fault, measure]["runs"] if (value := measure.value(run))]
 
-    def ratio(self, measure: Measure, ours: Place, theirs: Place) -> Ratio | None:
+    def ratio(self, measure: Metric, ours: RowKey, theirs: RowKey) -> Ratio | None:
         """Return the ratio of two cells in a column, or None if either is missing.
 
         Use the samples from short time slices if both cells have them.
@@ -162,7 +162,7 @@ class Table:
         ratios = [value / yardstick, *(mine / its for mine, its in zip(one, other, strict=True))]
         return Ratio(ratios[0], min(ratios), max(ratios), rounds)
 
-    def estimate(self, level: Level, fault: str, measure: Measure) -> Ratio | None:
+    def estimate(self, level: Level, fault: str, measure: Metric) -> Ratio | None:
         """Return the ratio of a cell to the first level's healthy result, or None if data is missing.
 
         Runs with faults are longer than the healthy levels' short time slices, and happen later.  If the table has time
@@ -177,12 +177,12 @@ class Table:
             return None
         return Ratio(kept.value * share.value, kept.low * share.low, kept.high * share.high, kept.rounds)
 
-    def share(self, level: Level, fault: str, measure: Measure) -> float | None:
+    def share(self, level: Level, fault: str, measure: Metric) -> float | None:
         """Return a cell's value divided by the first level's healthy value, or None if data is missing."""
         found = self.estimate(level, fault, measure)
         return None if found is None else found.value
 
-    def is_disturbed(self, level: Level, fault: str, measure: Measure) -> bool:
+    def is_disturbed(self, level: Level, fault: str, measure: Metric) -> bool:
         """Return whether other programs disturbed any measurement that a cell is computed from."""
         if not self.turns:
             return bool(self.records[level, fault, measure]["disturbed"])
@@ -190,7 +190,7 @@ class Table:
         return self.are_turns_disturbed or any(one.get("disturbed") for one in runs)
 
     @property
-    def waits(self) -> Measure:
+    def waits(self) -> Metric:
         """The metric whose records supply the p99 and stall columns: PostMark if it has latencies, or else updates."""
         return POSTMARK if any(_ms(one, "p99") for one in self.of(POSTMARK)) else LATENCY
 
@@ -205,7 +205,7 @@ class Table:
         waits = (None if waited is None else _ms(waited, "p99"), self.stall_ms(level, fault))
         return [*(self._cell(level, fault, one) for one in MEASURES), *(Cell("", milliseconds(ms)) for ms in waits)]
 
-    def _cell(self, level: Level, fault: str, measure: Measure) -> Cell:
+    def _cell(self, level: Level, fault: str, measure: Metric) -> Cell:
         value, share = self.value(level, fault, measure), self.estimate(level, fault, measure)
         if value is None:
             return Cell()
@@ -387,7 +387,7 @@ def _conditions(document: Figures, one: Figures) -> str:
     return ", ".join(parts)
 
 
-def _comparable(records: Sequence[Figures], measure: Measure, planned: set[int]) -> list[Figures]:
+def _comparable(records: Sequence[Figures], measure: Metric, planned: set[int]) -> list[Figures]:
     """Return the records of the workload size that fills the most cells of a metric's column.
 
     If several client counts were measured or ``planned``, never use the smallest for throughput or the largest for

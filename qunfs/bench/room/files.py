@@ -12,13 +12,13 @@ from typing import Final
 import trio
 
 from qunfs.bench.harness.closed_loop import expected_error
-from qunfs.bench.harness.metered_service import sound
-from qunfs.bench.harness.replicas import Replicas
+from qunfs.bench.harness.metered_service import require_ok
+from qunfs.bench.harness.replicas import ReplicaMonitor
 from qunfs.cluster import Cluster
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Mode
 from qunfs.driver.client import QuClient
-from qunfs.driver.holder import HISTORIES_KEPT, HoldingClient
+from qunfs.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects import REGISTRY
@@ -33,19 +33,19 @@ _SIZE_MAX: Final = 100_000
 @contextlib.asynccontextmanager
 async def holding_client(cluster: Cluster) -> AsyncIterator[QuClient]:
     """Yield a client that takes delegations as a mount does, because their marks use space at the replicas too."""
-    client = HoldingClient(cluster, None, REGISTRY, HISTORIES_KEPT)
+    client = LeaseHoldingClient(cluster, None, REGISTRY, HISTORIES_KEPT)
     async with client.running():
         client.delegate(Mode.WRITE_THROUGH, secrets.token_bytes(16), Backlog())
         yield client
 
 
-class Files:
+class FileWorkload:
     """A workload that creates, modifies and removes files.  Methods raise LocalError.
 
     Each directory is filled by a single loop, so that no concurrent updates are batched into groups.
     """
 
-    def __init__(self, servers: Replicas) -> None:
+    def __init__(self, servers: ReplicaMonitor) -> None:
         self._servers, self._credentials = servers, Credentials(os.getuid(), os.getgid())
         self._rng, self._store = Random(1), secrets.token_bytes(16)  # noqa: S311 - only picks sizes and files
         self._files, self._directories = array("Q"), array("Q")
@@ -70,7 +70,7 @@ class Files:
         async def loop(service: MetadataService, _: int) -> None:
             while time.monotonic() < until:
                 began, file = time.perf_counter_ns(), self._rng.choice(self._files)
-                sound((await service.getattr(self._credentials, file)).status, "GETATTR")
+                require_ok((await service.getattr(self._credentials, file)).status, "GETATTR")
                 await self._commit_size(service, file)
                 directory = self._rng.choice(self._directories)
                 await self._remove(service, directory, *await self._create(service, directory))
@@ -100,7 +100,7 @@ class Files:
     async def _fill(self, service: MetadataService, count: int, is_kept: bool) -> None:
         name = self._name()
         made = await service.mkdir(self._credentials, ROOT, name, sattr3(mode=0o755))
-        sound(made.status, "MKDIR")
+        require_ok(made.status, "MKDIR")
         files = [await self._create(service, made.obj) for _ in range(count)]
         if is_kept:
             self._directories.append(made.obj)
@@ -108,12 +108,12 @@ class Files:
             return
         for file in files:
             await self._remove(service, made.obj, *file)
-        sound((await service.rmdir(self._credentials, ROOT, name, made.obj)).status, "RMDIR")
+        require_ok((await service.rmdir(self._credentials, ROOT, name, made.obj)).status, "RMDIR")
 
     async def _create(self, service: MetadataService, directory: int) -> tuple[bytes, int]:
         name = self._name()
         made = await service.create(self._credentials, directory, name, createmode3.GUARDED, sattr3(mode=0o644))
-        sound(made.status, "CREATE")
+        require_ok(made.status, "CREATE")
         await self._commit_size(service, made.obj)
         return name, made.obj
 
@@ -121,7 +121,7 @@ class Files:
         """Set a random size, with the SETATTR that a mount sends when a written file is closed."""
         size, now = self._rng.randint(1, _SIZE_MAX), time.time_ns()
         wrote = sattr3(size=size, mtime=now, wrote=True, store=self._store, when=now)
-        sound((await service.setattr(self._credentials, file, wrote)).status, "SETATTR")
+        require_ok((await service.setattr(self._credentials, file, wrote)).status, "SETATTR")
 
     async def _remove(self, service: MetadataService, directory: int, name: bytes, file: int) -> None:
-        sound((await service.remove(self._credentials, directory, name, file)).status, "REMOVE")
+        require_ok((await service.remove(self._credentials, directory, name, file)).status, "REMOVE")

@@ -5,12 +5,12 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
+from qunfs.bench.harness.cpu_usage import PAGE_BYTES, rss_bytes
 from qunfs.bench.harness.document import Figures, record, significant
 from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
-from qunfs.bench.harness.processor import PAGE_BYTES, rss_bytes
-from qunfs.bench.harness.replicas import Replicas, configuration
+from qunfs.bench.harness.replicas import ReplicaMonitor, configuration
 from qunfs.bench.harness.runs import Tell, Window, look
-from qunfs.bench.room.files import LOOPS, Files
+from qunfs.bench.room.files import LOOPS, FileWorkload
 from qunfs.bench.system import System, run_command
 from qunfs.cluster.times import Times
 from qunfs.host import processes
@@ -24,12 +24,12 @@ _STOP_SECONDS_MAX: Final = 120.0
 Statuses = list[dict[str, Any]]
 
 
-class Room:
+class FootprintBenchmark:
     """The disk and memory benchmark.  The cluster must be empty and use :data:`TIMES`.  Methods raise LocalError."""
 
-    def __init__(self, system: System, servers: Replicas, step: Tell, tell: Tell) -> None:
+    def __init__(self, system: System, servers: ReplicaMonitor, step: Tell, tell: Tell) -> None:
         self._system, self._servers, self._step, self._tell = system, servers, step, tell
-        self._files = Files(servers)
+        self._files = FileWorkload(servers)
 
     def measure(self, files: int, removed: int, seconds: float) -> Figures:
         """Run all steps, and return the record.  Its throughput and latencies are those of the final load."""

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from qunfs.bench.harness.drawing import Line, courses_plot
+from qunfs.bench.harness.drawing import Line, time_series_plot
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -15,7 +15,7 @@ def soak(records: Sequence[Figures]) -> "Figure | None":
     """Return a figure with a column of panels for each soak record, or None if there is no such record."""
     ours = [one for one in records if one["workload"] == "soak"]
     columns = [(f"b={one['b']}, {one['files']:,} files, {one['variant']}", _panels(one["samples"])) for one in ours]
-    return courses_plot(columns, "minutes") if ours else None
+    return time_series_plot(columns, "minutes") if ours else None
 
 
 def _panels(samples: Sequence[Figures]) -> dict[str, list[Line]]:

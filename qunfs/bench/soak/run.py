@@ -7,15 +7,15 @@ import time
 from array import array
 from typing import Final
 
+from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
 from qunfs.bench.harness.document import Figures, record
 from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
-from qunfs.bench.harness.processor import cpu_s, rss_bytes
 from qunfs.bench.harness.replicas import configuration
-from qunfs.bench.harness.runs import Look, Servers, Tell, Window, look
+from qunfs.bench.harness.runs import ResourceSample, Servers, Tell, Window, look
+from qunfs.bench.soak.baseline import EVERY, PassthroughBaseline, passthrough_baseline
 from qunfs.bench.soak.churn import Churn
 from qunfs.bench.soak.drift import PARTS, drift
 from qunfs.bench.soak.sampling import MOUNT, Sampler
-from qunfs.bench.soak.yardstick import EVERY, Yardstick, yardstick
 from qunfs.bench.system import System, processes_of, remount
 from qunfs.cluster.times import TIME_KEYS, Times
 from qunfs.protocol.model.errors import LocalError
@@ -25,7 +25,7 @@ _GRACE_MIN_S: Final = 10
 """Minimum gc grace period.  A new block must survive until the commit that references it, even on a busy machine."""
 
 
-def shortened(seconds: float) -> Times:
+def shortened_timers(seconds: float) -> Times:
     """Return maintenance timers scaled down so that a run of this length is in a steady state by its second sixth.
 
     An hour's run gets timers of one or two minutes, and shorter runs get proportionally shorter ones.
@@ -41,7 +41,7 @@ class Soak:
         self._system, self._servers, self._options, self._files = system, servers, options, files
         self._step, self._tell = step, tell
         self._churn = Churn(system.mountpoint)
-        self._latest: tuple[list[Figures], int, Look, float, float] | None = None
+        self._latest: tuple[list[Figures], int, ResourceSample, float, float] | None = None
         """State at the latest sample: all samples, the operation count, server statistics, mount CPU and memory."""
         self._latencies_ns = array("Q")
         self._checked = False
@@ -56,7 +56,7 @@ class Soak:
             for made in range(self._files):
                 self._churn.grow()
                 self._tell(f"{made + 1:,} of {self._files:,} files made")
-            with yardstick(self._system.scratch) as baseline:
+            with passthrough_baseline(self._system.scratch) as baseline:
                 self._soak(seconds, rate, baseline)
             self._step("reading the live files through a new mount")
             remount(self._system, self._options)
@@ -65,11 +65,11 @@ class Soak:
         except OSError as error:
             raise LocalError(f"{error.filename or self._system.mountpoint}: {error.strerror}") from error
 
-    def _read_statistics(self, baseline: Yardstick) -> Look:
+    def _read_statistics(self, baseline: PassthroughBaseline) -> ResourceSample:
         pids = self._servers.pids()
         return look(pids, self._servers.ask(), list({*processes_of(self._system.directory)} - {*pids, baseline.pid}))
 
-    def _soak(self, seconds: float, rate: int | None, baseline: Yardstick) -> None:
+    def _soak(self, seconds: float, rate: int | None, baseline: PassthroughBaseline) -> None:
         self._step(f"churning for {seconds / 60:g} min")
         per_part = min(_SAMPLES_PER_PART_MAX, max(1, int(seconds) // PARTS))
         sampler, latencies = Sampler(self._system, self._servers, baseline), self._latencies_ns

@@ -6,11 +6,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from qunfs.bench.harness.cpu_usage import children_cpu_s, cpu_s, foreign, moment, rss_bytes
 from qunfs.bench.harness.document import Figures, per, significant
 from qunfs.bench.harness.latencies import summary
-from qunfs.bench.harness.processor import children_cpu_s, cpu_s, foreign, moment, rss_bytes
 from qunfs.bench.harness.runs import Servers
-from qunfs.bench.soak.yardstick import Yardstick
+from qunfs.bench.soak.baseline import PassthroughBaseline
 from qunfs.bench.system import System, processes_of
 from qunfs.block_server.supervisor import block_pid
 from qunfs.host import mounts
@@ -38,7 +38,7 @@ def disk_bytes(top: Path) -> int:
 class Sampler:
     """A sampler for a mounted system.  Samples name processes by kind and server number, as in "replica 2"."""
 
-    def __init__(self, system: System, servers: Servers, baseline: Yardstick) -> None:
+    def __init__(self, system: System, servers: Servers, baseline: PassthroughBaseline) -> None:
         self._system, self._servers, self._baseline = system, servers, baseline
         cluster, (mount,) = system.cluster, mounts.records(system.cluster)
         self.mount_pid: Final = mount.pid

@@ -105,8 +105,10 @@ def attack(
             rounds: list[list[dict[str, Any]]] = [[] for _ in range(repeat)]
             for number, done in enumerate(rounds, 1):
                 # Each round gets a new cluster, because servers remember which peers have misbehaved.
-                with attacking.battlefield(b, clients, attackers[-1], durability.value, place, view.of(b)) as found:
-                    battles = attacking.Battles(*found, clients, timing, view.progress)
+                with attacking.attackable_cluster(
+                    b, clients, attackers[-1], durability.value, place, view.of(b)
+                ) as found:
+                    battles = attacking.AttackBenchmark(*found, clients, timing, view.progress)
                     for turn, (chosen_one, count) in enumerate(plan, 1):
                         what = "no attack" if chosen_one is None else f"{chosen_one.name}, attackers: {count}"
                         view.step(f"b={b}: {f'round {number}, ' * (repeat > 1)}{turn} of {len(plan)}: {what}")

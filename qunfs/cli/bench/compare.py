@@ -104,7 +104,7 @@ def compare(
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.bench.harness.document import document
-    from qunfs.bench.harness.existing import existing_system
+    from qunfs.bench.harness.existing_cluster import existing_system
     from qunfs.bench.levels import turns
     from qunfs.bench.system import interruptible, temporary_replicas
 
@@ -152,8 +152,8 @@ def _levels(
     """Measure the table of fault levels, and return its result document.  It is saved after each round."""
     from qunfs.bench.harness.document import HEALTHY, document, save
     from qunfs.bench.harness.replicas import observed
-    from qunfs.bench.levels import short_turns, turns
-    from qunfs.bench.levels.faults import Faults
+    from qunfs.bench.levels import time_slices, turns
+    from qunfs.bench.levels.faults import FaultInjector
 
     until = time.monotonic() + _TABLE_TIME_SHARE * plan.seconds_per_level * len(systems)
     trials = turns.trials_of(plan, view.progress, with_postmark=not why_not)
@@ -164,11 +164,11 @@ def _levels(
         view.done(f"left out: {turn}: the run was too short for the fault to show")
 
     with contextlib.ExitStack() as stack:
-        levels = [Faults(one, stack.enter_context(observed(one))) for one in map(stack.enter_context, systems)]
+        levels = [FaultInjector(one, stack.enter_context(observed(one))) for one in map(stack.enter_context, systems)]
         short = None
         if HEALTHY in faults:
             files, seconds = None if why_not else plan.postmark[0], plan.short_turns_s * len(levels)
-            short = short_turns.compare(levels, plan.clients, files, seconds, view.step)
+            short = time_slices.compare(levels, plan.clients, files, seconds, view.step)
         for records in turns.rounds(levels, faults, trials, plan.timing, view.step, until, on_miss, by_level=True):
             made = document(
                 "levels", records, quick=quick, without_postmark=why_not, loads=plan.clients, missed=missed, turns=short
@@ -190,8 +190,8 @@ def _paper_benchmarks(
     view: View,
 ) -> list[dict[str, Any]]:
     """Run the paper's benchmarks, and return one result document per workload.  They are saved after each level."""
-    from qunfs.bench.comparing import FULL, QUICK, Comparison, Progress
     from qunfs.bench.harness.document import document, save
+    from qunfs.bench.paper_suite import FULL, QUICK, Comparison, Progress
 
     plan = replace(QUICK if quick else FULL, skip_after_s=until - time.monotonic())
     tell = Progress(view.step, view.progress, lambda one: view.progress(in_a_line(one)))

@@ -71,7 +71,7 @@ def contents(
     from qunfs.bench.harness.document import document
     from qunfs.bench.system import interruptible
     from qunfs.bench.workloads.contents import rounds
-    from qunfs.bench.workloads.contents.stage import Plan
+    from qunfs.bench.workloads.contents.round_context import Plan
 
     names = chosen(parts, [name for name in rounds.PARTS if name != "against"], "part")
     if against:

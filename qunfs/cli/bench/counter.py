@@ -148,7 +148,7 @@ def _level(
     """Measure all loads at fault level ``b``, alternating with PBFT if requested, and return the records."""
     from qunfs.bench.baselines.beside_pbft import in_turns
     from qunfs.bench.baselines.pbft.runner import temporary_group
-    from qunfs.bench.harness.existing import existing_system
+    from qunfs.bench.harness.existing_cluster import existing_system
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.system import temporary_replicas
     from qunfs.bench.workloads.counters.counter import measure, peak, tell_of
@@ -186,7 +186,7 @@ def _level_under_faults(
     """Measure all loads on one cluster under each of ``faults`` in turn, and return the records."""
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.levels import trials, turns
-    from qunfs.bench.levels.faults import Faults
+    from qunfs.bench.levels.faults import FaultInjector
     from qunfs.bench.system import temporary_replicas
 
     named: dict[str, turns.Trial] = {
@@ -197,7 +197,7 @@ def _level_under_faults(
         temporary_replicas(b, durability.value, place, view.of(b), clients=16, t=t) as system,
         observed(system) as servers,
     ):
-        *_, records = turns.rounds([Faults(system, servers)], faults, named, timing, view.step)
+        *_, records = turns.rounds([FaultInjector(system, servers)], faults, named, timing, view.step)
     return records
 
 

@@ -52,8 +52,8 @@ def nfs_server(
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible, temporary_replicas
-    from qunfs.bench.workloads.nfs_server.contestants import why_not_ganesha
-    from qunfs.bench.workloads.nfs_server.turns import GANESHA, VARIANTS, Comparison
+    from qunfs.bench.workloads.nfs_server.comparison import GANESHA, VARIANTS, Comparison
+    from qunfs.bench.workloads.nfs_server.launchers import why_not_ganesha
     from qunfs.host.fuse_checks import require_fuse
 
     timing, variants = Timing(seconds, warm_up, repeat, attempts), list(VARIANTS)

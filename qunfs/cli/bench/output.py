@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from qunfs.cli.output import Status, console, say
+from qunfs.cli.output import ProgressLine, console, say
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ class View:
     """A progress display: a single updating line on a terminal, and otherwise one line per step."""
 
     def __init__(self) -> None:
-        self._status = Status()
+        self._status = ProgressLine()
 
     def step(self, text: str) -> None:
         """Show that a new step has begun."""

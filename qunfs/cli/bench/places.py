@@ -20,7 +20,7 @@ from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability, duration_option
 
 if TYPE_CHECKING:
-    from qunfs.bench.harness.places import Place
+    from qunfs.bench.harness.targets import Target
     from qunfs.bench.system import System
 
 DELAY_MS_MAX: Final = 1000
@@ -76,7 +76,7 @@ class Clusters:
 
     def systems(self, b: int, view: View) -> "list[contextlib.AbstractContextManager[System]]":
         """Return the clusters for fault level ``b``, as context managers that have not been entered yet."""
-        from qunfs.bench.harness.existing import existing_system
+        from qunfs.bench.harness.existing_cluster import existing_system
         from qunfs.bench.system import temporary_replicas
 
         if self.existing is not None:
@@ -106,19 +106,19 @@ def check_options(variants: Mapping[str, str]) -> None:
 @contextlib.contextmanager
 def mounts(
     clusters: Clusters, b: int, variants: Mapping[str, str], view: View, *, with_waits: bool = False
-) -> "Iterator[list[Place]]":
+) -> "Iterator[list[Target]]":
     """Start the clusters, and yield a place for each cluster, mount variant and fault.  Raises LocalError."""
-    from qunfs.bench.harness.places import mounts_of
     from qunfs.bench.harness.replicas import observed
-    from qunfs.bench.levels.faults import Faults
-    from qunfs.bench.levels.places import under
+    from qunfs.bench.harness.targets import mounts_of
+    from qunfs.bench.levels.faults import FaultInjector
+    from qunfs.bench.levels.faulty_mounts import under
 
     with contextlib.ExitStack() as stack:
         places = []
         for system in map(stack.enter_context, clusters.systems(b, view)):
             servers = stack.enter_context(observed(system))
             if clusters.faults:
-                places += under(Faults(system, servers), clusters.faults, variants, with_waits=with_waits)
+                places += under(FaultInjector(system, servers), clusters.faults, variants, with_waits=with_waits)
             else:
                 places += mounts_of(system, servers, variants)
         yield places
@@ -158,9 +158,11 @@ def pids_of(texts: Sequence[str] | None, names: Collection[str]) -> dict[str, li
 
 
 @contextlib.contextmanager
-def rivals(directories: Mapping[str, Path], pids: Mapping[str, Sequence[int]] | None = None) -> "Iterator[list[Place]]":
+def rivals(
+    directories: Mapping[str, Path], pids: Mapping[str, Sequence[int]] | None = None
+) -> "Iterator[list[Target]]":
     """Yield a place for each rival, in a scratch directory that is removed afterwards.  Raises LocalError."""
-    from qunfs.bench.harness.places import rival
+    from qunfs.bench.harness.targets import rival
 
     with contextlib.ExitStack() as stack:
         yield [

@@ -28,7 +28,7 @@ from qunfs.cli.options import Durability, DurabilityOption
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
-    from qunfs.bench.harness.places import Place
+    from qunfs.bench.harness.targets import Target
     from qunfs.bench.workloads.postmark.postmark import Progress
 
 FILES: Final = 5000
@@ -153,7 +153,7 @@ def _direct(b: int, durability: Durability, place: Path | None, view: View, give
 def _through_fuse(
     b: int,
     clusters: places.Clusters,
-    rivals: "list[Place]",
+    rivals: "list[Target]",
     view: View,
     given: dict[str, Any],
     timeout: float,
@@ -168,9 +168,9 @@ def _through_fuse(
     names other options or the main mount already has it.
     """
     from qunfs.bench.harness.mounting import variants_of
-    from qunfs.bench.harness.places import yardsticks
+    from qunfs.bench.harness.targets import yardsticks
     from qunfs.bench.system import temporary_directory
-    from qunfs.bench.workloads.postmark.postmark_floor import NOCTO, in_turns
+    from qunfs.bench.workloads.postmark.comparison import NOCTO, in_turns
     from qunfs.host.fuse_checks import require_fuse
 
     require_fuse()
@@ -211,7 +211,7 @@ def show(view: View, progress: "Progress") -> None:
 
 
 def _where(one: Figures) -> str:
-    from qunfs.bench.harness.places import conditions_of
+    from qunfs.bench.harness.targets import conditions_of
 
     return str(one["variant"]) if one["b"] is None else f"b={one['b']}{conditions_of(one)}, {one['variant']}"
 

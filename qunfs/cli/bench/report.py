@@ -37,7 +37,7 @@ def report(
     """
     from qunfs.bench.harness.document import read, read_all
     from qunfs.bench.harness.drawing import why_no_plots
-    from qunfs.bench.report.answers import uncompiled
+    from qunfs.bench.report.conclusions import uncompiled
     from qunfs.bench.report.html_page import page_of
     from qunfs.bench.system import interruptible
 
@@ -89,7 +89,7 @@ def print_levels(documents: Sequence[Figures]) -> None:
     from rich.table import Table
     from rich.text import Text
 
-    from qunfs.bench.report import answers, levels, projection
+    from qunfs.bench.report import conclusions, levels, projection
 
     def drawn(head: Sequence[str], rows: Sequence[Sequence[str]], labels: int) -> Table:
         shown = Table(box=SIMPLE_HEAD, show_edge=False, pad_edge=False, collapse_padding=True)
@@ -105,14 +105,22 @@ def print_levels(documents: Sequence[Figures]) -> None:
         is_narrow = out.width < sum(2 + max(map(len, column)) for column in zip(head, *rows, strict=True))
         if is_narrow:  # To fit the terminal, drop the absolute values in parentheses after the ratios.
             rows = [[*row[:4], *(re.sub(r" \(.*?(\*?)\)", r"\1", cell) for cell in row[4:])] for row in rows]
-        parts = ["", drawn(head, rows, 4), "", *table.legend(), "", *answers.sentences(table), *answers.warnings(table)]
+        parts = [
+            "",
+            drawn(head, rows, 4),
+            "",
+            *table.legend(),
+            "",
+            *conclusions.sentences(table),
+            *conclusions.warnings(table),
+        ]
         if table.projected:
             head, *rows = projection.rows(table)
             parts = ["", projection.MEASURED_TITLE, *parts, "", projection.TITLE, "", drawn(head, rows, 2), ""]
             parts += [*projection.legend(table), "", projection.sentence(table)]
         for part in parts:
             out.print(part, markup=False)
-    for line in answers.for_want_of_time(documents):
+    for line in conclusions.skipped_levels_note(documents):
         out.print(line, markup=False)
 
 

@@ -44,14 +44,14 @@ def room(
     from qunfs.bench.harness.document import document
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.room.files import holding_client
-    from qunfs.bench.room.run import TIMES, Room
+    from qunfs.bench.room.run import TIMES, FootprintBenchmark
     from qunfs.bench.system import interruptible, temporary_replicas
 
     garbage_collection.collect_rarely()
     with interruptible(), sink(json_to) as out, View() as view:
         made = temporary_replicas(faults, durability.value, place, view.step, times=TIMES)
         with made as system, observed(system, holding_client(system.cluster)) as servers:
-            steps = Room(system, servers, view.step, view.progress)
+            steps = FootprintBenchmark(system, servers, view.step, view.progress)
             one = steps.measure(files, removed or min(files, REMOVED_MAX), seconds)
         out.finish(document("room", [one]), COLUMNS, view, rows=one["room"])
 

@@ -33,14 +33,14 @@ def snapshot(
     """
     from qunfs.bench.harness.document import document
     from qunfs.bench.system import interruptible, temporary_replicas
-    from qunfs.bench.workloads.snapshots.rounds import Rounds
+    from qunfs.bench.workloads.snapshots.rounds import SnapshotBenchmark
     from qunfs.host.fuse_checks import require_fuse
 
     if postmark:
         require_fuse()
     with interruptible(), sink(json_to) as out, View() as view:
         with temporary_replicas(faults, durability.value, place, view.step, contents="replicated") as system:
-            one = Rounds(system, view.step).measure(files, repeat, postmark)
+            one = SnapshotBenchmark(system, view.step).measure(files, repeat, postmark)
         out.finish(document("snapshot", [one]), COLUMNS, view, rows=one["snapshot"])
 
 

@@ -55,12 +55,12 @@ def soak(
     from qunfs.admin.servers import start_upkeep
     from qunfs.bench.harness.document import document
     from qunfs.bench.harness.replicas import observed
-    from qunfs.bench.soak.run import Soak, shortened
+    from qunfs.bench.soak.run import Soak, shortened_timers
     from qunfs.bench.system import Interrupted, interruptible, mount, temporary_replicas
     from qunfs.cluster.times import parse_times
     from qunfs.host.fuse_checks import require_fuse
 
-    chosen = shortened(minutes * 60) if times is None else parse_times(times)
+    chosen = shortened_timers(minutes * 60) if times is None else parse_times(times)
     require_fuse()
     cut_short: BaseException | None = None
     with interruptible():

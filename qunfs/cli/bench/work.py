@@ -109,12 +109,12 @@ def work(
     """
     from qunfs.bench.harness.document import document
     from qunfs.bench.harness.mounting import variants_of
-    from qunfs.bench.harness.places import name_of, yardsticks
+    from qunfs.bench.harness.targets import name_of, yardsticks
     from qunfs.bench.system import interruptible, temporary_directory
     from qunfs.bench.workloads.work.line import require_root
     from qunfs.bench.workloads.work.reading import Reader, ReadingJob, read_in_turns
+    from qunfs.bench.workloads.work.runner import in_turns
     from qunfs.bench.workloads.work.steps import NAMES, ON_REQUEST, Job, steps_for
-    from qunfs.bench.workloads.work.turns import in_turns
     from qunfs.host.fuse_checks import require_fuse
 
     others = places.rivals_of(rival)

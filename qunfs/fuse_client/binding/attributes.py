@@ -37,11 +37,11 @@ _MTIME_NOW: Final = 1 << 8
 """SETATTR flags that mean "set to the current time". hooks.c passes them in the unused st_nlink."""
 
 
-Version: TypeAlias = tuple[int, int, int]
+ModeAndOwner: TypeAlias = tuple[int, int, int]
 """An object's (mode, uid, gid) at one point in time."""
 
 
-class Permissions:
+class KernelPermissions:
     """The mode, owner and group that the kernel uses for permission checks on each object, until it forgets the object.
 
     The kernel ignores a reply that overlaps a write, unless it is the reply to a SETATTR.  So it may still be using
@@ -49,13 +49,13 @@ class Permissions:
     """
 
     def __init__(self) -> None:
-        self.of: Final[dict[int, Version]] = {}
-        self.former_owners: Final[dict[int, set[Version]]] = {}
+        self.of: Final[dict[int, ModeAndOwner]] = {}
+        self.former_owners: Final[dict[int, set[ModeAndOwner]]] = {}
         """Each object's earlier (mode, uid, gid) values since its last SETATTR."""
-        self.written: Final[dict[int, set[Version]]] = {}
+        self.written: Final[dict[int, set[ModeAndOwner]]] = {}
         """Each open file's earlier (mode, uid, gid) values since it was opened for writing."""
 
-    def change(self, obj: int, new: Version) -> None:
+    def change(self, obj: int, new: ModeAndOwner) -> None:
         """Record that the kernel is being sent a new mode, owner or group."""
         self._supersede(obj)
         self.of[obj] = new
@@ -80,7 +80,7 @@ class Permissions:
                 self.written[obj].add(self.of[obj])
 
 
-in_kernel: Final = Permissions()
+in_kernel: Final = KernelPermissions()
 """The single instance, since a process serves at most one mount."""
 
 

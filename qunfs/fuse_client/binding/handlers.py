@@ -86,7 +86,7 @@ class Read:
 
 
 @dataclass(slots=True)
-class Change:
+class ContentChange:
     """A request that changes a file's contents.  ``uid`` and ``gid`` are the caller's, or 0 if no thread is waiting."""
 
     fh: int
@@ -97,7 +97,7 @@ class Change:
 
 
 @dataclass(slots=True)
-class Write(Change):
+class Write(ContentChange):
     """A write(2), a part of one, or the write-back of dirty mmap pages."""
 
     data: bytes
@@ -107,7 +107,7 @@ class Write(Change):
 
 
 @dataclass(slots=True)
-class Allocate(Change):
+class Allocate(ContentChange):
     """A call of fallocate(2)."""
 
     length: int
@@ -115,7 +115,7 @@ class Allocate(Change):
 
 
 @dataclass(slots=True)
-class Copy(Change):
+class Copy(ContentChange):
     """A call of copy_file_range(2).  ``fh`` and ``offset`` are those of the target."""
 
     source_fh: int
@@ -164,7 +164,7 @@ class LockRequest:
     """Set by any signal to the calling thread while the request waits.  Only then may it fail with EINTR."""
 
 
-class Conflict(NamedTuple):
+class LockConflict(NamedTuple):
     """An existing lock that conflicts with a requested one."""
 
     kind: int
@@ -219,7 +219,7 @@ def fuse_error(name: str, error: Exception) -> pyfuse3.FUSEError:
     return pyfuse3.FUSEError(errno.EIO)
 
 
-class Current(ctypes.Structure):
+class CurrentRequest(ctypes.Structure):
     """The request fields and session settings shared with hooks.c.  The layout must match its ``struct current``."""
 
     serial: int
@@ -250,8 +250,10 @@ class Current(ctypes.Structure):
     top: int
 
 
-Current._fields_ = [(name, ctypes.c_int64 if name == "waiter" else ctypes.c_uint64) for name in Current.__annotations__]
-current: Final = Current()
+CurrentRequest._fields_ = [
+    (name, ctypes.c_int64 if name == "waiter" else ctypes.c_uint64) for name in CurrentRequest.__annotations__
+]
+current: Final = CurrentRequest()
 
 
 class Handlers(pyfuse3.Operations, ABC):
@@ -301,7 +303,7 @@ class Handlers(pyfuse3.Operations, ABC):
         """Handle a close(2) of one descriptor."""
 
     @abstractmethod
-    def on_getlk(self, request: LockRequest) -> Answer[Conflict | None]:
+    def on_getlk(self, request: LockRequest) -> Answer[LockConflict | None]:
         """Return a lock that conflicts with the requested one, or None."""
 
     @abstractmethod
@@ -395,7 +397,7 @@ class Handlers(pyfuse3.Operations, ABC):
                 if now.kind != _GETLK:
                     await self.on_setlk(request)
                     return b""
-                conflict = await self.on_getlk(request) or Conflict(fcntl.F_UNLCK, 0, END, 0)
+                conflict = await self.on_getlk(request) or LockConflict(fcntl.F_UNLCK, 0, END, 0)
                 return _FUSE_LK_OUT.pack(conflict.start, conflict.end - 1, conflict.kind, conflict.pid)
         except Exception as error:
             raise fuse_error("lock", error) from None

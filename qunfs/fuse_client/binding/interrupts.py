@@ -20,8 +20,8 @@ from typing import Final
 
 import trio
 
-from qunfs.base.recent import remember
-from qunfs.host.threads import PROC, is_dying
+from qunfs.base.bounded_dict import remember
+from qunfs.host.thread_status import PROC, is_dying
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.vfs import cheap_lock
 

@@ -59,7 +59,7 @@ class ReadLock:
             self._waiting.unpark()
 
 
-class Ticks:
+class ReadWatchdog:
     """A periodic SIGALRM that interrupts pyfuse3 if it blocks the process by reading a request that was withdrawn.
 
     The kernel withdraws a request when its program is killed, even between the poll and the read.  The timer runs only
@@ -92,7 +92,7 @@ class RequestWait:
     def __init__(
         self,
         other: int | None,
-        ticks: Ticks | None = None,
+        ticks: ReadWatchdog | None = None,
         serve_other: Callable[[], bool] = bool,
         blocks: int | None = None,
         on_checkpoint: Callable[[], object] = bool,
@@ -166,7 +166,7 @@ def enable(
     on_checkpoint: Callable[[], object] = bool,
 ) -> None:
     """Make pyfuse3 use :class:`ReadLock` and :class:`RequestWait`.  Only the main thread may call this."""
-    wait = RequestWait(other, Ticks(), serve_other, blocks, on_checkpoint)
+    wait = RequestWait(other, ReadWatchdog(), serve_other, blocks, on_checkpoint)
     lowlevel = SimpleNamespace(
         current_trio_token=trio.lowlevel.current_trio_token,
         current_task=trio.lowlevel.current_task,

@@ -14,8 +14,8 @@ from typing import Final
 
 import trio
 
-from qunfs.nfsd.locks.holdings import Waiter
-from qunfs.nfsd.locks.owners import Link, link_of
+from qunfs.nfsd.locks.client_locks import Waiter
+from qunfs.nfsd.locks.owners import AddressPair, link_of
 from qunfs.nfsd.locks.wire import (
     NETOBJ_BYTES_MAX,
     NLM_PROGRAM,
@@ -91,7 +91,7 @@ class Callbacks:
                 self._silent_until.put(address, trio.current_time() + PASSED_OVER_S)
             return is_sent and not isinstance(error, NotRun)
 
-    async def result(self, link: Link, procedure: int, result: bytes) -> None:
+    async def result(self, link: AddressPair, procedure: int, result: bytes) -> None:
         """Send the result of an asynchronous (_MSG) call as a _RES call."""
         try:
             async with self._rpc_client(link, NLM_PROGRAM, NLM_V4) as client:
@@ -99,7 +99,7 @@ class Callbacks:
         except FAILURES as error:
             _warn(link.address, "the answer to a call", "lockd", error)
 
-    async def state_of(self, link: Link) -> int | None:
+    async def state_of(self, link: AddressPair) -> int | None:
         """Return the state number of a client's rpc.statd, 0 if it replies without one, or None if it is silent."""
         state = None
         with contextlib.suppress(*FAILURES):
@@ -111,7 +111,7 @@ class Callbacks:
                 _is_resolved, state = result.uint(), result.uint()
         return state
 
-    async def lockd_port(self, link: Link, last_port: int) -> int | None:
+    async def lockd_port(self, link: AddressPair, last_port: int) -> int | None:
         """Return the port at which a client's lockd replies, NO_LOCKD if it runs none, or None if that is unknown.
 
         Linux runs no lockd for mounts with ``nolock``.  ``last_port`` is the fallback, since rpcbind may have been
@@ -129,14 +129,14 @@ class Callbacks:
             return None if registered else NO_LOCKD
         return None
 
-    async def runs_portmapper(self, link: Link) -> bool:
+    async def runs_portmapper(self, link: AddressPair) -> bool:
         with contextlib.suppress(*FAILURES):
             async with self._rpc_client(link, PORTMAP_PROGRAM, PORTMAP_V2, self._portmap_port) as client:
                 await client.call(_NULL)
                 return True
         return False
 
-    async def restarted(self, link: Link, state: int) -> bool:
+    async def restarted(self, link: AddressPair, state: int) -> bool:
         """Send SM_NOTIFY so that a client reclaims its locks, and return whether it acknowledged the call."""
         try:
             async with self._rpc_client(link, NSM_PROGRAM, NSM_V1) as client:
@@ -147,16 +147,18 @@ class Callbacks:
         return True
 
     @contextlib.asynccontextmanager
-    async def _rpc_client(self, link: Link, program: int, version: int, port: int = 0) -> AsyncIterator[RpcClient]:
+    async def _rpc_client(
+        self, link: AddressPair, program: int, version: int, port: int = 0
+    ) -> AsyncIterator[RpcClient]:
         with trio.fail_after(PATIENCE_S):
             async with await self._connect(link, port or await self._port(link, program, version)) as stream:
                 yield RpcClient(stream, program, version)
 
-    async def _port(self, link: Link, program: int, version: int) -> int:
+    async def _port(self, link: AddressPair, program: int, version: int) -> int:
         async with await self._connect(link, self._portmap_port) as stream:
             return await ask_for_port(stream, link.address, program, version)
 
-    async def _connect(self, link: Link, port: int) -> trio.SocketStream:
+    async def _connect(self, link: AddressPair, port: int) -> trio.SocketStream:
         sock = trio.socket.socket(trio.socket.AF_INET if link.address.version == 4 else trio.socket.AF_INET6)
         try:
             if source := link.local or self._source:

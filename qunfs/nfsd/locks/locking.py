@@ -13,7 +13,7 @@ from qunfs.locks.fence import Fence
 from qunfs.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.file_data import FileData
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.locking import TrioRuntime, running_locker
 
 MakeData = Callable[[MetadataService, ContentStore], FileData]
@@ -22,7 +22,7 @@ MakeData = Callable[[MetadataService, ContentStore], FileData]
 class ServerLocks:
     """An NFS server's locker, with the metadata service and file data that the locker fences.
 
-    It implements the locker's ``Cached`` interface.  Between calls the server keeps only unstable writes, and NFS
+    It implements the locker's ``FileCache`` interface.  Between calls the server keeps only unstable writes, and NFS
     clients manage their own caches.
     """
 

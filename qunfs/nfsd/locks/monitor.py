@@ -16,8 +16,8 @@ import trio
 
 from qunfs.locks.ranges import Lock, without
 from qunfs.nfsd.locks.callbacks import NO_LOCKD, Callbacks
-from qunfs.nfsd.locks.monitor_list import Boot, MonitorList
-from qunfs.nfsd.locks.owners import Link
+from qunfs.nfsd.locks.monitor_list import BootId, MonitorList
+from qunfs.nfsd.locks.owners import AddressPair
 from qunfs.nfsd.rpc import Address
 
 log = logging.getLogger("qunfs.nfs")
@@ -49,8 +49,8 @@ class State(Enum):
 class Client:
     """The monitoring state of one client at one server address."""
 
-    link: Link
-    boot: Boot = field(default_factory=Boot)
+    link: AddressPair
+    boot: BootId = field(default_factory=BootId)
     state: State = State.UNKNOWN
     settled: trio.Event = field(default_factory=trio.Event)
     seen_at: float = -math.inf
@@ -89,10 +89,10 @@ class Monitor:
         listed: MonitorList,
         callbacks: Callbacks,
         start: Callable[[Job], None],
-        is_reclaiming: Callable[[Link], bool],
+        is_reclaiming: Callable[[AddressPair], bool],
     ) -> None:
         self._listed, self._callbacks, self._start, self._is_reclaiming = listed, callbacks, start, is_reclaiming
-        self._clients: dict[Address, dict[Link, Client]] = {}
+        self._clients: dict[Address, dict[AddressPair, Client]] = {}
         self.locals: Final[set[Address | None]] = set()
         """The server addresses that clients have used."""
         self.opens_at: Callable[[Address], float] = lambda _: -math.inf
@@ -100,7 +100,7 @@ class Monitor:
             client = self.client(link)
             client.boot, client.is_unaware = boot, True
 
-    def client(self, link: Link) -> Client:
+    def client(self, link: AddressPair) -> Client:
         known = self._clients.setdefault(link.address, {})
         if link not in known:
             known[link] = Client(link)
@@ -119,7 +119,7 @@ class Monitor:
             if not any(link in self._listed.boots for link in self._clients[address]):
                 del self._clients[address]
 
-    def is_served(self, link: Link) -> bool:
+    def is_served(self, link: AddressPair) -> bool:
         """Return whether this machine has the link's server address and is already reading calls sent to it."""
         is_here = link.local is None or self._callbacks.has_address(link.local)
         return is_here and self.opens_at(link.local or link.address) <= trio.current_time()
@@ -145,7 +145,7 @@ class Monitor:
                 nursery.cancel_scope.deadline = trio.current_time() + UNREACHABLE_S
         if state and own_state <= state <= self._listed.state:
             state = 0  # The client is on this machine, and the reply came from this server itself.
-        old, client.boot = client.boot, Boot(state or client.boot.state, port or client.boot.port)
+        old, client.boot = client.boot, BootId(state or client.boot.state, port or client.boot.port)
         has_changed = any(was and now not in (None, was) for was, now in zip(old, (state or None, port), strict=True))
         client.is_suspect = client.link in self._listed.boots and (client.is_suspect or has_changed)
         return state, port
@@ -204,7 +204,7 @@ class Monitor:
             end(gaps)
         client.doubted, client.next_review = {}, trio.current_time() + REVIEW_S
 
-    async def _send_notify(self, link: Link) -> bool:
+    async def _send_notify(self, link: AddressPair) -> bool:
         await trio.sleep_until(self.opens_at(link.local or link.address))
         self._listed.renew_state()
         return await self._callbacks.restarted(link, self._listed.state)

@@ -14,9 +14,9 @@ from typing import Any, Final, NamedTuple
 from qunfs.base.paths import read_small, sync_directory
 from qunfs.cluster.keys import replace
 from qunfs.locks.ranges import Lock
-from qunfs.nfsd.locks.owners import Host, Link, Origin, Owner, Quota, origin_of, owner_of
+from qunfs.nfsd.locks.owners import AddressPair, Host, LockOrigin, Owner, Quota, origin_of, owner_of
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.belonging import LOCK_CLIENTS
+from qunfs.vfs.store_ownership import LOCK_CLIENTS
 
 log = logging.getLogger("qunfs.nfs")
 
@@ -28,7 +28,7 @@ _NAME_ENCODING: Final = "latin-1"
 """Encoding of host names in the JSON file.  Latin-1 can represent any bytes."""
 
 
-class Boot(NamedTuple):
+class BootId(NamedTuple):
     """A client's NSM state number and its lockd's port, each 0 if unknown.  A reboot usually changes both."""
 
     state: int = 0
@@ -54,8 +54,8 @@ class MonitorList:
         for host in self.hosts:
             quota.count(host.address, 1)
 
-    def add(self, host: Host, boot: Boot) -> None:
-        """Add a host, and make sure that the file is up to date.  Raises `Full` and OSError."""
+    def add(self, host: Host, boot: BootId) -> None:
+        """Add a host, and make sure that the file is up to date.  Raises `QuotaExceeded` and OSError."""
         if host not in self.hosts:
             self._quota.require(host.address)
             self.update(self.hosts | {host}, self.boots | {host.link: boot}, self.lost)
@@ -67,7 +67,7 @@ class MonitorList:
         self.state, self._is_saved = _after(_after(self.state) + secrets.randbelow(1 << 14)), False
         self.update(self.hosts, self.boots, self.lost)
 
-    def update(self, hosts: frozenset[Host], boots: dict[Link, Boot], lost: list[Lock]) -> None:
+    def update(self, hosts: frozenset[Host], boots: dict[AddressPair, BootId], lost: list[Lock]) -> None:
         """Replace the list and save it.  A write error is logged, and the next call retries the write."""
         self._is_saved &= (hosts, boots, lost) == (self.hosts, self.boots, self.lost)
         for host in hosts ^ self.hosts:
@@ -80,7 +80,7 @@ class MonitorList:
             log.warning("%s cannot be written: %s; check that disk", self.path, error.strerror)
 
     def _write(self) -> None:
-        clients: dict[Link, dict[str, Any]] = {
+        clients: dict[AddressPair, dict[str, Any]] = {
             link: {"address": link.address, "server": link.local, "boot": boot, "names": [], "lost": []}
             for link, boot in self.boots.items()
         }
@@ -108,25 +108,25 @@ def _after(state: int) -> int:
     return max(state + 2, int(time.time()) // 4) % _STATES | 1
 
 
-def _parse(found: dict[str, Any]) -> tuple[frozenset[Host], dict[Link, Boot], list[Lock]]:
+def _parse(found: dict[str, Any]) -> tuple[frozenset[Host], dict[AddressPair, BootId], list[Lock]]:
     older = [{"address": at, "server": None, "boot": (), "names": [name], "lost": ()} for at, name in found["hosts"]]
     hosts, boots, lost = set[Host](), {}, []
     for client in found.get("clients", older):
         address = ipaddress.ip_address(client["address"])
         local = None if client["server"] is None else ipaddress.ip_address(client["server"])
-        boots[Link(address, local)] = boot = Boot(*map(int, client["boot"]))
+        boots[AddressPair(address, local)] = boot = BootId(*map(int, client["boot"]))
         if not 0 <= boot.port < 1 << 16:
             raise ValueError(boot.port)
         hosts.update(Host(address, name.encode(_NAME_ENCODING), local) for name in client["names"])
         for name, handle, *numbers, caller in client["lost"]:
             svid, uid, obj, start, end, state, secure = map(int, numbers)
             owner = Owner(Host(address, name.encode(_NAME_ENCODING), local), svid, bytes.fromhex(handle))
-            origin = Origin(state, bool(secure), caller=None if caller is None else int(caller))
+            origin = LockOrigin(state, bool(secure), caller=None if caller is None else int(caller))
             lost.append(Lock(obj, owner, start, end, True, note=origin, uid=uid))
     return frozenset(hosts), boots, lost
 
 
-def _read(path: Path) -> tuple[int, frozenset[Host], dict[Link, Boot], list[Lock]]:
+def _read(path: Path) -> tuple[int, frozenset[Host], dict[AddressPair, BootId], list[Lock]]:
     remedy = "remove it and restart the programs that hold locks on NFS clients"
     try:
         found = json.loads(read_small(path, _FILE_BYTES_MAX))

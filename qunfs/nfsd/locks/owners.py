@@ -8,7 +8,7 @@ from qunfs.locks.ranges import Lock
 from qunfs.nfsd.rpc import Address
 
 
-class Full(Exception):
+class QuotaExceeded(Exception):
     """A quota is exhausted.  The message states the limit."""
 
 
@@ -21,11 +21,11 @@ class Quota:
         self._total = 0
 
     def require(self, address: Address, more: int = 1) -> None:
-        """Raise `Full` if ``more`` additional items would exceed either limit."""
+        """Raise `QuotaExceeded` if ``more`` additional items would exceed either limit."""
         if more > 0 and self._used[address] + more > self._of_address:
-            raise Full(f"an address may have {self._of_address} {self._what}")
+            raise QuotaExceeded(f"an address may have {self._of_address} {self._what}")
         if more > 0 and self._total + more > self._in_all:
-            raise Full(f"all clients together may have {self._in_all} {self._what}")
+            raise QuotaExceeded(f"all clients together may have {self._in_all} {self._what}")
 
     def count(self, address: Address, change: int) -> None:
         self._total += change
@@ -34,7 +34,7 @@ class Quota:
             del self._used[address]
 
 
-class Link(NamedTuple):
+class AddressPair(NamedTuple):
     """A client's address, paired with the server address that it has mounted, if that is known."""
 
     address: Address
@@ -49,8 +49,8 @@ class Host(NamedTuple):
     local: Address | None = None
 
     @property
-    def link(self) -> Link:
-        return Link(self.address, self.local)
+    def link(self) -> AddressPair:
+        return AddressPair(self.address, self.local)
 
 
 class Owner(NamedTuple):
@@ -61,7 +61,7 @@ class Owner(NamedTuple):
     handle: bytes
 
 
-class Origin(NamedTuple):
+class LockOrigin(NamedTuple):
     """The circumstances in which a lock was taken.  They decide whether a reboot or an export change ends it."""
 
     state: int = 0
@@ -75,7 +75,7 @@ class Origin(NamedTuple):
     """The uid that the client sent, before squashing.  After a reload the exports may map it differently."""
 
 
-Doomed = Callable[[Host, Origin], bool]
+LockSelector = Callable[[Host, LockOrigin], bool]
 
 
 def owner_of(lock: Lock) -> Owner:
@@ -88,16 +88,16 @@ def address_of(lock: Lock) -> Address:
     return owner_of(lock).host.address
 
 
-def link_of(lock: Lock) -> Link:
+def link_of(lock: Lock) -> AddressPair:
     """Return the client and server addresses through which a lock was requested."""
     return owner_of(lock).host.link
 
 
-def origin_of(lock: Lock) -> Origin:
+def origin_of(lock: Lock) -> LockOrigin:
     """Return a lock's origin, which is stored in its ``note`` field."""
-    return cast(Origin, lock.note)
+    return cast(LockOrigin, lock.note)
 
 
-def is_doomed(doomed: Doomed, lock: Lock) -> bool:
+def is_selected(doomed: LockSelector, lock: Lock) -> bool:
     """Return whether the predicate ``doomed`` selects a lock, given the lock's host and origin."""
     return doomed(owner_of(lock).host, origin_of(lock))

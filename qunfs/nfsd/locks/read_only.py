@@ -8,7 +8,7 @@ import trio
 from qunfs.nfsd.access import Access
 from qunfs.nfsd.locks import wire
 from qunfs.nfsd.locks.callbacks import Callbacks
-from qunfs.nfsd.locks.owners import Link
+from qunfs.nfsd.locks.owners import AddressPair
 from qunfs.nfsd.locks.programs import NO_SEQUENCE, answer, read_share
 from qunfs.nfsd.locks.shares import WRITING
 from qunfs.nfsd.locks.wire import nlm4_proc, nlm4_stats
@@ -37,7 +37,7 @@ def read_only_locks(access: Access, callbacks: Callbacks) -> Program:
     async def message(number: int, call: RpcCall) -> bytes:
         result = await nlm[number](call)
         with trio.move_on_after(_RESULT_TIMEOUT_S):
-            await callbacks.result(Link(call.peer.address, call.peer.local), number + wire.AS_RESULT, result)
+            await callbacks.result(AddressPair(call.peer.address, call.peer.local), number + wire.AS_RESULT, result)
         return b""
 
     nlm: dict[int, Procedure] = {}

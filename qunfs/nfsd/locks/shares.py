@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from qunfs.nfsd.locks.owners import Doomed, Origin, Owner, Quota
+from qunfs.nfsd.locks.owners import LockOrigin, LockSelector, Owner, Quota
 
 READING: Final = 1
 WRITING: Final = 2
@@ -13,7 +13,7 @@ class Share(NamedTuple):
 
     access: int
     denied: int
-    origin: Origin
+    origin: LockOrigin
 
 
 class Shares:
@@ -24,7 +24,7 @@ class Shares:
         self._shares: dict[int, dict[Owner, Share]] = {}
 
     def share(self, obj: int, owner: Owner, wanted: Share) -> bool:
-        """Add or replace a reservation, or return False if another conflicts.  Raises `Full`."""
+        """Add or replace a reservation, or return False if another conflicts.  Raises `QuotaExceeded`."""
         shares = self._shares.get(obj, {})
         others = (share for other, share in shares.items() if other != owner)
         if any(share.access & wanted.denied or share.denied & wanted.access for share in others):
@@ -41,7 +41,7 @@ class Shares:
             if not self._shares[obj]:
                 del self._shares[obj]
 
-    def free(self, doomed: Doomed) -> int:
+    def free(self, doomed: LockSelector) -> int:
         """Remove the reservations that ``doomed`` selects, and return how many there were."""
         ended = [
             (obj, owner)

@@ -5,7 +5,7 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from qunfs.locks.ranges import END, Kind, Lock
-from qunfs.nfsd.locks.owners import Host, Origin, Owner
+from qunfs.nfsd.locks.owners import Host, LockOrigin, Owner
 from qunfs.nfsd.rpc import RpcCall
 from qunfs.nfsd.xdr import hyper, opaque, uints
 
@@ -63,7 +63,7 @@ class nlm4_lock(NamedTuple):
     offset: int
     length: int
 
-    def on(self, obj: int, exclusive: bool, origin: Origin | None = None) -> Lock:
+    def on(self, obj: int, exclusive: bool, origin: LockOrigin | None = None) -> Lock:
         """Convert to a ``Lock`` on the object ``obj``.
 
         Clients send flock(2) as a whole-file lock, so such a lock counts as both a flock and a record lock.

@@ -36,7 +36,7 @@ def recheck(context: ClientContext, kept: Sequence[KeptAnswer]) -> Running:
     known = [one for one in kept if one.version is not None]
     unchanged: set[int] = set()
     if known:
-        phase = _Versions(context, known)
+        phase = _VersionCheck(context, known)
         try:
             yield phase
             unchanged = phase.unchanged
@@ -48,7 +48,7 @@ def recheck(context: ClientContext, kept: Sequence[KeptAnswer]) -> Running:
     return present, {one.obj for one in present if not_covered(context, one.leases, began, count)}
 
 
-class _Versions(Reading):
+class _VersionCheck(Reading):
     """A phase that reads only histories, to find the objects whose version is unchanged.
 
     Replicas run no method, and do not resend histories that the client has cached.

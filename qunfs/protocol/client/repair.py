@@ -28,7 +28,7 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
     Return an empty set on success.  If some wanted objects turn out to have been removed long ago, return those.
     """
     need = aim = everything = frozenset(wanted)
-    progress = _Progress(context)
+    progress = _RepairProgress(context)
     met_tombstone = False
     while True:
         if met_tombstone:
@@ -87,7 +87,7 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
         met_tombstone = (not outcome.done and phase.meets_tombstone()) or (read is not None and read.is_foiled())
 
 
-class _Progress:
+class _RepairProgress:
     """The state of one repair.  It decides whether the next step pauses, rereads histories or contacts all servers."""
 
     __slots__ = (

@@ -289,7 +289,7 @@ class Planner:
         sides = [side for obj in wanted for side in self._sides(held[obj], proof)] if alone else (0,)
         masks = self._masks(sorted(wanted)[0], list(held.values()), ahead, list(dict.fromkeys(sides)))
         views = [{o: history_set(o, h, servers_of(mask)) for o, h in held.items()} for mask in masks]
-        search = _Search(self._quorums, views, proof)
+        search = _ClassifiedViews(self._quorums, views, proof)
         unready = [(index, obj) for index in range(len(views)) for obj in search.unready(index)]
         own = _in_the_way(unready, wanted)
         plan: Plan = Stuck()
@@ -301,7 +301,7 @@ class Planner:
 
     def _step(
         self,
-        search: "_Search",
+        search: "_ClassifiedViews",
         held: dict[int, dict[int, ReplicaHistory]],
         steps: int,
         places: Sequence[tuple[int, int]],
@@ -339,7 +339,7 @@ class Planner:
 
     def _barrier_or_inline(
         self,
-        search: "_Search",
+        search: "_ClassifiedViews",
         held: dict[int, dict[int, ReplicaHistory]],
         related: list[int],
         barriers: list[_Barrier],
@@ -473,7 +473,7 @@ def _attempt(quorums: QuorumSystem, request: Request) -> Setup | None:
         return None
 
 
-class _Search:
+class _ClassifiedViews:
     """The views from one joint read, with each object classified in each view using all known proofs."""
 
     def __init__(self, quorums: QuorumSystem, views: list[dict[int, ObjectHistorySet]], proof: Proof) -> None:

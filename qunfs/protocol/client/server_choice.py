@@ -94,7 +94,7 @@ class Trust:
         self.suspicion: dict[int, int] = {}
         self.met_late = False
         """True if, since the last failed attempt, a history had a timestamp too far ahead for some correct clocks."""
-        self._late = _Late(quorums.n - quorums.q)
+        self._late = _LateTimestampPolicy(quorums.n - quorums.q)
         self._future: dict[int, int] = {}
         """Map from server to its latest timestamp that was too far ahead for any correct clock."""
         self.returned = 0
@@ -459,7 +459,7 @@ class Trust:
         return sum([(servers & agreed).bit_count() for agreed in self._agreed])
 
 
-class _Late:
+class _LateTimestampPolicy:
     """The number of histories to drop for timestamps that are too far ahead: first as many as possible, then fewer.
 
     If exactly the lying servers' later timestamps are dropped, a quorum of correct servers only has to wait until its

@@ -288,7 +288,7 @@ class _RequestRound(UpdateRound):
         return self._head + b"".join([vector[at:end] for vector in self._vectors])
 
 
-class _Adoption(UpdateRound):
+class _InlineRepairRound(UpdateRound):
     """A round of inline repair (section 3.5), which tells servers that lack a candidate which peers have it."""
 
     __slots__ = ("_adopt",)
@@ -311,7 +311,7 @@ def send(context: ClientContext, prepared: Prepared, home: int, everyone: bool) 
 
 def adopt(context: ClientContext, plan: Inline, home: int, everyone: bool) -> Sending:
     """Ask the servers that lack a candidate to adopt it (section 3.5, "inline repair")."""
-    return _run(context, _Adoption(context, plan, home, everyone))
+    return _run(context, _InlineRepairRound(context, plan, home, everyone))
 
 
 def _run(context: ClientContext, phase: UpdateRound) -> Sending:
@@ -352,7 +352,7 @@ def _must_be_accepted(phase: UpdateRound) -> bool:
 
     An inline repair is the exception, since a server that is behind refuses it.
     """
-    return not isinstance(phase, _Adoption)
+    return not isinstance(phase, _InlineRepairRound)
 
 
 def _note_complaints(context: ClientContext, phase: UpdateRound, done: bool) -> None:

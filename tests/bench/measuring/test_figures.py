@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.harness import clients, closed_loop, latencies, processor, runs, servers
+from qunfs.bench.harness import clients, closed_loop, cpu_usage, latencies, runs, servers
 from qunfs.bench.harness.closed_loop import Recorder, Schedule
-from qunfs.bench.harness.processor import Moment
-from qunfs.bench.harness.runs import Look, Window
-from qunfs.bench.harness.servers import ServerMoment
+from qunfs.bench.harness.cpu_usage import CpuSample
+from qunfs.bench.harness.runs import ResourceSample, Window
+from qunfs.bench.harness.servers import ServerSample
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -27,24 +27,24 @@ def test_latencies_survive_the_pipe() -> None:
 
 
 def test_processor_time_and_memory_of_processes() -> None:
-    before = processor.cpu_s(os.getpid())
+    before = cpu_usage.cpu_s(os.getpid())
     sum(range(5 * 10**6))  # several ticks: threads that have ended are accounted in these
-    assert processor.cpu_s(os.getpid()) > before > 0
-    assert processor.rss_bytes(os.getpid()) > 10**6
-    assert processor.cpu_s(2**22 + 1) == processor.rss_bytes(2**22 + 1) == 0
+    assert cpu_usage.cpu_s(os.getpid()) > before > 0
+    assert cpu_usage.rss_bytes(os.getpid()) > 10**6
+    assert cpu_usage.cpu_s(2**22 + 1) == cpu_usage.rss_bytes(2**22 + 1) == 0
 
 
 def test_foreign_is_what_was_busy_or_stolen_without_us(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(processor, "PROCESSORS", 2)
-    found = processor.foreign(Moment(0, 100, 10, 50), Moment(10, 112, 11, 56), ours_s=1.0)
+    monkeypatch.setattr(cpu_usage, "PROCESSORS", 2)
+    found = cpu_usage.foreign(CpuSample(0, 100, 10, 50), CpuSample(10, 112, 11, 56), ours_s=1.0)
     assert found.share == pytest.approx((12 - 6 - 1 + 1) / 20)
     assert found.stolen == pytest.approx(1 / 20)
-    assert processor.foreign(Moment(0, 0, 0, 0), Moment(1, 1, 0, 5)).share == 0
+    assert cpu_usage.foreign(CpuSample(0, 0, 0, 0), CpuSample(1, 1, 0, 5)).share == 0
 
 
-def look(at: float, *told: tuple[float, int, int]) -> Look:
-    moments = [ServerMoment(cpu, 10**6, {"frames": f, "wire_bytes": w, "fsyncs": f}) for cpu, f, w in told]
-    return Look(Moment(at, 0, 0, 0), moments)
+def look(at: float, *told: tuple[float, int, int]) -> ResourceSample:
+    moments = [ServerSample(cpu, 10**6, {"frames": f, "wire_bytes": w, "fsyncs": f}) for cpu, f, w in told]
+    return ResourceSample(CpuSample(at, 0, 0, 0), moments)
 
 
 def test_the_figures_of_a_window() -> None:
@@ -161,7 +161,7 @@ def test_clients_run_schedule_after_schedule(child: str, tmp_path: Path) -> None
         for _ in range(2):
             schedule = started.begin(0.05, 0.3)
             started.follow(schedule.until, schedule.begin)
-            together = clients.Together(started.reports())
+            together = clients.MergedReports(started.reports())
             assert len(together.latencies_ns) > 10
         pids = started.pids
     assert not any(Path(f"/proc/{pid}").exists() for pid in pids)
@@ -171,7 +171,9 @@ def test_a_client_that_measures_itself(child: str, tmp_path: Path) -> None:
     assert clients.single_run(child, {"alone": True}, tmp_path, lambda _: None) == {"it": 7}
 
 
-@pytest.mark.parametrize(("task", "why"), [({"fail": True}, "no such thing"), ({"die": True}, "broke off: gone")])
+@pytest.mark.parametrize(
+    ("task", "why"), [({"fail": True}, "no such thing"), ({"die": True}, "exited unexpectedly: gone")]
+)
 def test_what_is_wrong_with_a_client_is_told(child: str, tmp_path: Path, task: dict[str, bool], why: str) -> None:
     with pytest.raises(LocalError, match=why), clients.client_processes(child, [{}, task], tmp_path):
         pytest.fail("was ready")

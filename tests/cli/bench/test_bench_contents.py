@@ -34,7 +34,7 @@ def test_every_part_is_compared_with_its_baseline(tmp_path: Path) -> None:
     parts = "--parts=postmark,write,read,cached,latency,room,memory"
     ended = bench(tmp_path, parts, f"--against={other}", f"--json={result}")
     assert ended.returncode == 0, ended.stderr
-    assert "this takes up to 0.6 GB" in ended.stderr
+    assert "the benchmark takes up to 0.6 GB" in ended.stderr
     assert other.with_suffix(".ran").exists()
     made = json.loads(result.read_text())
     assert complaints(made) == []

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.harness.existing import existing_system
+from qunfs.bench.harness.existing_cluster import existing_system
 from qunfs.bench.harness.replicas import observed
 from qunfs.bench.system import temporary_replicas
 from qunfs.bench.workloads.counters.counter import Load, counters_of, placed

@@ -8,7 +8,7 @@ import pytest
 from qunfs.bench.harness.replicas import observed, running
 from qunfs.bench.harness.runs import Timing
 from qunfs.bench.levels import trials, turns
-from qunfs.bench.levels.faults import Faults, Missed
+from qunfs.bench.levels.faults import FaultHadNoEffect, FaultInjector
 from qunfs.bench.system import temporary_replicas
 from qunfs.cli import main as program
 from qunfs.cli.bench.report import report
@@ -62,7 +62,7 @@ def test_a_fault_that_met_no_work_gives_no_result(place):
 
     with temporary_replicas(0, "async", place, t=1) as system, observed(system) as servers:
         with pytest.raises(LocalError, match=r"too short for a fault of the servers \[1\]"):
-            Faults(system, servers).trial("dead", idle)
+            FaultInjector(system, servers).trial("dead", idle)
         assert all(servers.pids())
 
 
@@ -108,7 +108,7 @@ def test_without_postmark_the_comparison_says_so(place, tmp_path, monkeypatch, c
 def test_a_run_that_its_fault_missed_is_named_wherever_the_table_goes(place, tmp_path, monkeypatch, capsys):
     def counters(faults, fault, load, **_):
         if fault == "dead":
-            raise Missed("too short")
+            raise FaultHadNoEffect("too short")
         return record("counter", 0, t=1, clients=load.clients, foreign_cpu=0)
 
     monkeypatch.setattr(trials, "counters", counters)

@@ -12,7 +12,7 @@ import pytest
 
 from qunfs.bench.harness.document import complaints
 from qunfs.bench.system import processes_of
-from qunfs.bench.workloads.nfs_server import contestants
+from qunfs.bench.workloads.nfs_server import launchers
 from qunfs.cli import main as program
 from qunfs.host import mounts
 from qunfs.host.processes import arguments_of
@@ -39,7 +39,7 @@ def ganesha(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in guest_image.environment().items():
         monkeypatch.setenv(name, value)
     monkeypatch.setenv("LD_LIBRARY_PATH", f"{guest_image.UNPACKED}/usr/lib/ganesha", prepend=":")
-    if remedy := contestants.why_not_ganesha():
+    if remedy := launchers.why_not_ganesha():
         pytest.skip(f"nfs-ganesha cannot run: {remedy}")
 
 
@@ -62,7 +62,7 @@ def test_three_are_compared_in_one_run(ganesha: None, place: Path) -> None:
 def test_without_ganesha_its_column_is_left_out(
     place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    file, which = tmp_path / "out.json", contestants.shutil.which
+    file, which = tmp_path / "out.json", launchers.shutil.which
     monkeypatch.setattr("shutil.which", lambda name: None if name == "ganesha.nfsd" else which(name))
     monkeypatch.setattr(sys, "argv", ["qunfs", *TINY, "--clients", "1", "--in", str(place), "--json", str(file)])
     with pytest.raises(SystemExit) as ended:

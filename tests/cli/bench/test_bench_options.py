@@ -33,7 +33,7 @@ def test_no_client_is_refused() -> None:
 def test_attacks_are_named() -> None:
     assert attack.kinds("barriers, frames,barriers") == ("barriers", "frames")
     assert str(attack.kinds("barriers,frames")) == "barriers,frames"
-    with pytest.raises(typer.BadParameter, match="'nice' is no attack; choose from: barriers"):
+    with pytest.raises(typer.BadParameter, match="'nice' is not an attack; choose from: barriers"):
         attack.kinds("nice")
     with pytest.raises(typer.BadParameter, match="from 1 to"):
         attack.faults("0-1")

@@ -74,7 +74,7 @@ def test_neither_replica_nor_block_server_answers_before_the_delay(place, monkey
 @pytest.mark.parametrize(
     ("words", "code", "why"),
     [
-        ("work --rival nothing", 2, "give a word and a directory"),
+        ("work --rival nothing", 2, "give a name and a directory"),
         ("work --rival passthrough=x", 2, "is taken"),
         ("postmark --rival a=x --rival a=y", 2, "is taken"),
         ("work --rival a=missing", 1, "name a directory that you can write to"),

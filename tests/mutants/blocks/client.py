@@ -2,7 +2,7 @@
 
 from qunfs.blocks import placing
 from qunfs.blocks.dispatcher import Dispatcher
-from qunfs.blocks.lanes import Lane
+from qunfs.blocks.request_queue import RequestQueue
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -49,4 +49,4 @@ def the_first_refusal_is_believed() -> None:
 @mutant("others step in for the late", WHERE, f"{TESTS}::test_a_liar_costs_no_wait_per_block[drip]")
 def no_block_server_is_late() -> None:
     """A liar sets the pace."""
-    returns(Lane.is_late, False)
+    returns(RequestQueue.is_late, False)

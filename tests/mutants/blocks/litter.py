@@ -6,11 +6,11 @@ from qunfs.objects.ids import is_file
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 from qunfs.protocol.replica import full_disk
-from qunfs.scan import census, histories, lagging, walk
-from qunfs.scan.census import Census
-from qunfs.scan.litter import Litter
+from qunfs.scan import histories, lagging, object_lists, walk
+from qunfs.scan.abandoned_records import AbandonedRecords
+from qunfs.scan.object_lists import Census
 from qunfs.scan.walk import SUPERUSER
-from qunfs.upkeep.survey import Survey
+from qunfs.upkeep.reference_scan import ReferenceScan
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, wrap
 
@@ -39,10 +39,10 @@ def lists_are_read_one_page_ahead() -> None:
     """Healthy replicas are skipped."""
 
     async def fill(stream) -> None:
-        if len(stream._ahead) < census._PAGE and stream.reach < census._END:
+        if len(stream._ahead) < object_lists._PAGE and stream.reach < object_lists._END:
             await stream._fetch()
 
-    replace(census._Stream.fill, fill)
+    replace(object_lists._ObjectListReader.fill, fill)
 
 
 @mutant(
@@ -57,7 +57,7 @@ def late_lists_are_given_up() -> None:
         real(stream, why)
         stream._again_at = float("inf")
 
-    wrap(census._Stream.stop, stop)
+    wrap(object_lists._ObjectListReader.stop, stop)
 
 
 @mutant("late replicas come back", LISTS, f"{LITTER}replicas_that_were_late_once_are_asked_again_after_the_lists")
@@ -89,7 +89,7 @@ def empty_versions_are_litter() -> None:
         self.litter.listed(obj, listings, heard)
         return real(self, obj, listings, heard)
 
-    wrap(Litter.listed, listed)
+    wrap(AbandonedRecords.listed, listed)
     wrap(Census._weigh, weigh)
 
 
@@ -149,13 +149,13 @@ def only_files_are_settled() -> None:
         if is_file(obj):
             await real(self, obj)
 
-    wrap(Survey._refresh, refresh)
+    wrap(ReferenceScan._refresh, refresh)
 
 
 @mutant("gc looks twice", REST, f"{REVIVAL}an_update_that_moves_during_one_look_is_decided")
 def one_look_finds_rest() -> None:
     """An update moves from the replicas that have yet to answer to those that have."""
-    replace(Survey._settle, lambda self, servers: self._bring_to_rest("listed", servers))
+    replace(ReferenceScan._settle, lambda self, servers: self._bring_to_rest("listed", servers))
 
 
 @mutant("only a quorum rules a file out", REST, f"{REVIVAL}a_new_file_that_one_list_alone_shows_is_decided")
@@ -177,7 +177,9 @@ def lists_say_which_files_are_read() -> None:
 @mutant("b+1 servers blame", BLAME, f"{LITTER}a_liar_has_nobody_blamed_and_nobody_for_more")
 def one_server_blames() -> None:
     """A liar has a correct client removed."""
-    replace(Litter.by_client, lambda self: {client: n for counts in self._counts for client, n in counts.items()})
+    replace(
+        AbandonedRecords.by_client, lambda self: {client: n for counts in self._counts for client, n in counts.items()}
+    )
 
 
 @mutant("a repairable set lacks it", BLAME, f"{LITTER}what_a_liar_denies_of_a_finished_update_is_no_litter")
@@ -187,7 +189,7 @@ def what_no_quorum_shows_is_litter() -> None:
     def is_unfinished(self, _obj, record, shown) -> bool:
         return sum(record in history for history in shown.values()) < self._quorums.q
 
-    replace(Litter._is_unfinished, is_unfinished)
+    replace(AbandonedRecords._is_unfinished, is_unfinished)
 
 
 @mutant("litter is seen twice", BLAME, f"{LITTER}an_update_that_is_under_way_is_no_litter")
@@ -198,7 +200,7 @@ def one_look_finds_litter() -> None:
         for obj, server, record in await self._unfinished(objects, servers):
             self._examined[server][obj] = record.lt.client
 
-    replace(Litter.examine, examine)
+    replace(AbandonedRecords.examine, examine)
 
 
 @mutant("wrong types are litter", BLAME, f"{LITTER}an_object_of_a_wrong_type_without_a_name_is_litter_and_no_fault")

@@ -4,11 +4,11 @@ import math
 
 from qunfs.block_server.pins import Pins
 from qunfs.block_server.store import BlockStore
-from qunfs.blocks.messages import Promise
-from qunfs.mirror import listener
+from qunfs.blocks.messages import BlockMetadata
+from qunfs.mirror import change_feed
 from qunfs.protocol.model.news import ChangeLog
 from qunfs.resize.blocks import BlockMover
-from qunfs.upkeep.holders import Holders
+from qunfs.upkeep.server_group import BlockServerGroup
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -57,7 +57,7 @@ def made_up_blocks_are_copied() -> None:
 @mutant("a long list is cut off", COPYING, f"{TEST}an_endless_list_is_cut_off")
 def lists_of_blocks_may_be_endless() -> None:
     """A liar fills the command's disk."""
-    listener._PAGES_FREE = math.inf
+    change_feed._PAGES_FREE = math.inf
 
 
 @mutant("blocks keep their owners", COPYING, f"{TEST}blocks_count_against_the_same_clients_as_before")
@@ -105,7 +105,7 @@ def carried_pins_begin_anew() -> None:
     """A drop of young snapshots ends the pins of the old ones."""
 
     def carry(real, self, promises):
-        return real(self, {name: Promise(one.owner, self.now(), one.until_ns) for name, one in promises.items()})
+        return real(self, {name: BlockMetadata(one.owner, self.now(), one.until_ns) for name, one in promises.items()})
 
     wrap(BlockStore.carry, carry)
 
@@ -119,7 +119,7 @@ def carried_snapshots_are_dated_anew() -> None:
 @mutant("the last pass waits for no slow server", COPYING, f"{TEST}the_last_pass_does_not_wait_for_a_server_that_hangs")
 def the_last_pass_is_patient() -> None:
     """A server that hangs lengthens the pause by a minute."""
-    returns(Holders.hurry, None)
+    returns(BlockServerGroup.hurry, None)
 
 
 @mutant(

@@ -4,7 +4,7 @@ from hashlib import sha256
 
 from qunfs.mirror import cache
 from qunfs.mirror.namespace import Mirror
-from qunfs.snapshots.taking import Taker, _Leaf
+from qunfs.snapshots.taking import SnapshotCreator, _Leaf
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
@@ -46,7 +46,7 @@ def lost_pins_are_relied_on() -> None:
         conditions.update({server: one._replace(losses=0) for server, one in conditions.items()})
         return real(taker, mirror)
 
-    wrap(Taker._store_mirror, store)
+    wrap(SnapshotCreator._store_mirror, store)
 
 
 @mutant(

@@ -1,7 +1,7 @@
 """Broken pins, catalogs and reports of losses."""
 
-from qunfs.block_server import answering, pins, process, store
-from qunfs.block_server.folder import Folder
+from qunfs.block_server import pins, process, request_handler, store
+from qunfs.block_server.folder import DataDirectory
 from qunfs.block_server.index import Index
 from qunfs.block_server.log import Log
 from qunfs.block_server.losses import Losses
@@ -36,7 +36,7 @@ def pins_can_be_shortened() -> None:
 @mutant("1: keep_max", SERVER, f"{PINS}dates_beyond_keep_max_are_refused")
 def pins_last_for_ever() -> None:
     """An admin client fills the disks for good."""
-    returns(answering.Answerer._keeps_too_long, False)
+    returns(request_handler.RequestHandler._keeps_too_long, False)
 
 
 @mutant("2: the grace follows the pin", SERVER, f"{PINS}the_grace_begins_when_the_pin_ends")
@@ -78,7 +78,7 @@ def one_client_takes_all_rows() -> None:
 @mutant("6: heads are for root", SERVER, f"{PINS}a_restricted_client_learns_no_head")
 def heads_are_for_all() -> None:
     """Any client reads every file."""
-    replace(answering.shown_head, lambda _, head: head)
+    replace(request_handler.shown_head, lambda _, head: head)
 
 
 @mutant("7: a drop is done once", SERVER, f"{PINS}a_drop_ends_what_is_young_once")
@@ -181,13 +181,13 @@ def any_scrub_ends_a_loss() -> None:
 @mutant("a missing database is a loss", LOSS, f"{LOSSES}a_missing_database_is_a_loss")
 def lost_pins_go_unnoticed() -> None:
     """A server has forgotten its promises, and nobody renews them."""
-    returns(Folder.lacks, False)
+    returns(DataDirectory.lacks, False)
 
 
 @mutant("also while it runs", LOSS, f"{LOSSES}a_running_server_promises_nothing_once_a_database_is_removed")
 def pins_go_to_a_removed_file() -> None:
     """Snapshots are acknowledged, and gone at the next start."""
-    returns(Folder.require, None)
+    returns(DataDirectory.require, None)
 
 
 @mutant("an empty folder is a loss", LOSS, f"{LOSSES}an_empty_folder_is_a_loss_unless_it_is_the_first")

@@ -64,7 +64,7 @@ def accepted_rounds_teach_nothing() -> None:
 )
 def reads_between_barrier_and_copy() -> None:
     """Liars can take a barrier back when they are read."""
-    leaves_unchanged(repair._Progress.note_outcome, "_is_alone")
+    leaves_unchanged(repair._RepairProgress.note_outcome, "_is_alone")
 
 
 @mutant(

@@ -54,7 +54,7 @@ def liars_say_how_long_to_wait() -> None:
 )
 def turns_are_taken_once() -> None:
     """While a client repairs one of an update's objects, the others go to somebody else."""
-    replace(repair._Progress.takes_turns, lambda self: self._waited_at == self.steps)
+    replace(repair._RepairProgress.takes_turns, lambda self: self._waited_at == self.steps)
 
 
 @mutant("a repair reads once", TURNS, f"{TAKING}::test_a_repair_reads_once")

@@ -45,7 +45,7 @@ def late_times_are_shown() -> None:
 )
 def late_times_are_never_shown() -> None:
     """A correct server that has accepted something late is never heard."""
-    returns(server_choice._Late._drop_fewer, None)
+    returns(server_choice._LateTimestampPolicy._drop_fewer, None)
 
 
 @mutant(
@@ -55,7 +55,7 @@ def late_times_are_never_shown() -> None:
 )
 def late_times_are_never_shown_to_methods() -> None:
     """The same, as long as all others call for a METHOD, and nobody is known to be slow."""
-    returns(Trust.reconsider, None, inside=update._Retries.failed)
+    returns(Trust.reconsider, None, inside=update._RetryPolicy.failed)
     returns(QuorumRpc._final, False, inside=QuorumRpc._ask_one_more)
 
 
@@ -67,7 +67,7 @@ def late_times_are_never_shown_to_methods() -> None:
 )
 def late_times_are_shown_ever_so_often() -> None:
     """A liar leads the fast clock on before the slow one has caught up, again and again."""
-    replace(server_choice._Late._tries_allowed, lambda self, patience: patience)
+    replace(server_choice._LateTimestampPolicy._tries_allowed, lambda self, patience: patience)
 
 
 @mutant(
@@ -77,7 +77,7 @@ def late_times_are_shown_ever_so_often() -> None:
 )
 def late_times_are_tried_as_often() -> None:
     """Servers are asked again and again for what time alone settles."""
-    returns(repair._Progress._stretch, 1)
+    returns(repair._RepairProgress._stretch, 1)
 
 
 @mutant(
@@ -87,7 +87,7 @@ def late_times_are_tried_as_often() -> None:
 )
 def stretched_once_and_for_all() -> None:
     """After late times every repair's back-off is longer."""
-    replace(repair._Progress._stretch, lambda self: self._context.trust.stretch())
+    replace(repair._RepairProgress._stretch, lambda self: self._context.trust.stretch())
 
 
 @mutant(
@@ -97,7 +97,7 @@ def stretched_once_and_for_all() -> None:
 )
 def other_objects_begin_late_times_anew() -> None:
     """While other objects are contended for, no turn ever gets longer."""
-    returns(server_choice._Late._has_expired, True)
+    returns(server_choice._LateTimestampPolicy._has_expired, True)
 
 
 @mutant(

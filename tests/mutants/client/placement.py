@@ -28,7 +28,7 @@ def the_home_is_always_asked() -> None:
 )
 def everybody_is_told_at_once() -> None:
     """Servers that have not been asked for long fetch all that they have missed, whenever clients take turns."""
-    returns(update._Retries.asks_everyone, True)
+    returns(update._RetryPolicy.asks_everyone, True)
 
 
 @mutant(

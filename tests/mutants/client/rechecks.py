@@ -20,7 +20,7 @@ def every_answer_stays() -> None:
         self.unchanged = {obj for group in self.objects for obj in group}
         return real(self, final)
 
-    wrap(recheck._Versions.judge, judge)
+    wrap(recheck._VersionCheck.judge, judge)
 
 
 @mutant("a whole quorum agrees", WHERE, f"{LIED_TO}a_liar_and_a_replica_that_is_behind_hide_no_change")
@@ -37,7 +37,7 @@ def one_replica_keeps_an_answer() -> None:
         finally:
             self._quorums = quorums
 
-    wrap(recheck._Versions.judge, judge)
+    wrap(recheck._VersionCheck.judge, judge)
 
 
 @mutant("not under write-back", WHERE, f"{TESTS}an_answer_is_doubted_while_a_holder_may_have_queued_changes")

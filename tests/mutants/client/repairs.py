@@ -29,37 +29,37 @@ def least_candidate_first() -> None:
     def ascending(real, self, index):
         return sorted(real(self, index), key=lambda obj: self.classes[index][obj].obj_cand.src)
 
-    wrap(repair_plan._Search.unready, ascending)
+    wrap(repair_plan._ClassifiedViews.unready, ascending)
 
 
 @mutant("c.objects if c is multi-object and not proven", REPAIR, PLANS)
 def joint_records_repaired_on_one_object() -> None:
     """A barrier is put on one object of a joint record."""
-    replace(repair_plan._Search.repaired_together, lambda self, obj, source: (obj,))
+    replace(repair_plan._ClassifiedViews.repaired_together, lambda self, obj, source: (obj,))
 
 
 @mutant("a joint record that a sibling disagrees on waits", REPAIR, PLANS)
 def disagreeing_siblings_are_repaired_along() -> None:
     """A joint repair goes on though a sibling has another candidate."""
-    returns(repair_plan._Search.is_candidate_of_all, True)
+    returns(repair_plan._ClassifiedViews.is_candidate_of_all, True)
 
 
 @mutant("inline repair if c is the latest everywhere in G", REPAIR, PLANS)
 def inline_repair_below_the_latest() -> None:
     """Adoption is asked for where something later keeps servers from it."""
-    returns(repair_plan._Search.is_latest_of_all, True)
+    returns(repair_plan._ClassifiedViews.is_latest_of_all, True)
 
 
 @mutant("inline repair if c is the latest everywhere in G", REPAIR, PLANS)
 def no_inline_repair() -> None:
     """Every repair takes a barrier and a copy."""
-    returns(repair_plan._Search.is_latest_of_all, False)
+    returns(repair_plan._ClassifiedViews.is_latest_of_all, False)
 
 
 @mutant("BARRIER for those that are neither ready nor to be copied", REPAIR, PLANS)
 def barriers_again_and_again() -> None:
     """Objects that are under a barrier get another."""
-    returns(repair_plan._Search._copy_view, None)
+    returns(repair_plan._ClassifiedViews._copy_view, None)
 
 
 @mutant(
@@ -89,7 +89,7 @@ def views_are_tried_in_their_order() -> None:
 def barriers_below_what_is_shown() -> None:
     """Whoever shows something later than the barrier refuses it."""
     replace(
-        repair_plan._Search.latest_view,
+        repair_plan._ClassifiedViews.latest_view,
         lambda self, indexes, objects: min((self.latest(index, objects), index) for index in indexes)[1],
     )
 

@@ -96,7 +96,7 @@ def clocks_are_not_read_again() -> None:
 )
 def a_pause_before_each_try() -> None:
     """An update goes by histories as old as its pauses, and those that need not wait keep it off for ever."""
-    returns(update._Retries._retries_at_once, False)
+    returns(update._RetryPolicy._retries_at_once, False)
 
 
 @mutant(
@@ -106,7 +106,7 @@ def a_pause_before_each_try() -> None:
 )
 def overload_is_no_reason_to_pause() -> None:
     """Every second time a server that has no room is asked again at once."""
-    replace(update._Retries._retries_at_once, lambda self: self._just_paused)
+    replace(update._RetryPolicy._retries_at_once, lambda self: self._just_paused)
 
 
 @mutant("who is ahead is shown when METHODs come to nothing", AHEAD, SCENARIOS)
@@ -118,7 +118,7 @@ def whoever_is_ahead_need_not_be_shown() -> None:
 @mutant("who is ahead is shown when METHODs come to nothing", AHEAD, SCENARIOS)
 def whoever_is_ahead_need_not_be_repaired() -> None:
     """A repair finds nothing to do for the same reason."""
-    wrap(repair._Progress.plan, lambda real, self, need, aim, ahead: real(self, need, aim, 0))
+    wrap(repair._RepairProgress.plan, lambda real, self, need, aim, ahead: real(self, need, aim, 0))
 
 
 @mutant("who is ahead is shown when METHODs come to nothing", AHEAD, SCENARIOS)

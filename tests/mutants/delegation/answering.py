@@ -2,7 +2,7 @@
 
 from qunfs.delegation.copies import Copies
 from qunfs.delegation.holder import Holder
-from qunfs.delegation.tenure import Tenure
+from qunfs.delegation.lease_lifecycle import Tenure
 from qunfs.protocol.client.state_machine import Client
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns

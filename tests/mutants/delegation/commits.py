@@ -2,7 +2,7 @@
 
 import msgpack
 
-from qunfs.delegation import commits, conflicts
+from qunfs.delegation import commit_timestamps, conflicts
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Holder
 from qunfs.objects.contents import COMMIT
@@ -60,4 +60,4 @@ def barred_only_in_memory() -> None:
 @mutant("7: an append is repeated", WHERE, f"{TESTS}::test_overtaken_appends_go_to_the_present_end")
 def overtaken_appends_are_dropped() -> None:
     """A line of a log is missing."""
-    returns(commits.has_lost_its_base, False)
+    returns(commit_timestamps.has_lost_its_base, False)

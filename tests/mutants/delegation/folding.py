@@ -1,6 +1,6 @@
 """Broken rules of folding."""
 
-from qunfs.delegation import folding
+from qunfs.delegation import update_merging
 from qunfs.delegation.backlog import Backlog
 from qunfs.objects import naming
 from qunfs.protocol.client import update
@@ -20,13 +20,13 @@ class _LikeAny(bytes):
 @mutant("9: SETATTRs are folded", WHERE, f"{TESTS}::test_what_tar_sets_leaves_as_one_update")
 def nothing_folded() -> None:
     """Replicas run each of them."""
-    returns(folding.folded, None)
+    returns(update_merging.folded, None)
 
 
 @mutant("9: also into a CREATE", WHERE, f"{TESTS}::test_a_new_file_leaves_as_its_create")
 def creates_take_nothing_in() -> None:
     """Replicas run two updates for each new file."""
-    returns(folding._as_create, None)
+    returns(update_merging._as_create, None)
 
 
 @mutant("9: a CREATE's ctime is bounded", WHERE, f"{TESTS}::test_a_create_cannot_choose_its_ctime")
@@ -38,7 +38,7 @@ def any_ctime() -> None:
 @mutant("9: only with the same end", WHERE, f"{TESTS}::test_a_fold_that_would_end_otherwise_is_not_made")
 def folds_unchecked() -> None:
     """Replicas end with other attributes than the holder has told."""
-    wrap(Overlay.get, lambda real, self, key: _LikeAny(real(self, key)), inside=folding.folded)
+    wrap(Overlay.get, lambda real, self, key: _LikeAny(real(self, key)), inside=update_merging.folded)
 
 
 @mutant("9: the same ctime", WHERE, f"{TESTS}::test_a_fold_may_leave_within_the_tick_of_its_changes")
@@ -50,7 +50,7 @@ def chains_older_than_members() -> None:
 @mutant("9: the same ctime", WHERE, f"{TESTS}::test_a_ctime_from_a_clock_that_is_ahead_stays_as_told")
 def future_ctimes_folded() -> None:
     """A fold has a time that its chain cannot have."""
-    returns(folding._is_in_future, False)
+    returns(update_merging._is_in_future, False)
 
 
 @mutant("9: only what has not left", WHERE, f"{TESTS}::test_nothing_is_folded_into_a_chain_that_has_left")
@@ -74,4 +74,4 @@ def folds_not_journalled() -> None:
 @mutant("9: late commits undo nothing", WHERE, f"{TESTS}::test_a_late_commit_takes_nothing_along_that_would_undo")
 def anything_goes_with_writes() -> None:
     """A truncation or an atime passes a failed guard."""
-    returns(folding._may_go_with_writes, True)
+    returns(update_merging._may_go_with_writes, True)

@@ -1,10 +1,10 @@
 """Broken rules of gathering, by their numbers."""
 
-from qunfs.delegation import conflicts, holder, sender, stand_in
+from qunfs.delegation import caching_client, conflicts, holder, sender
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Holder, Mode
+from qunfs.delegation.lease_lifecycle import Tenure
 from qunfs.delegation.sender import Sender
-from qunfs.delegation.tenure import Tenure
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.disk_space import Shortage
 from qunfs.protocol.model.errors import OperationRefused
@@ -37,7 +37,7 @@ def chains_only_on_demand() -> None:
 @mutant("2: at most 512", WHERE, f"{TESTS}::test_the_backlog_is_bounded")
 def gathering_unbounded() -> None:
     """Any number of updates are outstanding."""
-    stand_in.BACKLOG_MAX = 1 << 30
+    caching_client.BACKLOG_MAX = 1 << 30
 
 
 @mutant(

@@ -2,8 +2,8 @@
 
 from math import inf
 
-from qunfs.delegation import tenure
-from qunfs.delegation.tenure import Tenure
+from qunfs.delegation import lease_lifecycle
+from qunfs.delegation.lease_lifecycle import Tenure
 from qunfs.objects import lease as lease_object
 from qunfs.protocol.client import holder_timeout
 from qunfs.protocol.client.holder_timeout import HolderTimeout
@@ -55,7 +55,7 @@ def endless_heartbeats() -> None:
 @mutant("4: a slow holder backs off", WHERE, f"{TEST}a_holder_that_is_always_slow_never_uses_up_the_budget")
 def no_backoff_after_a_slow_flush() -> None:
     """A correct holder uses up the budget, and is overtaken."""
-    tenure.EXTENSION_MAX_S = 0.0
+    lease_lifecycle.EXTENSION_MAX_S = 0.0
 
 
 @mutant("5: overtaking is reported", WHERE, f"{TEST}a_holder_that_dies_is_overtaken_and_both_say_so")

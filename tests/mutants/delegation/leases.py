@@ -1,9 +1,9 @@
 """Broken rules of leases, by their numbers."""
 
-from qunfs.delegation import tenure
+from qunfs.delegation import lease_lifecycle
 from qunfs.delegation.copies import Copies
 from qunfs.delegation.holder import Holder
-from qunfs.delegation.tenure import Tenure
+from qunfs.delegation.lease_lifecycle import Tenure
 from qunfs.objects import lease as lease_object
 from qunfs.protocol.client.recall import Recalls
 from qunfs.protocol.replica import admission
@@ -29,7 +29,7 @@ def any_lease_object_is_ones_own() -> None:
 @mutant("2: a lease after 16 updates", WHERE, f"{TESTS}::test_a_lease_comes_after_16_updates")
 def lease_at_once() -> None:
     """The first update opens a lease."""
-    tenure.UPDATES_BEFORE = 1
+    lease_lifecycle.UPDATES_BEFORE = 1
 
 
 @mutant("2: at once for write-back", WHERE, f"{TESTS}::test_a_mount_that_writes_back_opens_a_lease_at_once")
@@ -65,7 +65,7 @@ def lease_ignores_the_monotonic_clock() -> None:
 @mutant("4: a recall ends the lease", WHERE, f"{TESTS}::test_a_recalled_lease_is_returned")
 def recalls_unnoticed() -> None:
     """A recalled lease is renewed."""
-    returns(tenure._is_open, True)
+    returns(lease_lifecycle._is_open, True)
 
 
 @mutant("4: all copies are dropped", WHERE, f"{TESTS}::test_no_copy_outlives_its_lease")

@@ -2,8 +2,8 @@
 
 from math import inf
 
-from qunfs.delegation import tenure
-from qunfs.delegation.tenure import Tenure
+from qunfs.delegation import lease_lifecycle
+from qunfs.delegation.lease_lifecycle import Tenure
 from qunfs.objects import lease as lease_object
 from qunfs.protocol.client import query
 from qunfs.protocol.client.flushes import Flush
@@ -71,7 +71,7 @@ def readers_wait_for_room() -> None:
 @mutant("2: the holder outwaits read passes", WHERE, f"{TESTS}::test_no_read_is_stale_while_the_holder_works")
 def queuing_resumes_at_once() -> None:
     """The holder queues while readers rely on it not to."""
-    tenure.THROUGH_S = 0.0
+    lease_lifecycle.THROUGH_S = 0.0
 
 
 @mutant("2: both clocks must agree", WHERE, f"{TESTS}::test_either_clock_ends_a_read_pass")
@@ -95,7 +95,7 @@ def late_read_passes_count() -> None:
 @mutant("4: longer for a long reader", WHERE, f"{TESTS}::test_a_long_reader_seldom_waits")
 def long_readers_wait_again_and_again() -> None:
     """The holder always writes only 16 updates through."""
-    tenure.THROUGH_MAX = tenure.THROUGH_FIRST
+    lease_lifecycle.THROUGH_MAX = lease_lifecycle.THROUGH_FIRST
 
 
 @mutant("4: queuing resumes", WHERE, f"{TESTS}::test_one_read_costs_the_holder_a_few_updates")

@@ -1,7 +1,7 @@
 """Broken rules of asking, by their numbers."""
 
-from qunfs.locks import probes
-from qunfs.locks.keeper import Keeper
+from qunfs.locks import recall_tracker
+from qunfs.locks.keeper import ClaimKeeper
 from qunfs.locks.locker import Locker
 from qunfs.objects import locks
 from qunfs.protocol.model import lease
@@ -31,7 +31,7 @@ PRIVATE = "tests/locks/test_queued.py::test_only_its_client_hears_a_bell"
 @mutant("1: only its client hears a bell", WHERE, PRIVATE)
 def anybody_hears_a_bell() -> None:
     """A client learns the ids of files in private directories."""
-    wrap(locks.bell_of, lambda real, _: real(1), inside=locks.hear)
+    wrap(locks.mailbox_of, lambda real, _: real(1), inside=locks.hear)
 
 
 @mutant("1: a query's lease is its client's", WHERE, PRIVATE)
@@ -43,7 +43,7 @@ def queries_show_any_lease() -> None:
 @mutant("2: only an answer refuses", WHERE, f"{RULES}::test_a_claim_without_a_lock_refuses_nobody")
 def claims_refuse_by_themselves() -> None:
     """A lock that nobody holds gives EAGAIN."""
-    returns(probes.is_confirmed, True)
+    returns(recall_tracker.is_confirmed, True)
 
 
 @mutant(
@@ -53,7 +53,7 @@ def claims_refuse_by_themselves() -> None:
 )
 def holders_may_be_busy_for_ever() -> None:
     """A lock that does not wait never returns."""
-    wrap(probes.is_confirmed, lambda real, claim, request: claim.is_exact and real(claim, request))
+    wrap(recall_tracker.is_confirmed, lambda real, claim, request: claim.is_exact and real(claim, request))
 
 
 @mutant("3: no ring is missed", WHERE, f"{RULES}::test_rings_that_the_bell_has_forgotten_are_answered")
@@ -65,4 +65,4 @@ def forgotten_rings_are_missed() -> None:
 @mutant("4: a busy holder answers", WHERE, f"{RULES}::test_a_slow_commit_costs_no_lock_and_refuses_nobody")
 def busy_holders_are_silent() -> None:
     """A long commit costs the claim, and fails."""
-    replace(Keeper._show_life, _nothing)
+    replace(ClaimKeeper._show_life, _nothing)

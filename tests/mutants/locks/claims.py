@@ -3,14 +3,14 @@
 from unittest.mock import ANY
 
 from qunfs.daemons import upkeep_run
-from qunfs.fsck import ending
+from qunfs.fsck import removed_objects
 from qunfs.locks import ranges
-from qunfs.locks.keeper import Keeper
-from qunfs.locks.rivals import Rivals
-from qunfs.objects import attributes, checking, locks, nameless
+from qunfs.locks.competing_claims import CompetingClaims
+from qunfs.locks.keeper import ClaimKeeper
+from qunfs.objects import attributes, fsck_methods, locks, unlinked_files
 from qunfs.objects.ids import is_file
 from qunfs.protocol.model.removal import make_final
-from qunfs.upkeep.schedule import Record
+from qunfs.upkeep.schedule import JobRecord
 from qunfs.vfs import change_check
 from qunfs.vfs.locking import FileLocks
 from qunfs.vfs.write_back import WriteBack
@@ -68,13 +68,13 @@ def spans_without_number() -> None:
 @mutant("2: alone, it keeps everything", WHERE, f"{RULES}::test_a_locker_that_is_alone_makes_no_operation_for_a_lock")
 def lockers_are_never_alone() -> None:
     """Every lock costs a round trip."""
-    returns(Keeper._has_everything, False)
+    returns(ClaimKeeper._has_everything, False)
 
 
 @mutant("2: for a minute", WHERE, f"{RULES}::test_nothing_stays_of_lockers_that_are_idle_or_have_ended")
 def idle_claims_stay() -> None:
     """A mount has a claim on every file that was ever locked there."""
-    returns(Keeper._is_unused_for, False)
+    returns(ClaimKeeper._is_unused_for, False)
 
 
 @mutant("3: claims are served in turn", WHERE, f"{RULES}::test_a_waiter_does_not_starve_behind_a_loop")
@@ -90,7 +90,7 @@ def the_last_holder_is_served_first() -> None:
 )
 def ranges_are_handed_on_within_a_locker() -> None:
     """Two programs of one mount keep a lock between them."""
-    replace(Keeper._unspent, lambda self, claim: list(claim.held))
+    replace(ClaimKeeper._unspent, lambda self, claim: list(claim.held))
 
 
 @mutant("4: the file is read anew", WHERE, SEES)
@@ -119,7 +119,7 @@ def every_open_file_is_read_anew() -> None:
 @mutant("5: the file is committed first", WHERE, SEES)
 def claims_shrink_before_the_commit() -> None:
     """The next holder misses the last one's writes."""
-    returns(Keeper._must_settle, False)
+    returns(ClaimKeeper._must_settle, False)
 
 
 @mutant("5: with what else its users have written", WHERE, SEES)
@@ -137,38 +137,38 @@ def unlocking_commits_nothing() -> None:
 @mutant("5: what cannot be committed is dropped", WHERE, f"{RULES}::test_what_cannot_be_committed_does_not_land_later")
 def failed_commits_are_kept() -> None:
     """They land on the next holder's bytes."""
-    returns(Keeper._doom, None, inside=Keeper._settle)
-    replace(Keeper._discard, _nothing, inside=Keeper._settle)
+    returns(ClaimKeeper._doom, None, inside=ClaimKeeper._settle)
+    replace(ClaimKeeper._discard, _nothing, inside=ClaimKeeper._settle)
 
 
 @mutant("5: and no lock is lost by that", WHERE, f"{HARD}::test_a_full_disk_costs_no_lock")
 def failed_commits_cost_the_lock() -> None:
     """Anybody gets the lock of a holder whose disk is full."""
-    replace(Keeper._doom, lambda self, _: self.lose(), inside=Keeper._settle)
+    replace(ClaimKeeper._doom, lambda self, _: self.lose(), inside=ClaimKeeper._settle)
 
 
 @mutant("6: claims outlast their file's name", WHERE, f"{REMOVED}::test_waiters_go_on_waiting_and_then_take_turns")
 def removals_end_claims() -> None:
     """A holder loses its lock when somebody removes the file."""
-    replace(nameless.end_unless_claimed, lambda view, now, _: make_final(view, now))
+    replace(unlinked_files.end_unless_claimed, lambda view, now, _: make_final(view, now))
 
 
 @mutant("6: the file ends with the last", WHERE, f"{REMOVED}::test_a_removed_file_is_final_with_its_last_claim")
 def nameless_files_never_end() -> None:
     """No lock file is ever buried."""
-    returns(nameless.end_unless_claimed, None, inside=locks._File.write)
+    returns(unlinked_files.end_unless_claimed, None, inside=locks._File.write)
 
 
 @mutant("6: which lingers", WHERE, f"{REMOVED}::test_who_opened_a_lock_file_just_before_its_removal_gets_the_lock")
 def no_claim_lingers() -> None:
     """A program that takes turns by a lock file gets ENOLCK."""
-    returns(Keeper._lingers, False)
+    returns(ClaimKeeper._lingers, False)
 
 
 @mutant("6: for a while", WHERE, f"{REMOVED}::test_a_removed_file_is_final_with_its_last_claim")
 def claims_linger_for_ever() -> None:
     """A mount keeps a claim on every lock file that it has used."""
-    returns(Keeper._is_unused_for, False, inside=Keeper._lingers)
+    returns(ClaimKeeper._is_unused_for, False, inside=ClaimKeeper._lingers)
 
 
 SILENT = "tests/fsck/test_buried.py::test_only_a_claim_that_has_long_been_silent_is_taken_from_a_nameless_file"
@@ -177,19 +177,19 @@ SILENT = "tests/fsck/test_buried.py::test_only_a_claim_that_has_long_been_silent
 @mutant("8: dead claims are ended", WHERE, SILENT)
 def dead_claims_keep_their_file() -> None:
     """The lock files of a killed mount are never buried."""
-    replace(ending.end_nameless, _nothing)
+    replace(removed_objects.end_nameless, _nothing)
 
 
 @mutant("8: when no journal waits any more", WHERE, SILENT)
 def silent_claims_are_ended_at_once() -> None:
     """A mount that is away for a night loses what it has queued."""
-    ending.KEPT_NS = 0
+    removed_objects.KEPT_NS = 0
 
 
 @mutant("8: and no file that has claims", WHERE, SILENT)
 def compacting_ends_nameless_files() -> None:
     """A holder that lives loses its lock."""
-    returns(nameless.last_of, (b"", 0), inside=checking.may_end)
+    returns(unlinked_files.last_of, (b"", 0), inside=fsck_methods.may_end)
 
 
 @mutant(
@@ -197,7 +197,10 @@ def compacting_ends_nameless_files() -> None:
 )
 def claims_keep_directories() -> None:
     """A client keeps removed directories from being buried."""
-    wrap(ending.end_nameless, lambda real, core, client, absent: real(core, client, list(filter(is_file, absent))))
+    wrap(
+        removed_objects.end_nameless,
+        lambda real, core, client, absent: real(core, client, list(filter(is_file, absent))),
+    )
 
 
 @mutant(
@@ -208,13 +211,13 @@ def claims_keep_directories() -> None:
 )
 def every_collection_looks_for_claims() -> None:
     """While space is short, each removed file is queried again and again."""
-    wrap(upkeep_run._collect, lambda real, *arguments: real(*arguments[:-1], Record(0)))
+    wrap(upkeep_run._collect, lambda real, *arguments: real(*arguments[:-1], JobRecord(0)))
 
 
 @mutant("6: a nameless file is removed", WHERE, "tests/fsck/test_buried.py::test_a_nameless_file_counts_as_removed")
 def nameless_files_are_not_removed() -> None:
     """A dead holder's claim keeps a file's local contents on the disk."""
-    returns(nameless.last_of, (b"", 0), inside=attributes.removed)
+    returns(unlinked_files.last_of, (b"", 0), inside=attributes.removed)
 
 
 FINAL = f"{REMOVED}::test_only_its_remover_locks_a_file_that_was_removed_without_claims"
@@ -246,7 +249,7 @@ MANY = "tests/locks/test_many_ranges.py"
 )
 def outlines_ignore_what_others_want() -> None:
     """Free bytes between many locks cannot be locked."""
-    returns(Rivals.wanted, [])
+    returns(CompetingClaims.wanted, [])
 
 
 @mutant("9: and stay within the claim", WHERE, f"{MANY}::test_free_bytes_can_be_locked_with_one_question_each")
@@ -268,4 +271,4 @@ def rough_spans_count_as_locks() -> None:
 @mutant("9: a test asks again once its span is wanted", WHERE, f"{MANY}::test_a_test_gets_the_true_answer")
 def tests_go_by_the_first_answer() -> None:
     """F_GETLK gives ENOLCK although the holder could have told."""
-    returns(Rivals.ask_anew, None)
+    returns(CompetingClaims.ask_anew, None)

@@ -4,18 +4,18 @@ import math
 from collections.abc import Callable
 from typing import Any
 
-from qunfs.locks import probes
-from qunfs.locks.bell import RELY_S, Bell
+from qunfs.locks import recall_tracker
+from qunfs.locks.claim_validity import ClaimValidity
 from qunfs.locks.fence import Fence
-from qunfs.locks.keeper import Keeper
+from qunfs.locks.interfaces import ClockReading
+from qunfs.locks.keeper import ClaimKeeper
 from qunfs.locks.locker import Locker
-from qunfs.locks.reliance import Reliance
-from qunfs.locks.surroundings import Moment
+from qunfs.locks.recall_mailbox import RELY_S, RecallMailbox
 from qunfs.objects import locks, revocations
 from qunfs.objects.lock_names import badge_of
 from qunfs.protocol.client.group import Group
 from qunfs.protocol.model.operation import Context
-from qunfs.vfs.files import Files
+from qunfs.vfs.files import FileTable
 from tests.mutants.locks.claims import HARD, RULES, _nothing
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -39,13 +39,13 @@ def _with_second_argument(value: object) -> Callable[..., Any]:
 @mutant("1: a silent claim is revoked", WHERE, SILENT)
 def silent_claims_stay() -> None:
     """A dead holder keeps its locks."""
-    returns(probes.Probes.unanswered, 0)
+    returns(recall_tracker.RecallTracker.unanswered, 0)
 
 
 @mutant("1: after 20 s", WHERE, SILENT)
 def claims_are_revoked_early() -> None:
     """Its holder still relies on it."""
-    probes.SILENCE_S = RELY_S - 5
+    recall_tracker.SILENCE_S = RELY_S - 5
 
 
 @mutant(
@@ -65,49 +65,54 @@ def revoked_claims_come_back() -> None:
 @mutant("1: an outage does not count", WHERE, f"{RULES}::test_locks_outlast_an_outage_of_all")
 def outages_count_as_silence() -> None:
     """Who is back first takes the others' locks."""
-    probes._STEP_MAX_S = math.inf
+    recall_tracker._STEP_MAX_S = math.inf
 
 
 @mutant("2: reliance ends", WHERE, f"{RULES}::test_a_holder_that_is_cut_off_grants_nothing")
 def claims_are_relied_on_for_ever() -> None:
     """A holder that is cut off goes on granting."""
-    returns(Reliance.holds, True)
+    returns(ClaimValidity.holds, True)
 
 
 @mutant("2: it counts from sending", WHERE, f"{HARD}::test_a_late_answer_of_the_bell_prolongs_nothing")
 def reliance_counts_from_the_answer() -> None:
     """An answer that was long on its way hides a question."""
-    wrap(Bell._renew, lambda real, self, _: real(self, self._runtime.now()))
+    wrap(RecallMailbox._renew, lambda real, self, _: real(self, self._runtime.now()))
 
 
 @mutant("2: all is answered", WHERE, f"{HARD}::test_the_bell_does_not_speak_for_a_claim_whose_answer_is_stuck")
 def hearing_counts_as_answering() -> None:
     """A holder that can query and not update relies on a revoked claim."""
-    returns(Reliance.is_rung, False, inside=Reliance._since)
+    returns(ClaimValidity.is_rung, False, inside=ClaimValidity._since)
 
 
 @mutant("2: by the wall clock", WHERE, CLOCKS)
 def suspends_do_not_count() -> None:
     """A machine that wakes up relies on its claims."""
-    wrap(Moment.is_within, lambda real, self, seconds, now: real(self, seconds, now._replace(wall_ns=self.wall_ns)))
+    wrap(
+        ClockReading.is_within, lambda real, self, seconds, now: real(self, seconds, now._replace(wall_ns=self.wall_ns))
+    )
 
 
 @mutant("2: and by the other", WHERE, CLOCKS)
 def only_the_wall_clock_counts() -> None:
     """Setting it back prolongs a claim."""
-    wrap(Moment.is_within, lambda real, self, seconds, now: real(self, seconds, now._replace(monotonic=self.monotonic)))
+    wrap(
+        ClockReading.is_within,
+        lambda real, self, seconds, now: real(self, seconds, now._replace(monotonic=self.monotonic)),
+    )
 
 
 @mutant("3: commits name the claim", WHERE, f"{RULES}::test_replicas_refuse_the_commit_of_a_revoked_claim")
 def commits_name_no_claim() -> None:
     """A commit that was on its way lands after the revocation."""
-    returns(Keeper.fence, None)
+    returns(ClaimKeeper.fence, None)
 
 
 @mutant("4: changes wait", WHERE, SILENT)
 def changes_do_not_wait_in_doubt() -> None:
     """A holder that wakes up changes the files that its lock has guarded."""
-    returns(Keeper.is_reliable, True, inside=Locker.admits)
+    returns(ClaimKeeper.is_reliable, True, inside=Locker.admits)
 
 
 @mutant(
@@ -135,13 +140,13 @@ def revocations_do_not_ring() -> None:
 @mutant("4: once it is lost they fail", WHERE, LOSER)
 def losers_go_on() -> None:
     """A program writes under a lock that another holds."""
-    returns(Keeper.forbids, False)
+    returns(ClaimKeeper.forbids, False)
 
 
 @mutant("4: writes are dropped", WHERE, LOSER)
 def writes_under_a_lost_lock_stay() -> None:
     """They are committed later, over the next holder's."""
-    returns(Files.drop_writes, None)
+    returns(FileTable.drop_writes, None)
 
 
 @mutant(
@@ -151,13 +156,13 @@ def writes_under_a_lost_lock_stay() -> None:
 )
 def a_late_unlock_drops_all_writes() -> None:
     """A program loses writes under a lock that it holds."""
-    wrap(Keeper._doom, lambda real, self, users, **_: real(self, users))
+    wrap(ClaimKeeper._doom, lambda real, self, users, **_: real(self, users))
 
 
 @mutant("4: mapped pages too", WHERE, f"{HARD}::test_pages_of_another_file_that_come_after_the_unlock_are_fenced")
 def late_pages_are_under_no_claim() -> None:
     """The kernel writes them back over the next holder's bytes."""
-    returns(Keeper.got_pages, None)
+    returns(ClaimKeeper.got_pages, None)
 
 
 @mutant("5: queued updates name the claims", WHERE, f"{QUEUED}::test_nothing_lands_after_the_revocation")
@@ -256,7 +261,7 @@ def guards_name_any_ledger() -> None:
 @mutant("5: the count is fresh", WHERE, f"{QUEUED}::test_no_lock_is_granted_before_the_count_of_revocations_is_known")
 def guards_have_an_old_count() -> None:
     """Updates are dropped because the ledger has forgotten a revocation of long ago."""
-    replace(Bell.catch_up, _nothing)
+    replace(RecallMailbox.catch_up, _nothing)
 
 
 GUARDS = f"{HARD}::test_a_lock_keeps_only_the_commits_that_it_guards_out_of_write_back"
@@ -265,13 +270,13 @@ GUARDS = f"{HARD}::test_a_lock_keeps_only_the_commits_that_it_guards_out_of_writ
 @mutant("5: commits under a lock are not queued", WHERE, GUARDS)
 def commits_under_a_lock_are_queued() -> None:
     """A commit passes the fence, and lands after its lock is lost."""
-    returns(Keeper.binds, False, inside=Locker.guards)
+    returns(ClaimKeeper.binds, False, inside=Locker.guards)
 
 
 @mutant("5: those of other users are", WHERE, GUARDS)
 def a_lock_binds_all_users() -> None:
     """One user's lock ends write-back for all."""
-    replace(Keeper.binds, lambda self, _: bool(self.table.held), inside=Locker.guards)
+    replace(ClaimKeeper.binds, lambda self, _: bool(self.table.held), inside=Locker.guards)
 
 
 @mutant("6: the last run's claims go at once", WHERE, f"{RULES}::test_the_next_run_drops_the_claims_of_the_last")

@@ -1,8 +1,8 @@
 """Mutants of the mirror's passes, patches and file."""
 
 from qunfs.mirror import namespace
+from qunfs.mirror.copy_progress import CopyProgress
 from qunfs.mirror.namespace import Mirror
-from qunfs.mirror.notes import Notes
 from qunfs.mirror.passes import FIRST, Copier, Page
 from qunfs.protocol.model import news
 from qunfs.protocol.model.quorum import threshold
@@ -39,7 +39,7 @@ def any_pass_proves_a_moment() -> None:
 @mutant("only a later version from a query is a change", PASSES, f"{TESTS}a_version_that_no_query_returns_is_no_change")
 def listed_versions_count_as_changes() -> None:
     """A liar and one unfinished update prevent every moment."""
-    returns(Notes.version_of, b"", inside=Copier._copy)
+    returns(CopyProgress.version_of, b"", inside=Copier._copy)
 
 
 @mutant("a tombstone needs b+1 listers", PASSES, f"{TESTS}a_liar_cannot_bury_an_object")
@@ -51,7 +51,7 @@ def one_lister_buries_an_object() -> None:
 @mutant("a tombstone needs no query", PASSES, f"{TESTS}a_tombstone_needs_no_query")
 def the_mirror_queries_tombstones() -> None:
     """The first pass spends round trips on every file that was ever removed."""
-    returns(Notes.listers_of, 0)
+    returns(CopyProgress.listers_of, 0)
 
 
 @mutant("b+1 replicas agree on a difference", LARGE, f"{TESTS}a_liar_cannot_forge_a_difference")
@@ -142,7 +142,7 @@ def the_mirror_saves_no_leases() -> None:
 @mutant("unconfirmed listings are saved", FILE, f"{TESTS}unconfirmed_listings_are_saved")
 def the_mirror_saves_no_listings() -> None:
     """An update that was under way during one snapshot is missing from the next."""
-    returns(Notes.listed_by, b"")
+    returns(CopyProgress.listed_by, b"")
 
 
 @mutant("saved listings are limited", FILE, f"{TESTS}a_liar_cannot_fill_the_file")

@@ -2,7 +2,7 @@
 
 import math
 
-from qunfs.objects import moving
+from qunfs.objects import resize_methods
 from qunfs.protocol.model import news
 from qunfs.protocol.replica import admission, holds, state_machine
 from qunfs.protocol.replica import news as listing
@@ -69,15 +69,16 @@ def anybody_reads_the_namespace() -> None:
 @mutant("pages lack the protocol's rows", PASSES, f"{TESTS}pages_hide_other_types_and_the_protocols_rows")
 def pages_have_reserved_rows() -> None:
     """A client reads the answers that others got."""
-    assert moving.FIRST_ROW
-    moving.FIRST_ROW = b""
+    assert resize_methods.FIRST_ROW
+    resize_methods.FIRST_ROW = b""
 
 
 @mutant("pages are only of directories and files", PASSES, f"{TESTS}pages_hide_other_types_and_the_protocols_rows")
 def pages_have_any_type() -> None:
     """A client bypasses the methods of other types."""
     replace(
-        moving.read_namespace, lambda views, call: moving._page(views[call.objects[0]], moving.FIRST_ROW, 0, 1 << 30)
+        resize_methods.read_namespace,
+        lambda views, call: resize_methods._page(views[call.objects[0]], resize_methods.FIRST_ROW, 0, 1 << 30),
     )
 
 

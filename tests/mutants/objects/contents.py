@@ -1,10 +1,10 @@
 """Broken roots."""
 
-from qunfs.blocks import pieces, tree
+from qunfs.blocks import deltas, tree
 from qunfs.blocks.patch import runs_of
-from qunfs.delegation import stand_in
-from qunfs.objects import contents, naming, notes, permissions, rename
-from qunfs.vfs import roots
+from qunfs.delegation import caching_client
+from qunfs.objects import contents, naming, permissions, rename, writer_notes
+from qunfs.vfs import root_hashes
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -43,7 +43,7 @@ def late_roots_are_taken() -> None:
 )
 def roots_are_gathered() -> None:
     """A close returns before anybody else can read the file."""
-    returns(stand_in._names_blocks, False)
+    returns(caching_client._names_blocks, False)
 
 
 @mutant("only readers get the root", WHERE, f"{TESTS}::test_only_readers_get_the_root")
@@ -59,7 +59,7 @@ def writers_never_pause() -> None:
     async def go_on(*_arguments: object) -> None:
         pass
 
-    replace(roots.after_winning, go_on)
+    replace(root_hashes.after_winning, go_on)
 
 
 @mutant("a tree ends with its file", WHERE, "tests/contents/test_drafts.py::test_a_draft_is_like_an_array_of_bytes")
@@ -88,9 +88,9 @@ def stacks_over_blocks_are_data() -> None:
 def stacks_grow_for_ever() -> None:
     """Readers refuse the file."""
     wrap(
-        pieces.next_top,
+        deltas.next_top,
         lambda real, stack, patches, size: (
-            real(stack, patches, size) or pieces.Piece(stack.below, stack.names, runs_of(patches)).encode()
+            real(stack, patches, size) or deltas.DeltaBlock(stack.below, stack.names, runs_of(patches)).encode()
         ),
     )
 
@@ -101,13 +101,13 @@ LOSSES = "tests/vfs/test_losses.py"
 @mutant("a file that has lost bytes is not renamed", WHERE, f"{LOSSES}::test_replicas_refuse_the_rename")
 def lost_files_are_renamed() -> None:
     """Another mount puts it in the place of a good one."""
-    returns(notes.require_whole, None, inside=rename.rename)
+    returns(writer_notes.require_whole, None, inside=rename.rename)
 
 
 @mutant("nor linked", WHERE, f"{LOSSES}::test_a_note_waits_for_replicas_that_are_away")
 def lost_files_are_linked() -> None:
     """Another mount announces it under a new name."""
-    returns(notes.require_whole, None, inside=naming.link)
+    returns(writer_notes.require_whole, None, inside=naming.link)
 
 
 @mutant(
@@ -117,4 +117,4 @@ def lost_files_are_linked() -> None:
 )
 def cut_files_replace_others() -> None:
     """A script that goes on through the next mount empties its configuration."""
-    wrap(notes.refusal_for, lambda real, loss, _: real(loss, False))
+    wrap(writer_notes.refusal_for, lambda real, loss, _: real(loss, False))

@@ -1,6 +1,6 @@
 """Broken receipts."""
 
-from qunfs.delegation import stand_in
+from qunfs.delegation import caching_client
 from qunfs.nfs.calls import Procedures
 from qunfs.objects import receipts
 from qunfs.objects.invocation import Node
@@ -80,7 +80,7 @@ def receipts_are_reported() -> None:
 @mutant("only replicas know receipts", WHERE, f"{REPEATS}::test_with_a_delegation")
 def copies_are_asked_for_receipts() -> None:
     """The holder finds none."""
-    returns(stand_in._needs_replicas, False)
+    returns(caching_client._needs_replicas, False)
 
 
 @mutant(

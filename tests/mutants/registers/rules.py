@@ -1,6 +1,6 @@
 """Broken registers."""
 
-from qunfs.registers import channels, choosing, client, records, server
+from qunfs.registers import channels, client, records, server, value_selection
 from qunfs.registers.channels import ReliableChannels
 from qunfs.registers.client import RegisterClient
 from qunfs.registers.messages import OK
@@ -20,7 +20,7 @@ RULES = "tests/registers/test_rules.py"
 @mutant("a value needs f+1 witnesses", "docs/internals/registers.md, sizes", f"{SIMULATED}[U-masking]")
 def one_witness_less() -> None:
     """f liars make a value up."""
-    replace(Variant.witnesses, lambda self: self.f or 1, inside=choosing.record_read)
+    replace(Variant.witnesses, lambda self: self.f or 1, inside=value_selection.record_read)
 
 
 @mutant("a read waits for its quorum", "docs/internals/registers.md, sizes", f"{SIMULATED}[a-dissemination]")
@@ -90,7 +90,7 @@ def signatures_unchecked() -> None:
 @mutant("the timestamp stands for the value", "docs/internals/registers.md, reading", f"{SIMULATED}[U-dissemination]")
 def values_unchecked() -> None:
     """A liar puts another value under a signature."""
-    returns(records.has_its_value, True, inside=choosing.record_read)
+    returns(records.has_its_value, True, inside=value_selection.record_read)
 
 
 @mutant("a signature is for one register", "docs/internals/registers.md, reading", f"{SIMULATED}[U-dissemination]")
@@ -112,7 +112,7 @@ def repeats_count() -> None:
 )
 def revoked_records_uncover_older_ones() -> None:
     """A new key brings an old value back."""
-    replace(choosing._not_outdated, lambda variant, newest_first: newest_first)
+    replace(value_selection._not_outdated, lambda variant, newest_first: newest_first)
 
 
 @mutant(
@@ -138,7 +138,7 @@ def reads_ask_for_ever() -> None:
 @mutant("a write exceeds all complete ones", "docs/internals/registers.md, writing", f"{SIMULATED}[U-masking]")
 def timestamps_not_asked_for() -> None:
     """A write loses to an earlier one."""
-    returns(choosing.time_to_exceed, 0)
+    returns(value_selection.time_to_exceed, 0)
 
 
 @mutant("a client comes after its own writes", "docs/internals/registers.md, writing", f"{SIMULATED}[a-dissemination]")
@@ -164,7 +164,7 @@ def cancelled_writes_forgotten() -> None:
 )
 def unknown_keys_passed_over() -> None:
     """A write after a change of keys is lost."""
-    returns(choosing._time_of_a_correct_server, 0)
+    returns(value_selection._time_of_a_correct_server, 0)
 
 
 @mutant("the greatest timestamp stays", "docs/internals/registers.md, writing", f"{SIMULATED}[U-masking]")
@@ -202,7 +202,7 @@ def one_server_refuses() -> None:
 @mutant("a timestamp needs witnesses too", "docs/internals/registers.md, writing", f"{SIMULATED}[U-masking]")
 def greatest_timestamp_believed() -> None:
     """A liar has writers take times that no server accepts."""
-    replace(choosing._time_of_a_correct_server, lambda variant, newest_first: records.time_of(newest_first[0]))
+    replace(value_selection._time_of_a_correct_server, lambda variant, newest_first: records.time_of(newest_first[0]))
 
 
 @mutant(
@@ -222,7 +222,7 @@ def servers_take_any_time() -> None:
 )
 def clients_believe_any_time() -> None:
     """A writer and a liar use up the timestamps."""
-    returns(choosing._latest_anywhere, 2**64)
+    returns(value_selection._latest_anywhere, 2**64)
 
 
 @mutant(
@@ -232,7 +232,7 @@ def clients_believe_any_time() -> None:
 )
 def clocks_taken_for_equal() -> None:
     """A reader passes over a complete write."""
-    replace(choosing._latest_anywhere, records.latest_time)
+    replace(value_selection._latest_anywhere, records.latest_time)
 
 
 @mutant("requests are sent again", "docs/internals/registers.md, retransmission", f"{SIMULATED}[U-masking]")

@@ -2,7 +2,7 @@
 
 from qunfs.protocol.client import gone, repair
 from qunfs.protocol.client.history_read import Reading
-from qunfs.protocol.client.update import _Attempts
+from qunfs.protocol.client.update import _UpdateAttempts
 from qunfs.protocol.client.update_round import UpdateRound
 from qunfs.protocol.model import parsing
 from qunfs.protocol.model.history import ZERO_HISTORY
@@ -141,7 +141,7 @@ def learners_take_a_closers_record() -> None:
 def one_witness_is_enough() -> None:
     """A liar makes a file vanish."""
     wrap(
-        gone._Inquest.__init__,
+        gone._RemovalCheck.__init__,
         lambda real, it, quorums, *rest: real(it, Altered(quorums, exceeds_faulty=bool), *rest),
     )
 
@@ -150,7 +150,7 @@ def one_witness_is_enough() -> None:
 def fast_clocks_are_witnesses() -> None:
     """A caller hears that nobody knows, although most replicas have its answer."""
     wrap(
-        gone._Inquest.__init__,
+        gone._RemovalCheck.__init__,
         lambda real, it, quorums, *rest: real(it, Altered(quorums, exceeds_faulty=quorums.exceeds_malevolent), *rest),
     )
 
@@ -175,7 +175,9 @@ def repairs_cling_to_siblings() -> None:
 )
 def buried_homes_never_ran_anything() -> None:
     """An update that took effect is reported as stale."""
-    wrap(_Attempts._without_home, lambda real, self, operation: real(Altered(self, may_have_run=False), operation))
+    wrap(
+        _UpdateAttempts._without_home, lambda real, self, operation: real(Altered(self, may_have_run=False), operation)
+    )
 
 
 @mutant(

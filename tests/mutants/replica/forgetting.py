@@ -3,10 +3,10 @@
 from contextlib import suppress
 from dataclasses import replace as changed
 
-from qunfs.admin import findings as naming
+from qunfs.admin import scan_reports as naming
 from qunfs.delegation.backlog import Backlog
+from qunfs.delegation.lease_lifecycle import Tenure
 from qunfs.delegation.sender import Sender
-from qunfs.delegation.tenure import Tenure
 from qunfs.objects import REGISTRY
 from qunfs.objects.state import ATTRIBUTES_ROW
 from qunfs.protocol.client import update

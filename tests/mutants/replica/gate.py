@@ -2,10 +2,10 @@
 
 from dataclasses import replace as changed
 
-from qunfs.block_server import answering
+from qunfs.block_server import request_handler
 from qunfs.block_server.service import BlockService
-from qunfs.cluster.gate import Gate
-from qunfs.driver.lookout import Lookout
+from qunfs.cluster.resize_gate import ResizeGate
+from qunfs.driver.resize_probe import ResizeProbe
 from qunfs.net.tls import Peer
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -21,7 +21,7 @@ def _taken_for(key: str) -> None:
     def let_in(real, self, _peer):
         return real(self, Peer("client", getattr(self._cluster.resize, key).index))
 
-    wrap(Gate.let_in, let_in)
+    wrap(ResizeGate.let_in, let_in)
 
 
 @mutant("2: only the seal key seals", STEPS, SEALS)
@@ -39,7 +39,7 @@ def any_call_opens() -> None:
 @mutant("2: a sealed server admits nobody else", STEPS, SEALS)
 def gates_refuse_nobody() -> None:
     """Clients read from the old servers after the switch."""
-    returns(Gate.refusal, "")
+    returns(ResizeGate.refusal, "")
 
 
 @mutant("1: the copy ends with the opening", STEPS, OPENS)
@@ -50,7 +50,7 @@ def the_copy_key_outlasts_the_opening() -> None:
         copy = self._cluster.resize.copy
         return real(self) | ({copy.index: changed(copy, rights="rw")} if self._cluster.is_new_set else {})
 
-    wrap(Gate._callers, callers)
+    wrap(ResizeGate._callers, callers)
 
 
 @mutant("2: the note is read at a start", STEPS, f"{TEST}a_gate_is_as_it_was_after_a_restart")
@@ -62,13 +62,13 @@ def a_start_forgets_the_seal() -> None:
             note.unlink()
         real(self, cluster, server)
 
-    wrap(Gate.__init__, begin)
+    wrap(ResizeGate.__init__, begin)
 
 
 @mutant("2: a note is for one resize", STEPS, f"{TEST}the_seal_of_a_cancelled_resize_does_not_count_for_the_next")
 def one_note_for_all_resizes() -> None:
     """After a cancelled resize, the next one stops the cluster for all of its copy."""
-    wrap(Gate._note, lambda real, self: real(self).with_name("note"))
+    wrap(ResizeGate._note, lambda real, self: real(self).with_name("note"))
 
 
 @mutant(
@@ -88,10 +88,10 @@ def sealed_block_servers_keep_their_clients() -> None:
 )
 def one_new_server_is_believed() -> None:
     """A liar draws a mount to servers that are not open, and a cancelled resize leaves it there."""
-    replace(Lookout._is_proven, lambda self: bool(self._admitting))
+    replace(ResizeProbe._is_proven, lambda self: bool(self._admitting))
 
 
 @mutant("only the keys carry pins", KEYS, f"{TEST}block_servers_take_the_verbs_of_a_resize_only_from_its_keys")
 def any_admin_client_carries() -> None:
     """An admin client lists a snapshot as older than it is."""
-    answering._MOVING = ()
+    request_handler._MOVING = ()

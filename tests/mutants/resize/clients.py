@@ -6,7 +6,7 @@ from qunfs.protocol.client import query_attempts
 from qunfs.protocol.client.context import Leave
 from qunfs.protocol.client.flushes import Flush
 from qunfs.protocol.client.recall import Recalls
-from qunfs.protocol.client.update import _Attempts
+from qunfs.protocol.client.update import _UpdateAttempts
 from qunfs.protocol.model.errors import Moved
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, wrap
@@ -26,7 +26,7 @@ def updates_are_numbered_anew_at_a_move() -> None:
         attempts._sequence = attempts.call.sequence or attempts._context.sequence
         return real(attempts)
 
-    wrap(_Attempts.run, run)
+    wrap(_UpdateAttempts.run, run)
 
 
 @mutant("an update keeps its since", WHERE, FORGOTTEN)
@@ -37,7 +37,7 @@ def updates_seem_new_at_a_move() -> None:
         attempts._since = attempts.call.since if attempts.call.sequence else 0
         return real(attempts)
 
-    wrap(_Attempts.run, run)
+    wrap(_UpdateAttempts.run, run)
 
 
 @mutant("an update that was on its way may have run", WHERE, FORGOTTEN)

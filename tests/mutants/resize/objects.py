@@ -3,10 +3,10 @@
 import math
 
 from qunfs.admin import resize
-from qunfs.mirror import listener
-from qunfs.mirror.notes import Notes
+from qunfs.mirror import change_feed
+from qunfs.mirror.copy_progress import CopyProgress
 from qunfs.mirror.passes import FIRST
-from qunfs.objects import moving
+from qunfs.objects import resize_methods
 from qunfs.objects.state import CLAIM_ROWS
 from qunfs.protocol.model import news
 from qunfs.protocol.model.lease import MARK_KEY
@@ -36,7 +36,7 @@ QUORUMS = type(threshold(1))
 @mutant("a pass hears a quorum to their end", COPYING, f"{TESTS}a_pass_waits_for_a_whole_quorum")
 def a_pass_hears_a_repairable_set() -> None:
     """A liar and a server that is behind hide an acknowledged update."""
-    replace(QUORUMS.contains_quorum, QUORUMS.contains_repairable, inside=listener.Listener.listen)
+    replace(QUORUMS.contains_quorum, QUORUMS.contains_repairable, inside=change_feed.ChangeFeedReader.listen)
 
 
 @mutant("a server that is rebuilding tells no news", COPYING, f"{TESTS}a_server_that_may_lack_objects_tells_no_news")
@@ -66,8 +66,8 @@ def the_last_passes_use_the_copy_key() -> None:
 @mutant("a list that is far longer than those of a quorum is cut off", COPYING, f"{TESTS}an_endless_list_is_cut_off")
 def lists_of_objects_may_be_endless() -> None:
     """A liar fills the mover's notes."""
-    assert listener._PAGES_FREE
-    listener._PAGES_FREE = math.inf
+    assert change_feed._PAGES_FREE
+    change_feed._PAGES_FREE = math.inf
 
 
 @mutant("passes repeat until one copies nothing", STEPS, f"{TESTS}the_next_pass_finds_the_other_half_of_an_update")
@@ -136,7 +136,7 @@ def tombstones_are_copied_as_nothing() -> None:
     def read(real, views, context):
         return pack(([], None)) if views[context.objects[0]].get(FINAL_KEY) == b"" else real(views, context)
 
-    wrap(moving.read, read)
+    wrap(resize_methods.read, read)
 
 
 @mutant(
@@ -155,17 +155,17 @@ def final_copies_are_written_again() -> None:
 
     def put(views, context):
         for obj, start, stop, chunks in context.argument:
-            moving._put_page(views[obj], start, stop, chunks)
+            resize_methods._put_page(views[obj], start, stop, chunks)
         return pack(True)
 
-    replace(moving.put, put)
+    replace(resize_methods.put, put)
 
 
 def _leave_out(prefix: bytes) -> None:
     def put_page(real, view, start, stop, chunks):
         real(view, start, stop, [chunk for chunk in chunks if not chunk[0].startswith(prefix)])
 
-    wrap(moving._put_page, put_page)
+    wrap(resize_methods._put_page, put_page)
 
 
 @mutant("the duplicate cache is copied", COPYING, f"{TESTS}an_update_whose_replies_were_lost_gets_its_first_answer")
@@ -196,7 +196,7 @@ def copies_keep_deleted_rows() -> None:
         for key in [key for key in before if view.get(key) is None]:
             view.put(key, before[key])
 
-    wrap(moving._put_page, put_page)
+    wrap(resize_methods._put_page, put_page)
 
 
 @mutant("all pages of an object are of one version", COPYING, PAGES)
@@ -216,7 +216,7 @@ def pages_are_of_any_version() -> None:
 )
 def the_witness_is_not_asked() -> None:
     """The cluster switches to servers that have lost what the notes say they have."""
-    returns(Notes.witness, 0)
+    returns(CopyProgress.witness, 0)
 
 
 @mutant("only the keys read raw rows", KEYS, f"{TESTS}only_the_keys_read_raw_rows")

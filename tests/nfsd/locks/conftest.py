@@ -23,7 +23,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
 from tests.nfs.conftest import ROOT_USER, house_on
 from tests.nfsd.locks.client import GRANTED, NLM, NSM, PATIENCE_S, PORTMAP, Client
 from tests.support.local_qu import START_NS, LocalQu

@@ -15,10 +15,10 @@ import trio
 
 from qunfs.locks.ranges import END, Kind, Lock
 from qunfs.nfsd import rpc
-from qunfs.nfsd.arrival import RECENT_S, Arrival, Late
+from qunfs.nfsd.arrival_times import RECENT_S, ArrivalTime, CallExpired
 from qunfs.nfsd.locks.callbacks import Callbacks
 from qunfs.nfsd.locks.monitor_list import FILE_NAME
-from qunfs.nfsd.records import marked
+from qunfs.nfsd.record_marking import marked
 from qunfs.nfsd.xdr import opaque, uints
 from qunfs.objects.ids import ROOT
 from tests.nfs.conftest import ROOT_USER
@@ -92,8 +92,8 @@ class Mount:
                 if self._connection[0] is not server:
                     self._connection = server, trio.current_time()
                 peer = rpc.Peer(ip_address(self.machine.address), port, None, ip_address(self.server))
-                arrival = Arrival(trio.current_time(), math.inf, self._connection[1])
-                with contextlib.suppress(Late), trio.CancelScope() as scope:
+                arrival = ArrivalTime(trio.current_time(), math.inf, self._connection[1])
+                with contextlib.suppress(CallExpired), trio.CancelScope() as scope:
                     server.calls.append(scope)
                     return await server.dispatcher.answer_untrusted(message, peer, True, arrival)
             self._connection = None, 0.0

@@ -10,13 +10,13 @@ from random import Random
 import pytest
 import trio
 
-from qunfs.admin.locks import Locks
-from qunfs.blocks.vault import Vault
-from qunfs.locks.claims import Claims
+from qunfs.admin.locks import LockAdmin
+from qunfs.blocks.encrypted_store import EncryptedStore
+from qunfs.locks.claims import ClaimClient
 from qunfs.locks.ranges import END, Kind, Lock
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import Access
-from qunfs.nfsd.arrival import RECENT_S, Arrival, Late
+from qunfs.nfsd.arrival_times import RECENT_S, ArrivalTime, CallExpired
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.locks.callbacks import PATIENCE_S, Callbacks
 from qunfs.nfsd.locks.locking import ServerLocks, server_locks
@@ -29,7 +29,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.replication import Replication
 from tests.contents.conftest import SEAL, Blocks
 from tests.nfs.conftest import ROOT_USER, house_on
@@ -129,7 +129,9 @@ class Cluster:
         folder = self.folder / str(number)
 
         def make_data(service, store):
-            return FileData(service, store, replication=Replication(Vault(self.blocks, SEAL), lambda: None, background))
+            return FileData(
+                service, store, replication=Replication(EncryptedStore(self.blocks, SEAL), lambda: None, background)
+            )
 
         with contextlib.closing(ContentStore(folder)) as store:
             async with (
@@ -153,7 +155,7 @@ class Cluster:
 
     def admin(self):
         house = self.house
-        return Locks(house.service, Claims(house.core, 1), {2: "two", 3: "three", 4: "four"}, lambda _: None)
+        return LockAdmin(house.service, ClaimClient(house.core, 1), {2: "two", 3: "three", 4: "four"}, lambda _: None)
 
 
 @pytest.fixture
@@ -268,7 +270,7 @@ async def test_a_write_that_is_under_way_when_its_lock_is_broken_does_not_land(c
 
         await trio.sleep(0.1)  # between two queries of the bell
         core.query = overtaken
-        with pytest.raises(Late):
+        with pytest.raises(CallExpired):
             await ann.save(b"hers")
         assert await bob.read() == b""
 
@@ -399,7 +401,7 @@ async def test_a_slow_statd_is_waited_for_once(cluster, autojump_clock):
         cluster.manager.is_advertised = True
         cluster.daemons.lockers, cluster.daemons.slow_s = {ann.address}, {ann.address: RECENT_S + 1}
         for _ in range(2):
-            arrival = Arrival(trio.current_time(), math.inf, trio.current_time())
+            arrival = ArrivalTime(trio.current_time(), math.inf, trio.current_time())
             await cluster.manager.admit_change(Peer(ip_address(ann.address), 700), ann.uid, cluster.obj, arrival)
         assert arrival.is_recent
 
@@ -407,7 +409,7 @@ async def test_a_slow_statd_is_waited_for_once(cluster, autojump_clock):
 async def test_so_is_one_that_comes_back_with_such_a_lock(cluster, autojump_clock, monkeypatch):
     def connect():
         at = trio.current_time()
-        monkeypatch.setattr(Arrival, "now", lambda: Arrival(trio.current_time(), math.inf, at))
+        monkeypatch.setattr(ArrivalTime, "now", lambda: ArrivalTime(trio.current_time(), math.inf, at))
 
     async with cluster.serving(3) as (ann, _):
         cluster.manager.is_advertised = True

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from qunfs.nfsd.records import marked
+from qunfs.nfsd.record_marking import marked
 from qunfs.nfsd.xdr import uints
 from tests.nfsd.caller import DENIED
 from tests.nfsd.guest_image import UNPACKED, find
@@ -57,7 +57,7 @@ def registered(machine) -> set[str]:
 def test_it_is_the_portmapper(machine):
     with machine.nfs("--portmapper", "serve", "--listen", "0.0.0.0") as server:  # noqa: S104 - there is only loopback
         assert server.mount_command().endswith(",nolock 127.0.0.1:/ /mnt")
-        server.says("AUTH_SYS believes")
+        server.says("AUTH_SYS trusts")
         server.says("nothing is exported to other machines")
         for client in (Client(111), Client(111, udp=True)):
             assert machine.ask(client.call, PORTMAP, 3, uints(*NLM, 6, 0)).uint() == 2049

@@ -7,8 +7,8 @@ from ipaddress import ip_address
 import pytest
 
 from qunfs.nfsd.locks.callbacks import Callbacks
-from qunfs.nfsd.locks.monitor_list import FILE_NAME, Boot, MonitorList
-from qunfs.nfsd.locks.owners import Host, Link, Quota
+from qunfs.nfsd.locks.monitor_list import FILE_NAME, BootId, MonitorList
+from qunfs.nfsd.locks.owners import AddressPair, Host, Quota
 from qunfs.nfsd.rpc import Peer
 from qunfs.nfsd.xdr import opaque, uints
 from qunfs.protocol.model.errors import LocalError
@@ -113,7 +113,7 @@ async def test_there_is_no_grace_period_when_nobody_had_locks(site, monkeypatch)
 
 async def test_a_lockd_is_known_by_its_answer(site):
     port = site.anns.told_port
-    callbacks, ann = Callbacks("127.0.0.1", port), Link(ip_address("127.0.21.2"))
+    callbacks, ann = Callbacks("127.0.0.1", port), AddressPair(ip_address("127.0.21.2"))
     assert await callbacks.lockd_port(ann, 0) == port
     site.anns.told_port = 0
     assert [await callbacks.lockd_port(ann, last) for last in (0, port)] == [0, port]
@@ -138,7 +138,7 @@ async def test_no_lock_is_granted_that_could_not_be_reclaimed(site):
 def test_format_1_is_read_and_any_name_survives(tmp_path):
     (tmp_path / FILE_NAME).write_text('{"format": 1, "state": 2000000001, "hosts": [["::1", "ann"]]}')
     odd = Host(ip_address("192.0.2.1"), bytes(range(255)))
-    MonitorList(tmp_path, Quota("hosts", 9, 9)).add(odd, Boot())
+    MonitorList(tmp_path, Quota("hosts", 9, 9)).add(odd, BootId())
     again = MonitorList(tmp_path, Quota("hosts", 9, 9))
     assert (again.state, again.hosts) == (2000000005, {odd, Host(ip_address("::1"), b"ann")})
 

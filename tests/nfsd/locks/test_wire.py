@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from qunfs.nfsd.portmap import Portmapper, entries_of
-from qunfs.nfsd.records import marked
+from qunfs.nfsd.record_marking import marked
 from qunfs.nfsd.rpc import Dispatcher, Peer, Program
 from qunfs.nfsd.rpc_client import FAILURES, RpcClient
 from qunfs.nfsd.xdr import opaque, uints

@@ -13,14 +13,17 @@ from qunfs.bench.baselines.pbft.loops import Task
 from qunfs.bench.baselines.pbft.options import arguments_of
 from qunfs.bench.harness.clients import client_processes
 from qunfs.bench.harness.document import Figures, record
-from qunfs.bench.harness.replicas import Replicas, observed
+from qunfs.bench.harness.replicas import ReplicaMonitor, observed
 from qunfs.bench.harness.runs import Tell, Timing, loops, progress_of, repeated
 from qunfs.bench.harness.servers import Counters
 from qunfs.bench.system import System, temporary_directory
 from qunfs.bench.workloads.counters.counter import Load, checked
 from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER
+from qunfs.compat.old_names import attributes_of
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
+
+__getattr__ = attributes_of(__name__)
 
 SERVE: Final = "qunfs.bench.baselines.pbft.serve"
 CLIENT: Final = "qunfs.bench.baselines.pbft.loops"
@@ -30,12 +33,12 @@ MEET_SECONDS_MAX: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True)
-class Group:
+class PbftCluster:
     """A running PBFT cluster, with the ``Servers`` interface that the benchmark harness monitors."""
 
     system: System
     tuning: Tuning
-    replicas: Replicas
+    replicas: ReplicaMonitor
 
     @property
     def n(self) -> int:
@@ -65,7 +68,7 @@ def temporary_group(
     tuning: Tuning = DEFAULT_TUNING,
     *,
     clients: int = 16,
-) -> Iterator[Group]:
+) -> Iterator[PbftCluster]:
     """Start a temporary cluster of 3f+1 PBFT replicas, and yield it once they are all connected.  Remove it on exit."""
     with temporary_directory(where, tell) as directory:
         mountpoint, scratch = directory / "mnt", directory / "scratch"
@@ -78,10 +81,10 @@ def temporary_group(
         processes.start_and_wait(cluster, range(cluster.n), arguments, module=SERVE)
         with observed(system, driver.open_client(cluster, None, tuning)) as replicas:
             _wait_connected(replicas)
-            yield Group(system, tuning, replicas)
+            yield PbftCluster(system, tuning, replicas)
 
 
-def _wait_connected(replicas: Replicas) -> None:
+def _wait_connected(replicas: ReplicaMonitor) -> None:
     end = time.monotonic() + MEET_SECONDS_MAX
     while True:
         statuses = replicas.ask()
@@ -92,7 +95,7 @@ def _wait_connected(replicas: Replicas) -> None:
         time.sleep(0.1)
 
 
-def measure(group: Group, load: Load, timing: Timing, tell: Tell) -> Figures:
+def measure(group: PbftCluster, load: Load, timing: Timing, tell: Tell) -> Figures:
     """Measure one load on a running PBFT cluster, and return the record.  ``tell`` receives progress messages."""
     what = f"PBFT, f={group.system.cluster.t}, {load.clients} clients, {load.operation}"
     tell(f"{what}: starting")
@@ -112,7 +115,7 @@ def _counters(load: Load) -> list[int]:
     return load.deal(range(FIRST_COUNTER, FIRST_COUNTER + load.counter_count))
 
 
-def _tasks(group: Group, load: Load) -> list[Task]:
+def _tasks(group: PbftCluster, load: Load) -> list[Task]:
     counters = _counters(load)
     cluster, count = group.system.cluster, load.process_count
     if count >= len(cluster.clients):  # The first client name is reserved for the client that monitors the replicas.
@@ -128,7 +131,7 @@ def _tasks(group: Group, load: Load) -> list[Task]:
     ]
 
 
-def _configuration(group: Group, load: Load) -> Figures:
+def _configuration(group: PbftCluster, load: Load) -> Figures:
     cluster = group.system.cluster
     return {
         "workload": "pbft",

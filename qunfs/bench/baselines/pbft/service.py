@@ -16,7 +16,7 @@ from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from qunfs.cluster import Cluster, load
 from qunfs.net.connection import Connection, send_each
 from qunfs.net.reactor import Reactor
-from qunfs.net.stopping import Stopping, finish_requests_first
+from qunfs.net.stop_signals import Stopping, finish_requests_first
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, QunfsError

@@ -13,10 +13,10 @@ from typing import Any, Final
 from qunfs.base import garbage_collection
 from qunfs.bench.harness import closed_loop
 from qunfs.bench.harness.closed_loop import Operation, Recorder, Report, messages, run_schedule, say
-from qunfs.bench.harness.metered_service import Bench, open_bench
+from qunfs.bench.harness.metered_service import MeteredService, open_bench
 from qunfs.bench.harness.metered_service import Task as ServiceTask
 from qunfs.bench.workloads.counters.counter_client import loop_of
-from qunfs.bench.workloads.metadata.direct_postmark import Mailbox
+from qunfs.bench.workloads.metadata.direct_postmark import PostmarkReplayer
 from qunfs.bench.workloads.postmark import postmark_trace
 
 FILES: Final = 50
@@ -45,7 +45,7 @@ class Task:
     has_files: bool
 
 
-class PatientRecorder(Recorder):
+class FirstOperationRecorder(Recorder):
     """A recorder that includes the first operation of a run, which under attack may be the only one."""
 
     def note(self, began_ns: int, ended_ns: int) -> None:
@@ -84,13 +84,13 @@ async def run(fields: dict[str, Any]) -> None:
             if "work" in message:
                 operations = [works[Work(message["work"])]] if message["work"] in works else []
             else:
-                await run_schedule(message, operations, bench.core.statistics, PatientRecorder, patience_s=0.0)
+                await run_schedule(message, operations, bench.core.statistics, FirstOperationRecorder, patience_s=0.0)
 
 
-async def _transactions(bench: Bench) -> Operation:
+async def _transactions(bench: MeteredService) -> Operation:
     """Create PostMark's initial files, and return a function that runs the next transaction."""
     # Prefer the lowest-numbered servers, because those are the ones that turn Byzantine.
-    directory = Mailbox(bench, await bench.new_directory("mail", first_server=0))
+    directory = PostmarkReplayer(bench, await bench.new_directory("mail", first_server=0))
     batches = postmark_trace.endless(FILES)
 
     async def transaction() -> None:

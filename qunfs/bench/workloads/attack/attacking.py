@@ -87,7 +87,7 @@ def plan(b: int, chosen: Sequence[Attack], attackers: Sequence[int]) -> list[tup
 
 
 @contextlib.contextmanager
-def battlefield(
+def attackable_cluster(
     b: int, correct: int, attackers: int, durability: str, place: Path | None, on_step: Tell
 ) -> Iterator["tuple[System, Servers]"]:
     """Start a temporary cluster that permits attacks, and yield it with its servers.
@@ -115,7 +115,7 @@ def battlefield(
         yield system, servers
 
 
-class Battles:
+class AttackBenchmark:
     """A benchmark that measures the correct clients of one cluster under one attack after another."""
 
     def __init__(self, system: System, servers: Servers, correct: int, timing: Timing, tell: Tell) -> None:

@@ -15,7 +15,7 @@ from typing import Final
 import trio
 
 from qunfs import cluster
-from qunfs.bench.harness.processor import rss_bytes
+from qunfs.bench.harness.cpu_usage import rss_bytes
 from qunfs.bench.harness.replicas import running_pids
 from qunfs.bench.system import interruptible, temporary_replicas
 from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, increment_of

@@ -12,20 +12,20 @@ from qunfs.bench.harness.document import Figures
 from qunfs.bench.harness.rounds import blamed_on, in_rounds
 from qunfs.bench.harness.runs import Tell
 from qunfs.bench.system import temporary_directory
-from qunfs.bench.workloads.contents import large, room, small, writing
+from qunfs.bench.workloads.contents import large_file, small_files, space_usage, write_load
 from qunfs.bench.workloads.contents.files import MIB
-from qunfs.bench.workloads.contents.stage import Plan, Stage
+from qunfs.bench.workloads.contents.round_context import Plan, RoundContext
 from qunfs.protocol.model.errors import LocalError
 
 PARTS: Final = {
-    "against": small.against,
-    "postmark": small.postmark,
-    "write": large.write,
-    "read": large.read,
-    "cached": large.cached,
-    "latency": writing.latency,
-    "room": room.room,
-    "memory": writing.memory,
+    "against": small_files.against,
+    "postmark": small_files.postmark,
+    "write": large_file.write,
+    "read": large_file.read,
+    "cached": large_file.cached,
+    "latency": write_load.latency,
+    "room": space_usage.room,
+    "memory": write_load.memory,
 }
 _SPARE_MIB: Final = 512
 """Extra disk space to allow for the replicas' data and for the block servers' free-space reserve."""
@@ -66,7 +66,7 @@ def measure(
 
     def turn(names: list[str], number: int) -> list[Figures]:
         with temporary_directory(place) as directory, contextlib.ExitStack() as stack:
-            stage = Stage(plan, number, directory, stack, lambda text: step(f"round {number}: {text}"), progress)
+            stage = RoundContext(plan, number, directory, stack, lambda text: step(f"round {number}: {text}"), progress)
             records: list[Figures] = []
             for name in names:
                 with blamed_on(name):

@@ -8,13 +8,13 @@ from typing import Final
 
 import msgpack
 
-from qunfs.bench.harness.clients import Together, client_processes
+from qunfs.bench.harness.clients import MergedReports, client_processes
 from qunfs.bench.harness.document import Figures, record, significant
-from qunfs.bench.harness.replicas import Replicas, configuration
-from qunfs.bench.harness.runs import Servers, Strike, Tell, Timing, loops, progress_of, repeated
+from qunfs.bench.harness.replicas import ReplicaMonitor, configuration
+from qunfs.bench.harness.runs import FaultScope, Servers, Tell, Timing, loops, progress_of, repeated
 from qunfs.bench.system import System
+from qunfs.bench.workloads.counters.borrowed_counters import scratch_counters
 from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, Task, fetch_of
-from qunfs.bench.workloads.counters.scratch import scratch_counters
 from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "qunfs.bench.workloads.counters.counter_client"
@@ -67,7 +67,7 @@ def counters_of(load: Load, n: int) -> list[int]:
 
 
 def checked(
-    servers: Servers, load: Load, counters: Sequence[int], run: Callable[[], tuple[Figures, Together]]
+    servers: Servers, load: Load, counters: Sequence[int], run: Callable[[], tuple[Figures, MergedReports]]
 ) -> Figures:
     """Call ``run`` and return its results, verifying the counters if they are shared.
 
@@ -77,10 +77,10 @@ def checked(
 
 
 def _verified(
-    servers: Servers, load: Load, counters: Sequence[int], run: Callable[[], tuple[Figures, Together]]
+    servers: Servers, load: Load, counters: Sequence[int], run: Callable[[], tuple[Figures, MergedReports]]
 ) -> Figures:
     def total() -> int:
-        assert isinstance(servers, Replicas), "only those can be asked for values"
+        assert isinstance(servers, ReplicaMonitor), "only those can be asked for values"
         return sum(int(msgpack.unpackb(servers.query(fetch_of(counter)).value)) for counter in set(counters))
 
     before = total()
@@ -111,7 +111,7 @@ def placed(system: System, servers: Servers, load: Load) -> Iterator[Load]:
     if system.is_temporary:
         yield load
         return
-    assert isinstance(servers, Replicas), "only those can be asked for values"
+    assert isinstance(servers, ReplicaMonitor), "only those can be asked for values"
     with scratch_counters(servers, lambda first: counters_of(replace(load, first=first), servers.n)) as first:
         yield replace(load, first=first)
 
@@ -123,7 +123,7 @@ def measure(
     timing: Timing,
     tell: Tell,
     tasks: Sequence[Figures] = (),
-    strike: Strike | None = None,
+    strike: FaultScope | None = None,
 ) -> Figures:
     """Run a load on a running cluster, and return its record.  Progress messages go to ``tell``.
 
@@ -154,7 +154,7 @@ def measure(
     return record(made, runs)
 
 
-def _with_stall(figures: Figures, ended: Together) -> tuple[Figures, Together]:
+def _with_stall(figures: Figures, ended: MergedReports) -> tuple[Figures, MergedReports]:
     """Add ``stall_ms`` to the results: the longest latency, including operations still pending when the run ended."""
     longest_ns = max(chain(ended.latencies_ns, *ended.overdue_ns), default=0)
     return figures | {"stall_ms": significant(longest_ns / 1e6)}, ended

@@ -13,7 +13,7 @@ import trio
 
 from qunfs.bench.harness import closed_loop
 from qunfs.bench.harness.document import Figures
-from qunfs.bench.harness.metered_service import Bench, Parts, open_bench
+from qunfs.bench.harness.metered_service import MeteredService, PhasedRun, open_bench
 from qunfs.bench.harness.metered_service import Task as ServiceTask
 from qunfs.bench.harness.replicas import ask_all
 from qunfs.bench.workloads.counters.counter_client import increment_of, loop_of
@@ -91,9 +91,9 @@ def _all_accepted(before: Sequence[Any], now: Sequence[Any], task: Task) -> bool
     return True
 
 
-async def _measure(bench: Bench, task: Task) -> Figures:
+async def _measure(bench: MeteredService, task: Task) -> Figures:
     """Time the first increment of each counter, and then a second one as the baseline that needs no recovery."""
-    parts = Parts(bench)
+    parts = PhasedRun(bench)
     for name in ("first", "again"):
         await parts.measure({"operation": name}, _increments(bench.core, task))
     return parts.figures()

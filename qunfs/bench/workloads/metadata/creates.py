@@ -9,9 +9,9 @@ from typing import Final
 
 from qunfs.base.paths import sync_directory
 from qunfs.bench.harness.clients import client_processes
+from qunfs.bench.harness.cpu_usage import cpu_s
 from qunfs.bench.harness.document import Figures, per, record
 from qunfs.bench.harness.mounting import NOT_COUNTED, mounted_with, traffic
-from qunfs.bench.harness.processor import cpu_s
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.rounds import blamed_on, in_rounds, set_ratio
 from qunfs.bench.harness.runs import Servers, Tell, Timing, look, loops, progress_of, undisturbed

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from qunfs.bench.harness import closed_loop
-from qunfs.bench.harness.metered_service import sound
+from qunfs.bench.harness.metered_service import require_ok
 from qunfs.cluster import load as load_cluster
 from qunfs.driver.client import open_client
 from qunfs.nfs.service import MetadataService
@@ -57,11 +57,11 @@ async def _at_the_service(task: Task) -> None:
     async with open_client(cluster, cluster.clients[-1].name, REGISTRY) as core:
         service = MetadataService(core, cluster.n, secrets.randbits)
         home = await service.mkdir(who, ROOT, task.directory.encode(), sattr3(mode=0o755))
-        sound(home.status, "MKDIR")
+        require_ok(home.status, "MKDIR")
 
         async def create() -> None:
             made = await service.create(who, home.obj, b"%d" % next(numbers), createmode3.GUARDED, sattr3(mode=0o644))
-            sound(made.status, "CREATE")
+            require_ok(made.status, "CREATE")
 
         await closed_loop.serve_through(core, [create] * task.loops)
 

@@ -9,7 +9,7 @@ from itertools import groupby
 from typing import Final
 
 from qunfs.bench.harness.document import Figures
-from qunfs.bench.harness.metered_service import Bench, sound, step
+from qunfs.bench.harness.metered_service import MeteredService, require_ok, step
 from qunfs.bench.workloads.postmark import postmark_trace
 from qunfs.bench.workloads.postmark.postmark import Counts, Phase
 from qunfs.bench.workloads.postmark.postmark_trace import Action, Kind
@@ -21,10 +21,10 @@ _STORE: Final = bytes(range(16))
 """Dummy id of the contents store that file sizes are reported for."""
 
 
-class Mailbox:
+class PostmarkReplayer:
     """A directory in which PostMark's actions are replayed as MetadataService calls."""
 
-    def __init__(self, bench: Bench, directory: nfs_fh3) -> None:
+    def __init__(self, bench: MeteredService, directory: nfs_fh3) -> None:
         self._service, self._credentials, self._directory = bench.service, bench.credentials, directory
         self._files: dict[str, nfs_fh3] = {}
         self.done = dict.fromkeys(Kind, 0)
@@ -41,15 +41,15 @@ class Mailbox:
             made = await self._service.create(
                 self._credentials, self._directory, name, createmode3.GUARDED, sattr3(mode=0o644)
             )
-            sound(made.status, "CREATE")
+            require_ok(made.status, "CREATE")
             self._files[action.name] = made.obj
             await self._wrote(action)
         elif action.kind is Kind.DELETE:
             file = self._files.pop(action.name)
-            sound((await self._service.remove(self._credentials, self._directory, name, file)).status, "REMOVE")
+            require_ok((await self._service.remove(self._credentials, self._directory, name, file)).status, "REMOVE")
         else:
             opened = await self._service.getattr(self._credentials, self._files[action.name])
-            sound(opened.status, "GETATTR")
+            require_ok(opened.status, "GETATTR")
             if action.kind is Kind.APPEND:
                 await self._wrote(action)
             return opened.obj_attributes.size if opened.obj_attributes else None
@@ -57,16 +57,16 @@ class Mailbox:
 
     async def _wrote(self, action: Action) -> None:
         wrote = sattr3(size=action.size, wrote=True, store=_STORE)
-        sound((await self._service.setattr(self._credentials, self._files[action.name], wrote)).status, "SETATTR")
+        require_ok((await self._service.setattr(self._credentials, self._files[action.name], wrote)).status, "SETATTR")
 
 
-async def run_postmark(bench: Bench) -> Figures:
+async def run_postmark(bench: MeteredService) -> Figures:
     """Replay all PostMark phases.  Return the transactions' results, the phase durations and the action counts."""
     task = bench.task
     name = f"mail-{secrets.token_hex(6)}".encode()
     made = await bench.service.mkdir(bench.credentials, ROOT, name, sattr3(mode=0o755))
-    sound(made.status, "MKDIR")
-    mailbox = Mailbox(bench, made.obj)
+    require_ok(made.status, "MKDIR")
+    mailbox = PostmarkReplayer(bench, made.obj)
     figures: Figures = {}
     times = dict.fromkeys((Phase.CREATION, Phase.TRANSACTIONS, Phase.DELETION), 0.0)
     for phase, actions in groupby(postmark_trace.actions(task.files, task.transactions), lambda action: action.phase):
@@ -78,12 +78,12 @@ async def run_postmark(bench: Bench) -> Figures:
             for action in actions:
                 await mailbox.do(action)
         times[phase] = time.monotonic() - began
-    sound((await bench.service.rmdir(bench.credentials, ROOT, name)).status, "RMDIR")
+    require_ok((await bench.service.rmdir(bench.credentials, ROOT, name)).status, "RMDIR")
     counts = mailbox.counts()
     return {**figures, **{f"{phase}_s": round(seconds, 3) for phase, seconds in times.items()}, **asdict(counts)}
 
 
-async def _transactions(bench: Bench, mailbox: Mailbox, actions: Iterable[Action]) -> Figures:
+async def _transactions(bench: MeteredService, mailbox: PostmarkReplayer, actions: Iterable[Action]) -> Figures:
     """Run and time the transactions, each of which is one or two actions."""
     latencies: array[int] = array("Q")
     clock = time.monotonic_ns

@@ -4,7 +4,7 @@ from functools import partial
 from typing import Final
 
 from qunfs.bench.harness.document import Figures
-from qunfs.bench.harness.metered_service import WARM_UP, Bench, Parts, sound, step
+from qunfs.bench.harness.metered_service import WARM_UP, MeteredService, PhasedRun, require_ok, step
 from qunfs.nfs.types import COOKIE_VERIFIER, createmode3, nfs_fh3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
@@ -14,29 +14,29 @@ OLD: Final = b"old-"
 """Name prefix of the entries that the directory was pre-filled with."""
 
 
-async def run_creations(bench: Bench) -> Figures:
+async def run_creations(bench: MeteredService) -> Figures:
     """Time CREATE, LOOKUP and REMOVE of new names and one page of READDIR, and return a result for each procedure."""
     count, warm_up = bench.task.count, max(1, int(bench.task.count * WARM_UP))
-    parts = Parts(bench)
+    parts = PhasedRun(bench)
     made: dict[int, nfs_fh3] = {}
     service, who, directory = bench.service, bench.credentials, bench.task.directory
 
     async def create(i: int) -> None:
         result = await service.create(who, directory, b"new-%d" % i, createmode3.GUARDED, sattr3(mode=0o644))
-        sound(result.status, "CREATE")
+        require_ok(result.status, "CREATE")
         made[i] = result.obj
 
     async def lookup(i: int) -> None:
-        sound((await service.lookup(who, directory, b"new-%d" % i)).status, "LOOKUP")
+        require_ok((await service.lookup(who, directory, b"new-%d" % i)).status, "LOOKUP")
 
     async def readdir(_: int) -> None:
         page = await service.readdir(who, directory, 0, COOKIE_VERIFIER, PAGE_BYTES)
-        sound(page.status, "READDIR")
+        require_ok(page.status, "READDIR")
         if not any(entry.name.startswith(OLD) for entry in page.entries):
             raise LocalError("the directory does not list the names that were written into it")
 
     async def remove(i: int) -> None:
-        sound((await service.remove(who, directory, b"new-%d" % i, made[i])).status, "REMOVE")
+        require_ok((await service.remove(who, directory, b"new-%d" % i, made[i])).status, "REMOVE")
 
     for operation in (create, lookup, readdir, remove):
         step(operation.__name__)
@@ -46,6 +46,6 @@ async def run_creations(bench: Bench) -> Figures:
     return parts.figures()
 
 
-async def make_directory(bench: Bench) -> Figures:
+async def make_directory(bench: MeteredService) -> Figures:
     """Create an empty directory in the root, with the same preferred quorum as the root, and return its id."""
     return {"directory": await bench.new_directory("scale", ROOT % bench.n)}

@@ -11,23 +11,23 @@ from typing import Any
 from qunfs.base import garbage_collection
 from qunfs.bench.harness import closed_loop
 from qunfs.bench.harness.document import Figures
-from qunfs.bench.harness.metered_service import Bench, Task, open_bench, sound
+from qunfs.bench.harness.metered_service import MeteredService, Task, open_bench, require_ok
 
 
 async def run(fields: dict[str, Any]) -> None:
     """Run the task's workload, and send the measurements to the parent."""
     async with open_bench(Task(**fields)) as bench:
-        sound((await bench.service.getattr(bench.credentials, 1)).status, "GETATTR of the root")
+        require_ok((await bench.service.getattr(bench.credentials, 1)).status, "GETATTR of the root")
         garbage_collection.collect_rarely()
         closed_loop.say({"result": await work_of(bench.task)(bench)})
 
 
-def work_of(task: Task) -> Callable[[Bench], Awaitable[Figures]]:
+def work_of(task: Task) -> Callable[[MeteredService], Awaitable[Figures]]:
     """Return the function that implements the task's workload."""
-    from qunfs.bench.workloads.metadata import direct_postmark, directory_growth, nfs_parts
+    from qunfs.bench.workloads.metadata import direct_postmark, directory_growth, nfs_procedures
 
-    works: dict[str, Callable[[Bench], Awaitable[Figures]]] = {
-        "nfs": nfs_parts.run_parts,
+    works: dict[str, Callable[[MeteredService], Awaitable[Figures]]] = {
+        "nfs": nfs_procedures.run_parts,
         "postmark": direct_postmark.run_postmark,
         "mkdir": directory_growth.make_directory,
         "names": directory_growth.run_creations,

@@ -21,8 +21,8 @@ import trio
 
 from qunfs import native
 from qunfs.bench.harness.machine import warn_if_uncompiled
-from qunfs.bench.harness.metered_service import WARM_UP, sound
-from qunfs.bench.workloads.metadata.nfs_parts import Result, make_places, make_target, parts
+from qunfs.bench.harness.metered_service import WARM_UP, require_ok
+from qunfs.bench.workloads.metadata.nfs_procedures import Result, make_places, make_target, parts
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
@@ -107,7 +107,7 @@ class InProcess:
                 self._client.receive(server, send.payload, time.monotonic())
 
 
-class Root:
+class RootCaller:
     """A MetadataService together with the root user's credentials for calling it."""
 
     def __init__(self, core: InProcess, n: int) -> None:
@@ -148,18 +148,18 @@ def _counter(name: str) -> Call:
 async def run(core: InProcess, n: int, count: int, tell: Callable[[str], None]) -> None:
     """Measure increment, fetch and the NFS procedures, and pass a Markdown table row for each to ``tell``."""
 
-    def require_ok(result: Result) -> None:
-        sound(result.status, "a procedure")
+    def check_status(result: Result) -> None:
+        require_ok(result.status, "a procedure")
 
     async def report_row(
-        name: str, call: Callable[[int], Awaitable[Any]], check: Callable[[Any], object] = require_ok
+        name: str, call: Callable[[int], Awaitable[Any]], check: Callable[[Any], object] = check_status
     ) -> None:
         at_replica, at_client = await measure(core, call, count, check)
         tell(f"| {name} | {at_replica:.0f} | {at_client:.0f} |")
 
     await report_row("increment", lambda _: core.update(_counter("increment")), len)
     await report_row("fetch", lambda _: core.query(_counter("fetch")), len)
-    caller = Root(core, n)
+    caller = RootCaller(core, n)
     places = await make_places(caller)
     for part in parts(caller, places):
         if part.name == "rename":

@@ -1,6 +1,6 @@
 """``qunfs bench nfs-server``: compare the qunfs NFS server with nfs-ganesha and with a qunfs FUSE mount.
 
-Read :mod:`turns` first.  It starts each of the three servers in :mod:`contestants` and measures it.  Each :mod:`client`
-process runs one of the :mod:`workloads`, through either :mod:`over_nfs` or :mod:`over_fuse`.  See
+Read :mod:`comparison` first.  It starts each of the three servers in :mod:`launchers` and measures it.  Each
+:mod:`client` process runs one of the :mod:`workloads`, through either :mod:`over_nfs` or :mod:`over_fuse`.  See
 docs/reference/benchmarks.md.
 """

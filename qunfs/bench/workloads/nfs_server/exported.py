@@ -16,7 +16,7 @@ import trio
 from qunfs.bench.harness.passthrough import Passthrough, _call, main
 
 
-class Exported(Passthrough):
+class ExportablePassthrough(Passthrough):
     """A passthrough that never reuses inode numbers, because NFS handles contain them.  Hard links are unsupported."""
 
     def __init__(self, source: str, timeout_s: float) -> None:
@@ -44,4 +44,4 @@ class Exported(Passthrough):
 
 
 if __name__ == "__main__":
-    sys.exit(main(kind=Exported))
+    sys.exit(main(kind=ExportablePassthrough))

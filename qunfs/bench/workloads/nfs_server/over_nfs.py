@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from qunfs.bench.workloads.nfs_server.namespaces import socket_beside
 from qunfs.nfs.types import createmode3, nfsstat3
-from qunfs.nfsd.records import DATA_BYTES_MAX, RecordDecoder, marked
+from qunfs.nfsd.record_marking import DATA_BYTES_MAX, RecordDecoder, marked
 from qunfs.nfsd.rpc import AUTH_NONE, AUTH_SYS, CALL, REPLY, VERSION
 from qunfs.nfsd.structures import read_handle
 from qunfs.nfsd.xdr import FALSE, TRUE, Reader, hyper, opaque, uint, uints

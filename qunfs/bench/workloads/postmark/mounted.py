@@ -7,14 +7,14 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
+from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
 from qunfs.bench.harness.document import WITHOUT_SERVERS, Figures, per, record
 from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.mounting import NOT_COUNTED, NoServers, traffic
-from qunfs.bench.harness.processor import cpu_s, rss_bytes
 from qunfs.bench.harness.replicas import configuration
-from qunfs.bench.harness.runs import Look, Servers, Strike, Tell, Window, look, repeated
+from qunfs.bench.harness.runs import FaultScope, ResourceSample, Servers, Tell, Window, look, repeated
 from qunfs.bench.system import System
-from qunfs.bench.workloads.postmark import pace, postmark, postmark_trace
+from qunfs.bench.workloads.postmark import postmark, postmark_trace, transaction_latency
 from qunfs.bench.workloads.postmark.postmark import Phase, Progress, Result
 from qunfs.host.processes import arguments_of
 from qunfs.protocol.model.errors import LocalError
@@ -28,10 +28,10 @@ Watch = Callable[[Progress], object]
 class _Meter:
     """A progress callback that samples server and machine statistics at the start and end of the transaction phase."""
 
-    def __init__(self, servers: Servers, clients: Sequence[int], watch: Watch, strike: Strike) -> None:
+    def __init__(self, servers: Servers, clients: Sequence[int], watch: Watch, strike: FaultScope) -> None:
         self._servers, self._clients, self._watch = servers, clients, watch
         self._strike, self.transactions = strike, contextlib.ExitStack()
-        self._samples: list[Look] = []
+        self._samples: list[ResourceSample] = []
         self._cpu_s: list[float] = []
 
     def __call__(self, progress: Progress) -> None:
@@ -84,7 +84,7 @@ def measure(
     servers: Servers | None = None,
     clients: Callable[[], Sequence[int]] = tuple,
     judge: Callable[[Figures], Figures] = dict,
-    strike: Strike = contextlib.nullcontext,
+    strike: FaultScope = contextlib.nullcontext,
 ) -> Figures:
     """Run PostMark in a directory, and return the record.
 
@@ -98,11 +98,13 @@ def measure(
     def once(_number: int) -> Figures:
         os.sync()  # Flush earlier writes, so that their disk I/O does not fall into this run.
         meter = _Meter(servers or NoServers(), clients(), watch, strike)
-        paced = pace.changes_of(directory) if "fault" in made else contextlib.nullcontext(list[int]())
+        paced = transaction_latency.changes_of(directory) if "fault" in made else contextlib.nullcontext(list[int]())
         with meter.transactions, paced as times:
             result = postmark.run(directory, scratch, files, transactions, meter)
         check(result, expected)
-        return judge({**meter.figures(result, pace.latencies_ns(times, files, transactions)), **as_fields(result)})
+        return judge(
+            {**meter.figures(result, transaction_latency.latencies_ns(times, files, transactions)), **as_fields(result)}
+        )
 
     runs = repeated(once, repeat, attempts, tell)
     one = record({**made, "workload": "postmark", "operation": "transaction", "clients": 1, "processes": 1}, runs)

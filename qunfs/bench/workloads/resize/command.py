@@ -7,8 +7,8 @@ import threading
 import time
 from typing import Final
 
+from qunfs.bench.harness.cpu_usage import CpuSample, children_cpu_s, foreign, moment, wait_for
 from qunfs.bench.harness.document import FOREIGN_MAX, Figures
-from qunfs.bench.harness.processor import Moment, children_cpu_s, foreign, moment, wait_for
 from qunfs.bench.harness.runs import Tell
 from qunfs.bench.system import System, command_line, processes_of
 from qunfs.protocol.model.errors import LocalError
@@ -18,7 +18,7 @@ _PROGRESS: Final = re.compile(r"[\d,]+ of [\d,]+ \w+ copied")
 _PAUSED: Final = re.compile(r"the servers paused for ([\d.]+) s")
 
 
-class Command:
+class ResizeProcess:
     """A ``qunfs resize`` process that starts on construction and is killed when the ``with`` block ends.
 
     Its progress lines are passed to ``step``.
@@ -41,7 +41,7 @@ class Command:
         )
         self._reader = threading.Thread(target=self._read, name="resize", daemon=True)
 
-    def __enter__(self) -> "Command":
+    def __enter__(self) -> "ResizeProcess":
         self._reader.start()
         return self
 
@@ -86,5 +86,5 @@ class Command:
         others = foreign(self._before, self._moment(), children_cpu_s(os.getpid()) - self._children_s).share
         self._figures |= {"foreign_cpu": others, "disturbed": others > FOREIGN_MAX}
 
-    def _moment(self) -> Moment:
+    def _moment(self) -> CpuSample:
         return moment(processes_of(self._directory))

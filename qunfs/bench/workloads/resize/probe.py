@@ -6,14 +6,14 @@ import time
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench.workloads.postmark.repeating import Span
+from qunfs.bench.workloads.postmark.background_load import Span
 from qunfs.protocol.model.errors import LocalError
 
 _PAUSE_S: Final = 0.05
 _WAIT_MAX_S: Final = 600.0
 
 
-class Probe:
+class LatencyProbe:
     """A context manager whose thread repeatedly times utime() on a new file, a call that no cache can serve."""
 
     def __init__(self, path: Path) -> None:
@@ -23,7 +23,7 @@ class Probe:
         self._started_at = time.monotonic()
         self.waits: list[Span] = []
 
-    def __enter__(self) -> "Probe":
+    def __enter__(self) -> "LatencyProbe":
         self._path.touch()
         self._thread.start()
         return self

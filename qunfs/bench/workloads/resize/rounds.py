@@ -7,9 +7,9 @@ from qunfs.bench.harness.document import MEASURED, Figures, record
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.runs import Tell
 from qunfs.bench.system import System, mount
-from qunfs.bench.workloads.postmark.repeating import Span, repeated, speed_against
-from qunfs.bench.workloads.resize.command import Command
-from qunfs.bench.workloads.resize.probe import Probe
+from qunfs.bench.workloads.postmark.background_load import Span, repeated, speed_against
+from qunfs.bench.workloads.resize.command import ResizeProcess
+from qunfs.bench.workloads.resize.probe import LatencyProbe
 from qunfs.bench.workloads.scale.filling import fill
 from qunfs.protocol.model.errors import LocalError
 
@@ -33,11 +33,11 @@ def one_round(system: System, files: int, to: int, transactions: int, step: Tell
     fill(system, files, step)
     step("mounting")
     mount(system)
-    with Probe(system.mountpoint / "probe") as probe:
+    with LatencyProbe(system.mountpoint / "probe") as probe:
         step("PostMark before the resize")
         before = repeated(system, lambda runs: runs <= _RUNS_BEFORE, probe.check, transactions)[1:]
         step(f"resizing to b={to}")
-        with Command(system, to, step) as command:
+        with ResizeProcess(system, to, step) as command:
 
             def watch() -> None:
                 probe.check()
@@ -50,11 +50,11 @@ def one_round(system: System, files: int, to: int, transactions: int, step: Tell
     if command.sealed is None:
         raise LocalError("qunfs resize did not report when it sealed the old servers")
     run = command.figures()
-    run |= felt(Span(command.began, command.ended), command.sealed, probe.waits, before, beside)
+    run |= effect_on_mount(Span(command.began, command.ended), command.sealed, probe.waits, before, beside)
     return run | {"processor_ms_per_file": run["processor_s"] * 1000 / files}
 
 
-def felt(
+def effect_on_mount(
     command: Span, sealed: float, waits: Sequence[Span], before: Sequence[Span], beside: Sequence[Span]
 ) -> Figures:
     """Compute a resize's effect on the mount from the probe's ``waits`` and the PostMark runs before and during it.

@@ -15,8 +15,8 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from qunfs.bench.harness.cpu_usage import cpu_s, foreign, moment, wait_for
 from qunfs.bench.harness.machine import warn_if_uncompiled
-from qunfs.bench.harness.processor import cpu_s, foreign, moment, wait_for
 from qunfs.bench.harness.replicas import running_pids
 from qunfs.bench.system import QUNFS
 from qunfs.bench.workloads.scale.large_directory import temporary_cluster

@@ -9,9 +9,9 @@ from qunfs.bench.harness.runs import Tell
 from qunfs.bench.system import System, command_line
 from qunfs.bench.workloads.scale import dumping
 from qunfs.blocks.client import BlockClient
+from qunfs.blocks.encryption import ContentsCipher
 from qunfs.blocks.messages import NAMES_MAX
 from qunfs.blocks.names import name_of
-from qunfs.blocks.sealing import Seal
 from qunfs.protocol.model.errors import LocalError
 
 ENTRIES: Final = 100
@@ -23,7 +23,7 @@ def fill(system: System, files: int, step: Tell) -> None:
     if not system.cluster.replicates_contents:
         _load(system, files, None)
         return
-    seal = Seal(system.cluster.contents_key())
+    seal = ContentsCipher(system.cluster.contents_key())
 
     def block(number: int) -> bytes:
         return seal.seal(b"%020d." % number)

@@ -18,8 +18,8 @@ from typing import Any, Final
 
 import trio
 
+from qunfs.bench.harness.cpu_usage import cpu_s, foreign, moment
 from qunfs.bench.harness.machine import warn_if_uncompiled
-from qunfs.bench.harness.processor import cpu_s, foreign, moment
 from qunfs.bench.harness.replicas import running_pids
 from qunfs.bench.system import QUNFS
 from qunfs.bench.workloads.scale import dumping

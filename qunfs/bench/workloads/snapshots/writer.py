@@ -8,8 +8,8 @@ from typing import Final
 
 from qunfs.bench.workloads.scale import dumping, filling
 from qunfs.blocks.client import BlockClient
+from qunfs.blocks.encryption import ContentsCipher
 from qunfs.blocks.names import name_of
-from qunfs.blocks.sealing import Seal
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client
 from qunfs.nfs.service import MetadataService
@@ -25,7 +25,7 @@ _BYTES: Final = 21
 
 async def rewrite(cluster: Cluster, numbers: Iterable[int]) -> float:
     """Replace the contents of the files with these numbers, and return the seconds that the slowest one took."""
-    seal, blocks, longest_s = Seal(cluster.contents_key(_CLIENT)), BlockClient(cluster, _CLIENT), 0.0
+    seal, blocks, longest_s = ContentsCipher(cluster.contents_key(_CLIENT)), BlockClient(cluster, _CLIENT), 0.0
     async with open_client(cluster, _CLIENT, REGISTRY) as core, blocks.running():
         service = MetadataService(core, cluster.n, secrets.randbits)
         for number in numbers:

@@ -22,13 +22,13 @@ from typing import Final
 
 from qunfs.bench.harness.document import Figures, record, significant
 from qunfs.bench.harness.mounting import mounted_with
-from qunfs.bench.harness.places import Place, mounts_of, name_of, processes_behind
 from qunfs.bench.harness.replicas import observed
 from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.targets import Target, mounts_of, name_of, processes_behind
 from qunfs.bench.system import System, command_line, processes_of, scratch_name, temporary_directory
 from qunfs.bench.workloads.work.line import behind
+from qunfs.bench.workloads.work.runner import measure, take_turns, whole
 from qunfs.bench.workloads.work.steps import COMMIT, UNTAR, Job, Step
-from qunfs.bench.workloads.work.turns import measure, take_turns, whole
 from qunfs.cluster.model import TCP_ONLY
 from qunfs.host import mounts
 from qunfs.protocol.model.errors import LocalError
@@ -99,7 +99,7 @@ class ReadingJob(Job):
 class Reader:
     """A file system under test and the command that mounts it.  ``place.root`` is the writer's scratch directory."""
 
-    place: Place
+    place: Target
     command: str
     """A shell command that mounts the parent of ``place.root`` at $MOUNTPOINT, and then returns."""
     line: int | None = None

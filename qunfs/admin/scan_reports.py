@@ -1,0 +1,154 @@
+"""Report scan results: clients that abandon objects ("litter"), and files that have lost bytes.
+
+Only a scan of all files finds lost bytes. fsck and upkeep therefore save their list in ``DIR/run/lost-bytes.json``, and
+status queries the replicas about those files alone.  A register would disclose the paths to every client.
+"""
+
+import json
+import secrets
+import shlex
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from qunfs.base.formatting import counted
+from qunfs.base.paths import creating, give_to_owner, make_folder, read_small, replacing
+from qunfs.cluster import Cluster
+from qunfs.cluster.credentials import credentials_of
+from qunfs.cluster.model import FIRST_KEY
+from qunfs.driver.client import QuClient
+from qunfs.health.status_queries import ANSWER_SECONDS_MAX, with_client
+from qunfs.nfs.service import MetadataService
+from qunfs.objects.codes import nfsstat3
+from qunfs.objects.ids import is_file
+from qunfs.objects.writer_notes import CUT_SHORT
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.scan.data_loss import FileWithDataLoss
+
+if TYPE_CHECKING:
+    from qunfs.health.replicas import ClusterStatus
+
+
+FILES_SHOWN: Final = 10
+"""Maximum number of files that status and upkeep's log list by name."""
+_BYTES_MAX: Final = 64 << 20
+_REMEDY: Final = "write it anew or remove it; to keep what it has: cp -p FILE NEW && mv NEW FILE"
+_NO_NAME: Final = "so it cannot be renamed or linked"
+_CAUSES: Final[dict[int, tuple[str, str]]] = {
+    CUT_SHORT: ("killed-mount", "a mount was killed before it had stored them, so it cannot replace another file"),
+    nfsstat3.NFS3ERR_NOSPC: ("no-space", f"the disks were full, {_NO_NAME}"),
+    nfsstat3.NFS3ERR_DQUOT: ("quota", f"a quota was used up, {_NO_NAME}"),
+}
+"""Map from the status code of a data loss to its keyword in JSON and its explanation for users."""
+_OTHER_CAUSE: Final = ("io-error", f"storing them has failed, {_NO_NAME}")
+
+
+def litter_objects(cluster: Cluster, litter: Mapping[int, int]) -> list[dict[str, int | str | None]]:
+    """Return each client's count of abandoned objects in ``--json`` form.  A removed client has no name."""
+    names = {client.index: client.name for client in cluster.clients}
+    return [
+        {"client": index, "name": names.get(index), "objects": count} for index, count in _without_resize_keys(litter)
+    ]
+
+
+def _without_resize_keys(litter: Mapping[int, int]) -> list[tuple[int, int]]:
+    """Return (client index, count) pairs without the resize keys, whose copies of removed objects look abandoned."""
+    return [(index, count) for index, count in litter.items() if index < FIRST_KEY]
+
+
+def litter_lines(cluster: Cluster, litter: Mapping[int, int]) -> list[str]:
+    """Return a report line for each client that has abandoned objects."""
+    names, lines = {client.index: client.name for client in cluster.clients}, []
+    for index, count in _without_resize_keys(litter):
+        left = f"has left at least {counted(count, 'object')} unfinished or useless"
+        if index in names:
+            lines.append(f"client {names[index]} {left}; crashes and contention leave some, else: qunfs client remove")
+        else:
+            lines.append(f"client number {index}, which was removed, {left}")
+    return lines
+
+
+def littering(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
+    """Return the clients that b+1 replicas report for recently abandoning many objects.
+
+    Each client index maps to the highest count that b+1 replicas confirm.
+    """
+    reports: dict[int, dict[int, int]] = {client.index: {} for client in status.cluster.clients}
+    for reporter, one in status.replicas.items():
+        for client, objects, until in one.litter:
+            if client in reports and until > now_ns:
+                reports[client][reporter] = objects
+    return {client: count for client, counts in reports.items() if (count := status.highest(counts))}
+
+
+def littering_lines(cluster: Cluster, litter: Mapping[int, int]) -> list[str]:
+    """Return two report lines for each client that abandons many objects: the problem, and the remedy."""
+    lines = []
+    for one in litter_objects(cluster, litter):
+        remove = shlex.join(["qunfs", "client", "remove", str(cluster.directory), str(one["name"])])
+        lines.append(f"client {one['name']} has abandoned {one['objects']:,} unused ids; replicas limit that")
+        lines.append(f"  fix the program that uses this name, or: {remove}")
+    return lines
+
+
+def _cause(file: FileWithDataLoss) -> tuple[str, str]:
+    return _CAUSES.get(file.loss, _OTHER_CAUSE)
+
+
+def as_objects(files: Iterable[FileWithDataLoss]) -> list[dict[str, str]]:
+    """Return the files that have lost bytes in ``--json`` form."""
+    return [{"object": f"{one.obj:x}", "path": one.path, "cause": _cause(one)[0], "remedy": _REMEDY} for one in files]
+
+
+def lines(files: Sequence[FileWithDataLoss], most: int | None = None) -> Iterator[str]:
+    """Yield a line for each file that has lost bytes, up to ``most`` files, and then the remedy."""
+    for one in files[:most]:
+        yield f"{one.path} has lost bytes: {_cause(one)[1]}"
+    if most is not None and len(files) > most:
+        yield f"{counted(len(files) - most, 'more file')} with lost bytes; qunfs fsck lists all"
+    if files:
+        yield f"if a file has lost bytes, {_REMEDY}"
+
+
+def remember(cluster: Cluster, files: Sequence[FileWithDataLoss]) -> None:
+    """Save this machine's list of files that have lost bytes.  Write errors are ignored, so that they fail no check."""
+    path = _list_path(cluster)
+    with suppress(OSError):
+        if not files:
+            path.unlink(missing_ok=True)
+            return
+        make_folder(path.parent)
+        with replacing(path) as draft, creating(draft) as file:
+            file.write(json.dumps(files).encode())
+            give_to_owner(draft)
+
+
+def remembered(cluster: Cluster) -> list[FileWithDataLoss]:
+    """Return the saved list of files that have lost bytes, or an empty list if it cannot be read."""
+    try:
+        rows = json.loads(read_small(_list_path(cluster), _BYTES_MAX))
+        return [
+            FileWithDataLoss(obj, str(path), int(loss)) for obj, path, loss in rows if type(obj) is int and is_file(obj)
+        ]
+    except (OSError, ValueError, TypeError, OverflowError, RecursionError):
+        return []
+
+
+def still_noted(cluster: Cluster, client: str | None, files: Sequence[FileWithDataLoss]) -> list[FileWithDataLoss]:
+    """Return the files that are still marked as having lost bytes, or all if the replicas do not reply in time."""
+
+    async def ask(core: QuClient) -> list[FileWithDataLoss]:
+        service, who = MetadataService(core, cluster.n, secrets.randbits), credentials_of(cluster.client(client))
+        with trio.move_on_after(ANSWER_SECONDS_MAX), suppress(QunfsError):
+            present = await service.attributes_of(who, {one.obj for one in files})
+            return [one._replace(loss=now.loss) for one in files if (now := present[one.obj]) and now.loss]
+        return list(files)
+
+    return with_client(cluster, client, ask)
+
+
+def _list_path(cluster: Cluster) -> Path:
+    return cluster.run_directory / "lost-bytes.json"

@@ -1,0 +1,123 @@
+"""Read the CPU time and memory use of processes and of the whole machine from the kernel."""
+
+import contextlib
+import os
+import subprocess
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
+PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
+KTHREADD: Final = 2
+"""PID of kthreadd, the parent of all kernel threads."""
+PROCESSORS: Final = os.cpu_count() or 1
+
+
+class ProcessUsage(NamedTuple):
+    """The total CPU time and peak resident memory of a process that has exited."""
+
+    processor_s: float
+    memory_mib: float
+
+
+def wait_for(child: subprocess.Popen[Any]) -> ProcessUsage:
+    """Wait for a child process to exit, set its ``returncode``, and return its resource usage."""
+    _, status, usage = os.wait4(child.pid, 0)
+    child.returncode = os.waitstatus_to_exitcode(status)
+    return ProcessUsage(usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024)
+
+
+def cpu_s(pid: int) -> float:
+    """Return the CPU seconds that a process has used, or 0 if it no longer exists.
+
+    The scheduler counts nanoseconds per thread but omits threads that have exited.  The per-process count has only tick
+    resolution.  Neither overestimates, so use the larger.
+    """
+    ticks, fine_ns = 0, 0
+    with contextlib.suppress(OSError, ValueError, IndexError):
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        ticks = int(fields[11]) + int(fields[12])
+    with contextlib.suppress(OSError, ValueError, IndexError):
+        for thread in os.listdir(f"/proc/{pid}/task"):
+            fine_ns += int(Path(f"/proc/{pid}/task/{thread}/schedstat").read_text().split()[0])
+    return max(ticks / TICKS_PER_S, fine_ns / 1e9)
+
+
+def children_cpu_s(pid: int) -> float:
+    """Return the CPU seconds used by the children that a process has waited for, or 0 if it no longer exists."""
+    with contextlib.suppress(OSError, ValueError, IndexError):
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[13]) + int(fields[14])) / TICKS_PER_S
+    return 0.0
+
+
+def children(pid: int) -> list[int]:
+    """Return the PIDs of a process's children, or an empty list if it no longer exists."""
+    found: list[int] = []
+    with contextlib.suppress(OSError):
+        for thread in os.listdir(f"/proc/{pid}/task"):
+            found += map(int, Path(f"/proc/{pid}/task/{thread}/children").read_text().split())
+    return found
+
+
+def rss_bytes(pid: int) -> int:
+    """Return a process's resident memory in bytes, or 0 if it no longer exists."""
+    with contextlib.suppress(OSError, ValueError, IndexError):
+        return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * PAGE_BYTES
+    return 0
+
+
+def kernel_threads() -> list[int]:
+    """Return the PIDs of all kernel threads.
+
+    They do disk and network I/O on behalf of other processes, so their CPU time is not counted as disturbance.
+    """
+    found = []
+    for name in os.listdir("/proc"):
+        with contextlib.suppress(OSError, ValueError, IndexError):
+            if name.isdigit() and int(Path(f"/proc/{name}/stat").read_text().rpartition(")")[2].split()[1]) == KTHREADD:
+                found.append(int(name))
+    return found
+
+
+@dataclass(frozen=True, slots=True)
+class CpuSample:
+    """A sample of the monotonic clock and of cumulative CPU seconds: busy, stolen, and used by the benchmark."""
+
+    at: float
+    busy_s: float
+    stolen_s: float
+    ours_s: float
+    """CPU seconds used by the benchmark's processes and by kernel threads."""
+
+
+def moment(pids: Iterable[int]) -> CpuSample:
+    """Sample the machine's CPU usage.  ``pids`` lists the benchmark's processes other than this one."""
+    fields = [int(field) for field in Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:9]]
+    at, ours = time.monotonic(), time.process_time() + sum(map(cpu_s, pids))
+    user, nice, system, _idle, _waiting, interrupts, soft_interrupts, stolen = fields
+    busy = user + nice + system + interrupts + soft_interrupts
+    return CpuSample(at, busy / TICKS_PER_S, stolen / TICKS_PER_S, ours + sum(map(cpu_s, kernel_threads())))
+
+
+@dataclass(frozen=True, slots=True)
+class ForeignCpuShare:
+    """Fractions of the machine's CPU time, from 0 to 1, that were unavailable to the benchmark."""
+
+    share: float
+    """Fraction used by unrelated programs or stolen by the hypervisor."""
+    stolen: float
+
+
+def foreign(before: CpuSample, after: CpuSample, ours_s: float = 0.0) -> ForeignCpuShare:
+    """Return the CPU share that unrelated programs and the hypervisor took between two samples.
+
+    ``ours_s`` is CPU time of the benchmark's own processes that the samples do not include.
+    """
+    capacity = max(1e-9, (after.at - before.at) * PROCESSORS)
+    stolen = after.stolen_s - before.stolen_s
+    others = after.busy_s - before.busy_s - (after.ours_s - before.ours_s) - ours_s
+    return ForeignCpuShare(min(1.0, max(0.0, (others + stolen) / capacity)), min(1.0, stolen / capacity))

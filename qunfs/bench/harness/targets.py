@@ -1,0 +1,156 @@
+"""The file systems that a benchmark compares, and the speed ratios between them.
+
+A target is a qunfs mount, a local baseline (*yardstick*: the FUSE passthrough or a plain directory), or another file
+system that the user supplies (*rival*).
+"""
+
+import contextlib
+import shutil
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from qunfs.bench.harness.cpu_usage import children
+from qunfs.bench.harness.document import FOREIGN_MAX, HEALTHY, WITHOUT_SERVERS, Figures
+from qunfs.bench.harness.mounting import NoServers, mounted_with, passed_through, passthrough_directories
+from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.rounds import set_ratio
+from qunfs.bench.harness.runs import FaultScope, Servers
+from qunfs.bench.system import System, scratch_name, uninterrupted
+from qunfs.protocol.model.errors import LocalError
+
+_SINGLE_CLIENT: Final = {"clients": 1, "processes": 1}
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A file system to run a workload on, with the means to mount and monitor it."""
+
+    configuration: Figures
+    root: Path
+    servers: Servers
+    mounted: Callable[[], contextlib.AbstractContextManager[Sequence[int]]]
+    """A context manager factory that mounts the file system afresh and yields the PIDs of the mount processes."""
+    trial: Callable[[Callable[[FaultScope], Figures]], Figures] = lambda measure: measure(contextlib.nullcontext)
+    """A wrapper that runs one measurement with this target's injected fault, if any, and returns the result record."""
+    pids: Sequence[int] = ()
+    """PIDs of long-running processes that, with their descendants, serve this target in addition to ``servers``."""
+
+
+def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> list[Target]:
+    """Return one benchmark target per set of mount options in ``variants``.  The cluster must not be mounted yet."""
+    return [
+        Target(
+            configuration(system, "", variant=variant, **_SINGLE_CLIENT),
+            system.mountpoint,
+            servers,
+            partial(mounted_with, system, options),
+        )
+        for variant, options in variants.items()
+    ]
+
+
+def yardsticks(scratch: Path, timeout_s: float) -> list[Target]:
+    """Return the two local baselines: a FUSE passthrough mount, and the plain directory behind it."""
+    below, top = passthrough_directories(scratch)
+
+    @contextlib.contextmanager
+    def passthrough() -> Iterator[Sequence[int]]:
+        with passed_through(below, top, timeout_s) as pid:
+            yield [pid]
+
+    return [
+        Target({"variant": "passthrough", **_SINGLE_CLIENT, **WITHOUT_SERVERS}, top, NoServers(), passthrough),
+        _plain_directory("directory", below),
+    ]
+
+
+@contextlib.contextmanager
+def rival(name: str, directory: Path) -> Iterator[Target]:
+    """Yield a benchmark target for a scratch directory on another file system, and remove the directory on exit.
+
+    Raises LocalError.
+    """
+    own = directory.absolute() / scratch_name()
+    try:
+        try:
+            own.mkdir(mode=0o700)
+        except OSError as error:
+            raise LocalError(f"{directory}: {error.strerror}; name a directory that you can write to") from error
+        yield _plain_directory(name, own, rival=True)
+    finally:
+        with uninterrupted():
+            try:
+                shutil.rmtree(own)
+            except OSError as error:
+                if own.exists():
+                    raise LocalError(f"cannot remove {own}: {error.strerror}; remove it yourself") from error
+
+
+def _plain_directory(name: str, directory: Path, **more: object) -> Target:
+    """Return a benchmark target for a directory that needs no mounting."""
+    made = {"variant": name, **_SINGLE_CLIENT, **WITHOUT_SERVERS, **more}
+    return Target(made, directory, NoServers(), lambda: contextlib.nullcontext(()))
+
+
+def processes_behind(places: Sequence[Target]) -> list[int]:
+    """Return the PIDs of all targets' long-running processes, whose background work is not counted as disturbance."""
+    found = list({pid for place in places for pid in (*place.servers.pids(), *place.pids) if pid})
+    for pid in found:
+        found += [child for child in children(pid) if child not in found]
+    return found
+
+
+def adjust_disturbance(place: Target, run: Figures) -> Figures:
+    """Return ``run``, counting only hypervisor steal time as disturbance if the target is a rival with unknown PIDs.
+
+    Such a file system's own processes cannot be distinguished from unrelated programs.
+    """
+    if place.pids or not place.configuration.get("rival"):
+        return run
+    return {**run, "foreign_cpu": run["stolen_cpu"], "disturbed": run["stolen_cpu"] > FOREIGN_MAX}
+
+
+def conditions_of(one: Mapping[str, Any]) -> str:
+    """Return a label suffix with a record's non-default conditions, such as ", replicated, 10 ms"."""
+    contents = ", replicated" if one.get("contents") == "replicated" else ""
+    faulty = f", t={one['t']}" if one.get("t") not in (None, one["b"]) else ""
+    fault = f", {one['fault']}" if "fault" in one else ""
+    return faulty + contents + (f", {one['delay_ms']:g} ms" if one.get("delay_ms") else "") + fault
+
+
+def name_of(one: Mapping[str, Any]) -> str:
+    """Return a display name for the file system and configuration that a record was measured on."""
+    if one["b"] is None:
+        return f"{one['variant']}{conditions_of(one)}"
+    return f"b={one['b']} {one['durability']}{conditions_of(one)}: {one['variant']}"
+
+
+def set_shares(configurations: Sequence[Figures], runs: Sequence[Figures]) -> None:
+    """Add ``share_of_*`` speed ratios to the runs of one round.
+
+    Compare each qunfs mount with the local baselines, the rivals, and the mounts that differ only by an easier setting:
+    no fsync, local contents, the least delay, or no fault.  Also compare the rivals with each other.
+    """
+    least_delay = min((one["delay_ms"] for one in configurations if "delay_ms" in one), default=0)
+    easier: dict[str, Figures] = {
+        "async": {"durability": "async"},
+        "local": {"contents": "local"},
+        "least_delay": {"delay_ms": least_delay},
+        "healthy": {"fault": HEALTHY, "struck": []},
+    }
+    turns = list(zip(configurations, runs, strict=True))
+    for ours, run in turns:
+        for theirs, other in turns:
+            are_rivals = ours.get("rival") and theirs.get("rival")
+            if (ours["b"] is None and not are_rivals) or theirs == ours:
+                continue
+            if theirs["b"] is None and theirs.get("delay_ms") not in (None, ours.get("delay_ms")):
+                continue  # Skip a rival that was measured with a different network delay.
+            likes = [name for name, change in easier.items() if theirs == ours | change]
+            for name in [theirs["variant"]] if theirs["b"] is None else likes:
+                pairs = zip((run, *run.get("parts", ())), (other, *other.get("parts", ())), strict=True)
+                for one, yardstick in pairs:
+                    set_ratio(f"share_of_{name}", one, yardstick)

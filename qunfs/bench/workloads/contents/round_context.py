@@ -1,0 +1,131 @@
+"""The clusters and timing helpers for one round of the contents benchmark.
+
+Each round starts new clusters, so that it inherits no garbage blocks from earlier rounds.
+"""
+
+import contextlib
+import os
+import time
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from functools import cached_property
+from pathlib import Path
+
+from qunfs.bench.harness.cpu_usage import cpu_s, foreign, moment
+from qunfs.bench.harness.document import FOREIGN_MAX, MEASURED, Figures, per, record, significant
+from qunfs.bench.harness.rounds import set_ratio
+from qunfs.bench.system import System, mount, processes_of, temporary_system, unmount
+from qunfs.bench.workloads.contents import files
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The benchmark's parameters, which are the same in every round."""
+
+    b: int
+    durability: str
+    files: int
+    transactions: int
+    file_mib: int
+    stream_mib: int
+    against: str | None
+
+    @property
+    def copies(self) -> int:
+        """Number of copies of each block: t+b+1, with t equal to b."""
+        return 2 * self.b + 1
+
+
+@dataclass
+class RoundContext:
+    """The resources of one round.  Clusters start on first use, and stop when ``stack`` is closed."""
+
+    plan: Plan
+    number: int
+    directory: Path
+    stack: contextlib.ExitStack
+    step: Callable[[str], object]
+    progress: Callable[[str], object]
+
+    @cached_property
+    def replicated(self) -> System:
+        """A mounted cluster with replicated contents."""
+        return self._system("replicated")
+
+    @cached_property
+    def local(self) -> System:
+        """A mounted cluster with local contents."""
+        return self._system("local")
+
+    @cached_property
+    def pieces(self) -> list[bytes]:
+        """The data of the large file, in chunks of 1 MiB."""
+        return list(files.noise(self.plan.file_mib))
+
+    def _system(self, contents: str) -> System:
+        self.step(f"starting a cluster with {contents} contents")
+        made = temporary_system(self.plan.b, self.plan.durability, self.directory, contents=contents)
+        return self.stack.enter_context(made)
+
+    def large_file(self, system: System) -> Path:
+        """Return the path of the large file on a system's mount, writing the file first if it does not exist."""
+        path = system.mountpoint / "large"
+        if not path.exists():
+            files.write(path, self.pieces)
+        return path
+
+    @contextlib.contextmanager
+    def other_mount(self, options: str = "") -> Iterator[Path]:
+        """Mount the cluster with replicated contents as a second client, and yield the mount point."""
+        other = replace(self.replicated, mountpoint=self.replicated.directory / "other")
+        other.mountpoint.mkdir(exist_ok=True)
+        mount(other, options, other.cluster.clients[1].name)
+        yield other.mountpoint
+        unmount(other)
+
+    def timed(self, operations: int, work: Callable[[], object]) -> Figures:
+        """Run ``work`` once, and return its speed and CPU costs.
+
+        CPU time of the mounts and of this process counts as client time.  The clusters' other processes count as
+        servers.
+        """
+        os.sync()
+        pids, mounted = processes_of(self.directory), processes_of(self.directory, "mount")
+        used_s, before = {pid: cpu_s(pid) for pid in pids}, moment(pids)
+        own_s, began = time.process_time(), time.monotonic()
+        work()
+        seconds, own_s = time.monotonic() - began, time.process_time() - own_s
+        others = foreign(before, moment(pids))
+        used_s = {pid: max(0.0, cpu_s(pid) - used) for pid, used in used_s.items()}
+        mounts_s = sum(used_s.pop(pid, 0.0) for pid in mounted)
+        return {
+            "seconds": significant(seconds),
+            "operations": operations,
+            "ops_per_s": per(operations, seconds),
+            "client_cpu_us_per_op": per((own_s + mounts_s) * 1e6, operations),
+            "server_cpu_us_per_op": per(sum(used_s.values()) * 1e6, operations),
+            "foreign_cpu": significant(others.share),
+            "stolen_cpu": significant(others.stolen),
+            "disturbed": others.share > FOREIGN_MAX,
+        }
+
+    def in_turns(self, operation: str, sides: Mapping[str, Callable[[], Figures]]) -> dict[str, Figures]:
+        """Run each variant once, and return the runs by variant.  The order is reversed in every other round."""
+        runs = {}
+        for variant in list(sides)[:: 1 if self.number % 2 else -1]:
+            self.step(f"{operation}: {variant}")
+            runs[variant] = sides[variant]()
+        return {variant: runs[variant] for variant in sides}
+
+    def race(self, operation: str, unit: str, sides: Mapping[str, Callable[[], Figures]]) -> list[Figures]:
+        """Run two variants, and return their records with the speed of the first relative to the second."""
+        runs = self.in_turns(operation, sides)
+        set_ratio("ratio", *runs.values())
+        return self.records(operation, unit, {name: {**run, "figure": run["ops_per_s"]} for name, run in runs.items()})
+
+    def records(self, operation: str, unit: str, runs: Mapping[str, Figures]) -> list[Figures]:
+        """Return one record for each variant's run."""
+        b = self.plan.b
+        made = {"workload": "contents", "operation": operation, "b": b, "t": b, "n": 5 * b + 1, "q": 4 * b + 1}
+        made |= {"clients": 1, "processes": 1, "durability": self.plan.durability, "unit": unit}
+        return [record({**made, "variant": name}, [dict.fromkeys(MEASURED) | run]) for name, run in runs.items()]

@@ -1,0 +1,75 @@
+"""The small-file parts of the contents benchmark, which run PostMark."""
+
+import subprocess
+from functools import partial
+
+from qunfs.bench.harness import mounting
+from qunfs.bench.harness.document import Figures, read
+from qunfs.bench.system import QUNFS, System, processes_of
+from qunfs.bench.workloads.contents.round_context import RoundContext
+from qunfs.bench.workloads.postmark import mounted
+from qunfs.protocol.model.errors import LocalError
+
+
+class _Servers(mounting.NoServers):
+    """Replicas and block servers that are measured only by CPU time, without requesting their statistics."""
+
+    def __init__(self, pids: list[int]) -> None:
+        self._pids = pids
+
+    def pids(self) -> list[int]:
+        return self._pids
+
+    def ask(self) -> list[None]:
+        return [None] * len(self._pids)
+
+
+def postmark(stage: RoundContext) -> list[Figures]:
+    """Compare PostMark on replicated contents with PostMark on local contents."""
+    systems = {"replicated": stage.replicated, "local": stage.local}
+    return stage.race(
+        "PostMark", "transactions/s", {name: partial(_postmark_on, stage, one) for name, one in systems.items()}
+    )
+
+
+def _postmark_on(stage: RoundContext, system: System) -> Figures:
+    servers = set(processes_of(system.directory)) - set(processes_of(system.directory, "mount"))
+    one = mounted.on_mount(
+        system,
+        _Servers(list(servers)),
+        size=(stage.plan.files, stage.plan.transactions),
+        repeat=1,
+        attempts=1,
+        watch=lambda progress: stage.progress(f"PostMark: {progress.phase}, {progress.seconds:.0f} s"),
+        tell=stage.progress,
+    )
+    return _basic_fields(one)
+
+
+def against(stage: RoundContext) -> list[Figures]:
+    """Compare this qunfs with another qunfs executable.  Each runs its own ``bench postmark`` on local contents."""
+    programs = {"this program": [*QUNFS], "other program": [str(stage.plan.against)]}
+    sides = {name: partial(_postmark_by_program, stage, program) for name, program in programs.items()}
+    return stage.race("PostMark, local contents", "transactions/s", sides)
+
+
+def _postmark_by_program(stage: RoundContext, program: list[str]) -> Figures:
+    plan, result = stage.plan, stage.directory / "postmark.json"
+    result.unlink(missing_ok=True)
+    command = [*program, "bench", "postmark", f"--faults={plan.b}", f"--durability={plan.durability}", "--attempts=1"]
+    command += [f"--files={plan.files}", f"--transactions={plan.transactions}"]
+    command += [f"--in={stage.directory}", f"--json={result}"]
+    done = subprocess.run(
+        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, start_new_session=True, cwd="/"
+    )
+    if done.returncode or not result.exists():
+        last_line = done.stderr.strip().rpartition("\n")[2] or "is it a qunfs program?"
+        raise LocalError(f"{program[0]} could not run PostMark: {last_line}")
+    made = read(result)
+    return _basic_fields(made["results"][0]) | {name: made["versions"].get(name) for name in ("commit", "compiled")}
+
+
+def _basic_fields(one: Figures) -> Figures:
+    """Return the fields of a record that do not depend on the servers' statistics."""
+    names = ("seconds", "operations", "ops_per_s", "client_cpu_us_per_op", "server_cpu_us_per_op")
+    return {name: one[name] for name in (*names, "foreign_cpu", "stolen_cpu", "disturbed")}

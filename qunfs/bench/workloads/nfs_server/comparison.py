@@ -1,0 +1,119 @@
+"""Run the NFS server comparison: each round restarts every server and measures all operations and client counts."""
+
+import itertools
+import os
+import secrets
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from qunfs.bench.harness.clients import Clients, client_processes
+from qunfs.bench.harness.cpu_usage import cpu_s
+from qunfs.bench.harness.document import WITHOUT_SERVERS, Figures, per, record
+from qunfs.bench.harness.mounting import NOT_COUNTED, NoServers, mounted_with, traffic
+from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.rounds import blamed_on, in_rounds, set_ratio
+from qunfs.bench.harness.runs import Servers, Tell, Timing, look, loops, progress_of, undisturbed
+from qunfs.bench.system import System
+from qunfs.bench.workloads.nfs_server import launchers
+from qunfs.bench.workloads.nfs_server.client import Job, opened
+from qunfs.bench.workloads.nfs_server.launchers import RunningServer
+from qunfs.bench.workloads.nfs_server.workloads import Directory, check
+
+MODULE: Final = "qunfs.bench.workloads.nfs_server.client"
+GANESHA: Final = "ganesha"
+VARIANTS: Final = {"nfs": launchers.nfs, GANESHA: launchers.ganesha, "fuse": launchers.fuse}
+OPERATIONS: Final = ("getattr", "create", "transaction")
+SETTLING_UPDATES: Final = 32
+"""Number of warm-up creates: enough for qunfs to acquire a lease, so that the first run has delegations too."""
+PREPARE_SECONDS_MAX: Final = 600.0
+
+Runs = dict[tuple[str, int], Figures]
+"""One server's results in one round, by operation and number of clients."""
+
+
+class Comparison:
+    """The NFS server benchmark.  The system must be unmounted; ``files`` is PostMark's file count over all clients."""
+
+    def __init__(self, system: System, servers: Servers, timing: Timing, files: int, step: Tell, tell: Tell) -> None:
+        self._system, self._servers, self._timing, self._files = system, servers, timing, files
+        self._step, self._tell = step, tell
+        self._expected: dict[Path, dict[str, int]] = {}
+        """Map from each run's directory to the names and sizes of the files that it must contain."""
+
+    def in_turns(self, variants: Sequence[str], counts: Sequence[int]) -> list[Figures]:
+        """Return a record for each operation, number of clients and server variant.  Raises LocalError."""
+        self._step("starting the clients")
+        tasks = [{"number": number} for number in range(max(counts))]
+        with client_processes(MODULE, tasks, self._system.scratch) as clients:
+            groups = {count: clients.first(count) for count in counts}
+            turns = [(variant, partial(self._turn, variant, groups)) for variant in variants]
+            records = in_rounds(self._timing.repeat, turns, self._step, _set_shares)
+        self._check()
+        return sorted(records, key=lambda one: (OPERATIONS.index(one["operation"]), counts.index(one["clients"])))
+
+    def _turn(self, variant: str, groups: Mapping[int, Clients], number: int) -> list[Figures]:
+        runs: Runs = {}
+        home = f"{variant}-{number}"
+        with VARIANTS[variant](self._system) as serving, opened(serving.address, serving.top) as at:
+            at.mkdir(home)
+            at.enter(home)
+            for name in range(SETTLING_UPDATES):
+                at.create(str(name), b"")
+            for operation, count in itertools.product(OPERATIONS, groups):
+                self._step(f"{variant}, {operation} by {count}, round {number} of {self._timing.repeat}")
+                once = partial(self._run, variant, serving, at, home, operation, groups[count])
+                runs[operation, count] = undisturbed(once, self._timing.attempts, self._tell)
+        for (operation, _), run in runs.items():
+            set_ratio("speedup", run, runs[operation, min(groups)])
+        return [self._record(variant, operation, count, run) for (operation, count), run in runs.items()]
+
+    def _run(
+        self, variant: str, serving: RunningServer, at: Directory, home: str, operation: str, clients: Clients
+    ) -> Figures:
+        """Measure one run in a new directory.
+
+        The clients cannot see the requests to the replicas.  Traffic and the server's CPU time are therefore measured
+        here, over the whole run including the warm-up.
+        """
+        is_ours, name = variant != GANESHA, secrets.token_hex(8)
+        servers = self._servers if is_ours else NoServers()
+        job = Job(serving.address, serving.top, f"{home}/{name}", operation, max(1, self._files // len(clients.pids)))
+        at.mkdir(name)
+        clients.ask(asdict(job), PREPARE_SECONDS_MAX)
+        if operation == "transaction":
+            os.sync()  # Flush earlier writes, so that this run's stable writes do not wait for them.
+
+        on_progress = progress_of(operation, self._timing, self._tell)
+        before, before_s = look(servers.pids(), servers.ask()), sum(map(cpu_s, serving.pids))
+        figures, ended = loops(servers, clients, self._timing, on_progress, serving.pids)
+        totals = traffic(before, look(servers.pids(), servers.ask()), servers.q)
+        totals["serving_cpu_us"] = (sum(map(cpu_s, serving.pids)) - before_s) * 1e6
+
+        left = clients.ask({})
+        top = self._system.mountpoint if is_ours else launchers.beneath_ganesha(self._system)
+        self._expected[top / job.directory] = {file: size for one in left for file, size in one["sizes"].items()}
+        costs = {f"{what}_per_op": per(total, ended.done) for what, total in totals.items()}
+        grouped = per(sum(one["updates"] for one in left), totals["round_trips"]) or None
+        return {**figures, **costs, **NOT_COUNTED, "updates_per_round_trip": grouped}
+
+    def _record(self, variant: str, operation: str, count: int, run: Figures) -> Figures:
+        load = {"clients": count, "processes": count, "files": self._files if operation == "transaction" else None}
+        made = configuration(self._system, "nfs-server", operation=operation, variant=variant, **load)
+        return record(made | WITHOUT_SERVERS if variant == GANESHA else made, [run])
+
+    def _check(self) -> None:
+        self._step("checking names and contents")
+        with blamed_on("the final check"), mounted_with(self._system, ""):
+            for directory, sizes in self._expected.items():
+                check(directory, sizes)
+
+
+def _set_shares(records: Sequence[Figures]) -> None:
+    """Add to each ``qunfs nfs`` run its throughput relative to each other server under the same load."""
+    ours = {(one["operation"], one["clients"]): one["runs"][0] for one in records if one["variant"] == "nfs"}
+    for other in records:
+        if other["variant"] != "nfs":
+            set_ratio(f"share_of_{other['variant']}", ours[other["operation"], other["clients"]], other)

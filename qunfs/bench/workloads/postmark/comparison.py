@@ -1,0 +1,45 @@
+"""Compare PostMark on qunfs mounts, a FUSE passthrough, its backing directory and other file systems (Table 4).
+
+The speed of a shared machine varies from minute to minute, so the runs alternate and ratios are computed per round.
+"""
+
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from qunfs.bench.harness.document import Figures
+from qunfs.bench.harness.rounds import in_rounds
+from qunfs.bench.harness.runs import FaultScope, Tell, undisturbed
+from qunfs.bench.harness.targets import Target, adjust_disturbance, name_of, set_shares
+from qunfs.bench.workloads.postmark import mounted
+
+NOCTO: Final = "fuse, nocto"
+
+
+def in_turns(places: Sequence[Target], scratch: Path, repeat: int, step: Tell, **given: Any) -> list[Figures]:
+    """Run PostMark ``repeat`` times in each place, and return one record per place.  The first must be a qunfs mount.
+
+    Raises LocalError if PostMark reports errors or wrong counts, or if a mount fails.
+    """
+
+    def once(place: Target, strike: FaultScope) -> Figures:
+        made = place.configuration
+        each = {**given, "repeat": 1, "attempts": 1, "judge": partial(adjust_disturbance, place), "strike": strike}
+        with place.mounted() as serving:
+            if made["b"] is None:
+                return {**made, **mounted.on_directory(place.root, scratch, made["variant"], serving, **each)}
+            return mounted.measure(made, place.root, scratch, servers=place.servers, clients=lambda: serving, **each)
+
+    def turn(place: Target, _round: int) -> list[Figures]:
+        return [undisturbed(partial(place.trial, partial(once, place)), given["attempts"], given["tell"])]
+
+    def set_ratios(records: Sequence[Figures]) -> None:
+        runs = [one["runs"][0] for one in records]
+        set_shares([place.configuration for place in places], runs)
+        for one, run in zip(records, runs, strict=True):
+            if one["b"] is None:
+                run["share_of_this"] = runs[0][f"share_of_{one['variant']}"]
+
+    turns = [(name_of(place.configuration), partial(turn, place)) for place in places]
+    return in_rounds(repeat, turns, lambda what: step(f"PostMark: {what}"), set_ratios)

@@ -1,0 +1,163 @@
+"""Time the steps alternately on qunfs mounts, a FUSE passthrough, its backing directory and other file systems.
+
+The resulting files are verified only after the last step and a remount.  Verification therefore warms no cache for a
+timed step, and it reads the replicas' state instead of the mount's cache.
+"""
+
+import contextlib
+import os
+import resource
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+from statistics import fmean, geometric_mean
+from typing import Final
+
+from qunfs.base.paths import sync_directory
+from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
+from qunfs.bench.harness.document import (
+    FOREIGN_MAX,
+    PERCENTILE_FIELDS,
+    Figures,
+    medians_of_parts,
+    per,
+    record,
+    significant,
+)
+from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
+from qunfs.bench.harness.rounds import in_rounds
+from qunfs.bench.harness.runs import FaultScope, Servers, Tell, Window, combined, look, undisturbed
+from qunfs.bench.harness.targets import Target as Target
+from qunfs.bench.harness.targets import adjust_disturbance, processes_behind
+from qunfs.bench.harness.targets import mounts_of as mounts_of
+from qunfs.bench.harness.targets import name_of as name_of
+from qunfs.bench.harness.targets import set_shares as set_shares
+from qunfs.bench.harness.targets import yardsticks as yardsticks
+from qunfs.bench.workloads.work.steps import Job, Step
+
+_WHAT: Final = {"workload": "work", "operation": "all steps"}
+_UNKNOWN: Final = {**NOT_COUNTED, "latency_us": dict.fromkeys(PERCENTILE_FIELDS), "projected_ops_per_s": None}
+
+
+def in_turns(job: Job, places: Sequence[Target], repeat: int, attempts: int, step: Tell, tell: Tell) -> list[Figures]:
+    """Return a record for each place, with a part for each step.  Raises LocalError if a step fails or is wrong."""
+
+    def once(place: Target, strike: FaultScope) -> Figures:
+        run = _all_steps(job, place, processes_behind(places), tell, strike)
+        return record(place.configuration | _WHAT, [run], entries=job.entries, seed=job.seed, **job.postmark)
+
+    trials = [partial(place.trial, partial(once, place)) for place in places]
+    return take_turns(places, trials, repeat, attempts, step, tell)
+
+
+def take_turns(
+    places: Sequence[Target],
+    trials: Sequence[Callable[[], Figures]],
+    repeat: int,
+    attempts: int,
+    step: Tell,
+    tell: Tell,
+) -> list[Figures]:
+    """Run each place's trial once per round, and return records with the medians and the ratios between places."""
+
+    def turn(trial: Callable[[], Figures], _round: int) -> list[Figures]:
+        return [undisturbed(trial, attempts, tell)]
+
+    def set_ratios(records: Sequence[Figures]) -> None:
+        set_shares([place.configuration for place in places], [one["runs"][0] for one in records])
+
+    turns = [(name_of(place.configuration), partial(turn, trial)) for place, trial in zip(places, trials, strict=True)]
+    records = in_rounds(repeat, turns, step, set_ratios)
+    return [{**one, "parts": medians_of_parts([run["parts"] for run in one["runs"]])} for one in records]
+
+
+def _all_steps(job: Job, place: Target, others: Sequence[int], tell: Tell, strike: FaultScope) -> Figures:
+    """Run all steps once in a place, remounting for each cold step.  Then verify and remove the files."""
+    top, what = place.root / "work", name_of(place.configuration)
+    parts = []
+
+    warm, cold = [step for step in job.steps if not step.cold], [[step] for step in job.steps if step.cold]
+    mounts = [warm, *cold] if cold or not job.leaves_results else [warm, []]
+    for steps in mounts:
+        with place.mounted() as serving:
+            if steps is warm:
+                top.mkdir()
+            for step in steps:
+                tell(f"{what}: {step.name}")
+                if step.name in job.measured:
+                    parts.append(measure(job, step, top, place, serving, others, strike))
+                else:
+                    job.run(step.before, top)
+                    job.check_output(step, job.run(step.command, top))
+            if steps is mounts[-1]:
+                tell(f"{what}: checking and cleaning up")
+                job.check_results(top)
+                job.run(f"rm -rf {top.name}", place.root)
+    return whole(parts, place.servers)
+
+
+def measure(
+    job: Job,
+    step: Step,
+    top: Path,
+    place: Target,
+    serving: Sequence[int],
+    others: Sequence[int],
+    strike: FaultScope = contextlib.nullcontext,
+) -> Figures:
+    """Run, time and check one step.  Each entry of the tree counts as one operation.
+
+    ``serving`` are the pids of the mount's processes, and ``others`` the pids of the benchmark's other processes.
+    """
+    servers, is_local_baseline = place.servers, place.configuration["b"] is None and "rival" not in place.configuration
+    os.sync()  # Flush earlier writes, so that their disk I/O does not fall into this step.
+    # Do not flush the setup's files: freeing their disk blocks would dominate the time of rm on any file system.
+    job.run(step.before, top)
+    if job.writes:
+        # Sync only names, because other file systems would not sync the files under a directory either.
+        sync_directory(top, names_only=True)
+    before = look(servers.pids(), servers.ask(), [*serving, *others])
+    programs_s, mount_s = _children_cpu_s(), sum(map(cpu_s, serving))
+    with strike():
+        began = time.monotonic()
+        output = job.run(step.command, top)
+        # Skip the sync on the local baselines.  It would wait for the local disk, which a qunfs mount does not.
+        if job.writes and not is_local_baseline:
+            sync_directory(top, names_only=True)
+        seconds = time.monotonic() - began
+    programs_s, mount_s = _children_cpu_s() - programs_s, sum(map(cpu_s, serving)) - mount_s
+    after = look(servers.pids(), servers.ask(), [*serving, *others])
+    job.check_output(step, output)
+
+    memory_mb, counters = max(map(rss_bytes, serving), default=0) / 1e6, traffic(before, after, servers.q)
+    window = Window(servers.n, servers.q, before)
+    figures = window.figures(after, [0] * job.entries, None, mount_s, memory_mb, counters, programs_s)
+    timed = {"seconds": significant(seconds), "ops_per_s": per(job.entries, seconds)}
+    return adjust_disturbance(place, {"operation": step.name, "cold": step.cold, **figures, **timed})
+
+
+def _children_cpu_s() -> float:
+    used = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return used.ru_utime + used.ru_stime
+
+
+def whole(parts: Sequence[Figures], servers: Servers) -> Figures:
+    """Combine the steps' results into the result of one run.
+
+    Its rate is the geometric mean of the steps' rates, so the ratio between two runs is the geometric mean of the
+    per-step ratios.  Cold steps are left out, unless there are no others.
+    """
+    counted = [part for part in parts if not part["cold"]] or parts
+    lengths = [part["seconds"] for part in parts]
+    others = {
+        name: significant(fmean([part[name] for part in parts], lengths)) for name in ("foreign_cpu", "stolen_cpu")
+    }
+    return {
+        **combined(counted, [0], servers.n, servers.q),
+        **_UNKNOWN,
+        **others,
+        "disturbed": others["foreign_cpu"] > FOREIGN_MAX,
+        "ops_per_s": significant(geometric_mean(part["ops_per_s"] for part in counted)),
+        "parts": [{**part, **_UNKNOWN} for part in parts],
+    }

@@ -1,0 +1,104 @@
+"""A client's queues of requests to block servers, with the timing that detects slow servers."""
+
+import math
+from collections import OrderedDict, deque
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from qunfs.blocks.messages import GET, PUT, QUESTION
+
+WINDOW: Final = {PUT: 64, GET: 32, QUESTION: 4}
+"""Maximum number of requests in flight to one server, by kind."""
+PATIENCE_S: Final = {PUT: 1.0, GET: 0.2, QUESTION: 2.0}
+"""Lag after which requests fail over to other servers.  Longer for PUT, where failover leaves an extra copy."""
+SILENT_S: Final = 5.0
+_AVOIDED_FIRST_S: Final = 2.0
+_AVOIDED_MAX_S: Final = 120.0
+
+
+@dataclass(eq=False, slots=True)
+class Job:
+    """One PUT, GET or query, with its progress across the servers."""
+
+    kind: int
+    name: bytes
+    body: bytes
+    order: list[int]
+    """The servers that may handle the job, most preferred first."""
+    verb: int = 0
+    direct: bool = False
+    """True if the job is for one specific server, without failover."""
+    ticket: int = 0
+    began: float = 0.0
+    answered: float = 0.0
+    """Time of the latest reply to this job."""
+    pending: set[int] = field(default_factory=set)
+    late: set[int] = field(default_factory=set)
+    taken: set[int] = field(default_factory=set)
+    refusals: dict[int, int] = field(default_factory=dict)
+    over: bool = False
+    result: Any = None
+    awaited_until: float = math.inf
+    """Time until which a direct job waits for a new connection.  Further disconnects do not extend it."""
+    draw: int = 0
+    """If the servers refuse this PUT, it is retried with this right to their reserved space as its ``verb``."""
+    has_priority: bool = False
+    """True to queue the job ahead of all unsent jobs, because other clients may be waiting for it."""
+
+
+class RequestQueue:
+    """The queue (*lane*) of requests of one kind to one server.
+
+    Delays accumulate, so a server gains nothing by replying to each request just before the timeout.
+    """
+
+    def __init__(self, server: int, kind: int) -> None:
+        self.server: Final = server
+        self.kind: Final = kind
+        self.unsent: OrderedDict[Job, None] = OrderedDict()
+        self.sent: deque[Job] = deque()
+        self.quiet_s = 0.0
+        """Seconds for which requests have been waiting without any reply."""
+        self.pace_s = 0.0
+        """Moving average of the wait for each reply."""
+        self.stalled = False
+        """True if the server was found to be late and has not replied since."""
+        self.avoided_until = 0.0
+        self._avoided_s = 0.0
+        self._behind_s = 0.0
+
+    def can_send(self) -> bool:
+        """Return whether a request is queued and the window is not full."""
+        return bool(self.unsent) and len(self.sent) < WINDOW[self.kind]
+
+    def jobs(self) -> list[Job]:
+        """Return the unfinished jobs, both sent and unsent."""
+        return [job for job in (*self.sent, *self.unsent) if not job.over]
+
+    def answered(self, allowed_s: float) -> Job:
+        """Record a reply's timing, and pop the job that it answers.  A wait beyond ``allowed_s`` counts as lag."""
+        self._behind_s = 0.0 if self.stalled else max(0.0, self._behind_s + self.quiet_s - allowed_s)
+        self.pace_s += (self.quiet_s - self.pace_s) / 16
+        self.quiet_s, self.stalled = 0.0, False
+        return self.sent.popleft()
+
+    def is_late(self, allowed_s: float) -> bool:
+        """Return whether the server lags so much that its jobs should fail over to other servers."""
+        return self._behind_s + self.quiet_s - allowed_s > PATIENCE_S[self.kind]
+
+    def is_silent(self) -> bool:
+        """Return whether the server has been quiet for so long that no reply is expected."""
+        return self.quiet_s > SILENT_S
+
+    def avoid(self, now: float) -> None:
+        """Prefer other servers for a while, with exponential backoff if the server was avoided recently."""
+        if now >= self.avoided_until:
+            again = now - self.avoided_until < 4 * self._avoided_s
+            self._avoided_s = min(_AVOIDED_MAX_S, 2 * self._avoided_s) if again else _AVOIDED_FIRST_S
+            self.avoided_until = now + self._avoided_s
+
+    def clear(self) -> None:
+        """Drop all requests and reset the lag, after the connection has closed."""
+        self.sent.clear()
+        self.unsent.clear()
+        self.quiet_s, self._behind_s, self.stalled = 0.0, 0.0, False

@@ -1,0 +1,65 @@
+"""Helpers for commands that change cluster.toml: reload replicas, wait for mounts, and print the next steps."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from qunfs.base.formatting import named
+from qunfs.cli.output import ProgressLine, say
+
+if TYPE_CHECKING:
+    from qunfs.cluster import Cluster
+
+NOTICED_SECONDS: Final = 1.5
+"""Time within which running clients notice a changed cluster.toml.  Mounts also report the version that they use."""
+RECONNECT_SECONDS: Final = 0.5
+"""Pause between the reloads of two replicas, so that a client that the first disconnected can reconnect."""
+
+
+def directory_and(first: str, second: str | None) -> tuple[Path, str]:
+    """Return the directory and the name from the arguments ``[DIR] NAME``.  DIR defaults to the current directory."""
+    from qunfs.cli.cluster_directory import refuse_mount
+
+    directory, name = (Path("."), first) if second is None else (Path(first), second)
+    refuse_mount(directory)
+    return directory, name
+
+
+def tell_others(loaded: "Cluster", running: Sequence[int], last: int | None = None) -> None:
+    """Tell the user to copy cluster.toml to the replicas that are not in ``running``, except for ``last``.
+
+    This machine cannot know whether those replicas are stopped or are running elsewhere.
+    """
+    others = [one for one in range(loaded.n) if one not in running and one != last]
+    if others:
+        say(
+            f"{named('replica', others)} do{'es' if len(others) == 1 else ''} not run on this machine: where they do, "
+            f"bring {loaded.directory / 'cluster.toml'} there, then: qunfs reload"
+        )
+
+
+def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:
+    """Make this machine's running replicas reload cluster.toml, and return their numbers.
+
+    Raise LocalError if one of them fails to reload it.
+    """
+    from qunfs.admin import members
+
+    with ProgressLine() as status:
+        running = members.reload_replicas(loaded, pause_s, status.show_on_terminal)
+    if running:
+        use = "uses" if len(running) == 1 else "use"
+        say(f"{named('replica', sorted(running))} of this machine {use} version {loaded.version}")
+    return running
+
+
+def await_clients(loaded: "Cluster", server: int | None = None, *, seconds_min: float = NOTICED_SECONDS) -> None:
+    """Wait for this machine's mounts to use the new cluster.toml and, if given, to connect to ``server``.
+
+    Print the mounts that do not do so in time.
+    """
+    from qunfs.admin import members
+
+    for record in members.await_mounts(loaded, server, seconds_min):
+        what = "uses an older cluster.toml" if record.file_version < loaded.version else f"has not reached {server}"
+        say(f"{record.mountpoint} {what}; its log says why: {record.log}")

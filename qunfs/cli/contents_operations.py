@@ -1,0 +1,71 @@
+"""Run gc, scrub and push for ``qunfs contents``, with progress output."""
+
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from qunfs.admin.contents import note_success, post_collected, post_scrub, surveying
+from qunfs.admin.session import run_as
+from qunfs.cli.output import say
+from qunfs.cli.progress import PROGRESS_LINES_EVERY_S, finished, working
+from qunfs.cluster import Cluster
+from qunfs.driver.client import QuClient
+from qunfs.nfs.service import MetadataService
+from qunfs.snapshots.scrubbing import scrub_all
+from qunfs.upkeep import scrubbing
+from qunfs.upkeep.garbage_collection import GcResult, collect
+from qunfs.upkeep.reference_scan import ReferenceScan
+
+_BAR_AFTER_S: Final = 2.0
+
+T = TypeVar("T")
+
+
+def run(
+    loaded: Cluster,
+    client: str,
+    wait: float,
+    work: Callable[[ReferenceScan, MetadataService], Awaitable[T]],
+    source: Cluster | None = None,
+) -> T:
+    """Connect as ``client``, call ``work`` with a ``ReferenceScan``, and return its result, or report and exit."""
+    # Delay progress for longer when it goes to a log, which keeps every line.
+    with working(1, PROGRESS_LINES_EVERY_S, _BAR_AFTER_S) as show:
+
+        async def surveyed(core: QuClient, service: MetadataService) -> T:
+            async with surveying(core, client, show, source) as survey:
+                return await work(survey, service)
+
+        return finished(run_as(loaded, client, wait, show, surveyed))
+
+
+def run_scrub(
+    loaded: Cluster, client: str, wait: float, *, quick: bool, dry_run: bool = False, source: Cluster | None = None
+) -> scrubbing.ScrubResult:
+    """Run a scrub through :func:`run`.  Unless it is a dry run, record the result for ``qunfs status``."""
+
+    async def work(survey: ReferenceScan, _: MetadataService) -> scrubbing.ScrubResult:
+        began = time.time()
+        done = await scrub_all(survey, quick=quick, dry_run=dry_run)
+        if not dry_run:
+            await post_scrub(survey.holders.blocks, client, done, quick, say)
+        if not (dry_run or quick or done.undone()):
+            await note_success(loaded, client, "scrub", began)
+        return done
+
+    return run(loaded, client, wait, work, source)
+
+
+def run_gc(cluster: Cluster, client: str, wait: float, grace_s: int, dry_run: bool) -> GcResult:
+    """Run a garbage collection through :func:`run`.  Unless it is a dry run, record the result for ``qunfs status``."""
+
+    async def work(survey: ReferenceScan, _: MetadataService) -> GcResult:
+        began = time.time()
+        done = await collect(survey, grace_s * 10**9, dry_run)
+        if not dry_run:
+            await post_collected(cluster, client, done)
+        if not (dry_run or done.undone()):
+            await note_success(cluster, client, "gc", began)
+        return done
+
+    return run(cluster, client, wait, work)

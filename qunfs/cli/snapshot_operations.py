@@ -1,0 +1,244 @@
+"""Run the operations behind the ``qunfs snapshot`` commands, with progress output."""
+
+import sys
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import BinaryIO, NamedTuple, TypeVar
+
+import trio
+
+from qunfs.admin.contents import impatient, open_catalog, snapshot_client, surveying
+from qunfs.admin.session import run_as
+from qunfs.base.exception_groups import main_error
+from qunfs.base.formatting import in_words, moment_text
+from qunfs.cli import snapshot_reports as reports
+from qunfs.cli.output import say
+from qunfs.cli.progress import finished, working
+from qunfs.cluster import Cluster
+from qunfs.driver.client import QuClient
+from qunfs.dump.taking import write_copy
+from qunfs.dump.writing import DumpStats
+from qunfs.nfs.service import MetadataService
+from qunfs.objects import REGISTRY
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.client.passes import View
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import QueryUpdate
+from qunfs.snapshots import retention
+from qunfs.snapshots.catalog import Catalog, Snapshot
+from qunfs.snapshots.exact_restore import ExactRestore
+from qunfs.snapshots.restoring import PinCheck, Plan, Restore, RestoreResult
+from qunfs.snapshots.taking import SnapshotCreator, SnapshotResult
+from qunfs.snapshots.tree_diff import FROM_THE_ROOT, Path, Tree, changes, follow, path_text
+from qunfs.snapshots.user_paths import locate, mounted_directories
+from qunfs.upkeep.reference_scan import ReferenceScan
+from qunfs.upkeep.server_group import left_out_lines
+
+T = TypeVar("T")
+Show = Callable[[str], None]
+
+
+class SnapshotSelection(NamedTuple):
+    """A user's choice of a snapshot (by id, label or "latest", optionally before a time) and of a path in it."""
+
+    name: str
+    before_s: float | None
+    path: str
+
+
+class RestoreOptions(NamedTuple):
+    """The options of ``qunfs snapshot restore``."""
+
+    to: str | None
+    overwrite: bool
+    exact: bool
+    dry_run: bool
+    may_ask: bool
+
+
+def take(
+    cluster: Cluster, client: str, wait: float, keep_s: float, label: str, still_s: float | None
+) -> SnapshotResult:
+    """Take a snapshot.  On failure, print the reason and exit."""
+    with working(1) as show:
+
+        async def work(core: QuClient, _: MetadataService) -> SnapshotResult:
+            async with surveying(core, client, show) as survey:
+                return await SnapshotCreator(survey).take(keep_s, label, still_s)
+
+        return finished(run_as(cluster, client, wait, show, work, View.START))
+
+
+def snapshots(cluster: Cluster, client: str, wait: float) -> list[Snapshot]:
+    """Return all snapshots."""
+    with working(1):
+        return trio.run(_with_catalog, cluster, client, wait, _snapshots_in)
+
+
+def prolong(
+    cluster: Cluster, client: str, wait: float, wanted: SnapshotSelection, keep_s: float
+) -> tuple[Snapshot, bool]:
+    """Extend a snapshot's expiry date.  Return the snapshot, and whether it has lost blocks."""
+
+    async def work(survey: ReferenceScan) -> tuple[Snapshot, bool]:
+        found = await _snapshots_in(catalog := Catalog(survey.holders, survey.seal))
+        return await retention.prolong(survey, catalog.select(found, wanted.name, wanted.before_s, say), keep_s)
+
+    return _without_replicas(cluster, client, wait, work)
+
+
+def prepare_drop(cluster: Cluster, client: str | None, wait: float, going: list[Snapshot]) -> tuple[int, ...]:
+    """Protect the snapshots that are not being dropped, and return the block servers' clocks for the drop order."""
+    work = partial(retention.prepare_drop, going={one.listing.name for one in going})
+    return _without_replicas(cluster, snapshot_client(cluster, client, changes=True), wait, work)
+
+
+def _without_replicas(cluster: Cluster, client: str, wait: float, work: Callable[[ReferenceScan], Awaitable[T]]) -> T:
+    """Run ``work`` with connections to the block servers only, and report the servers that were skipped."""
+
+    async def run() -> tuple[T, list[str]]:
+        unconnected = QuClient(cluster, client, REGISTRY)
+        async with surveying(unconnected, client, show) as survey, impatient(survey.holders.blocks, wait):
+            return await work(survey), left_out_lines(survey.holders.left_out)
+
+    with working(1) as show:
+        result, lines = trio.run(run)
+    for line in lines:
+        say(line)
+    return result
+
+
+def to_drop(cluster: Cluster, client: str | None, wait: float, time_s: float, oldest: bool) -> list[Snapshot] | None:
+    """Return the snapshots before ``time_s`` if ``oldest`` is set, and otherwise those since then.
+
+    Dropping the newest snapshots needs no client keys, so in that case return None if they cannot be listed.
+    """
+    try:
+        found = trio.run(_with_catalog, cluster, snapshot_client(cluster, client), wait, _snapshots_in)
+    except* LocalError as errors:
+        if oldest:
+            raise LocalError(in_words(main_error(errors))) from errors
+        say(f"the snapshots cannot be listed here: {in_words(main_error(errors))}")
+    else:
+        return [one for one in found if (one.listing.at_ns < time_s * 1e9) == oldest]
+    return None
+
+
+def diff(
+    cluster: Cluster, client: str, wait: float, wanted: SnapshotSelection, against: str | None, as_json: bool
+) -> None:
+    """Print the differences between a snapshot and the live files, or the snapshot ``against``.
+
+    Comparing two snapshots needs no replicas.
+    """
+
+    async def compare(live: QueryUpdate | None, catalog: Catalog) -> bool:
+        found = await _snapshots_in(catalog)
+        first = catalog.select(found, wanted.name, wanted.before_s, say)
+        second = None if against is None else catalog.select(found, against, None, say)
+        other = live if second is None else catalog.open(second)
+        assert other is not None
+        with Tree(catalog.open(first), cluster.n, show) as old, Tree(other, cluster.n, show) as new:
+            path = await locate(cluster, wanted.path, [other, old.core], say)
+            tops = await _read(old, path), await _read(new, path)
+            if tops == (None, None):
+                raise LocalError(f"{path_text(path)} is on neither side; {FROM_THE_ROOT}")
+            show("")
+            reports.tell_changes(first, second, changes(old, new, path, tops, {}), as_json)
+        return True
+
+    async def with_replicas(core: QuClient, _: MetadataService) -> bool:
+        return await _with_catalog(cluster, client, wait, partial(compare, core))
+
+    with working(1) as show:
+        if against is None:
+            finished(run_as(cluster, client, wait, show, with_replicas, View.START))
+        else:
+            trio.run(_with_catalog, cluster, client, wait, partial(compare, None))
+
+
+def restore(
+    cluster: Cluster, client: str, wait: float, wanted: SnapshotSelection, how: RestoreOptions
+) -> tuple[Snapshot, RestoreResult]:
+    """Restore a path from a snapshot.  Return the snapshot that was used, and the result."""
+
+    async def approve(plan: Plan) -> bool:
+        if plan.mixes and not how.dry_run:
+            reports.warn_of_mixing(plan)
+            if how.may_ask and len(plan.names) > 1 and sys.stdin.isatty() and sys.stderr.isatty():
+                print("Merge them? [y/N] ", end="", file=sys.stderr, flush=True)
+                await trio.lowlevel.wait_readable(sys.stdin)  # A blocking read would ignore Ctrl-C.
+                if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+                    raise LocalError("nothing was restored")
+        return not how.dry_run
+
+    async def work(core: QuClient, service: MetadataService) -> tuple[Snapshot, RestoreResult]:
+        async with surveying(core, client, show) as survey, impatient(survey.holders.blocks, wait):
+            catalog = Catalog(survey.holders, survey.seal)
+            found = await _snapshots_in(catalog)
+            snapshot = catalog.select(found, wanted.name, wanted.before_s, say)
+            frozen, pinned = catalog.open(snapshot), PinCheck(catalog, snapshot, cluster.times.full_grace_s)
+            path = await locate(cluster, wanted.path, [core, frozen], say, strict=True)
+            to = None if how.to is None else await locate(cluster, how.to, [core], say, is_new=True)
+            along = await follow(frozen, path)
+            if len(along) <= len(path):
+                hint = await _older_snapshot_hint(catalog, found[: found.index(snapshot)], path)
+                raise LocalError(f"snapshot {snapshot} has no {path_text(path)}; {hint}")
+            with Tree(frozen, cluster.n, show) as old, Tree(core, cluster.n, show) as live:
+                kind = ExactRestore if how.exact else Restore
+                restoring = kind(survey, old, live, service, pinned, snapshot.listing.name, how.overwrite, show)
+                if isinstance(restoring, ExactRestore):
+                    restoring.mounted = set(mounted_directories(cluster))
+                return snapshot, await restoring.run(path, along, to, approve)
+
+    with working(1) as show:
+        return finished(run_as(cluster, client, wait, show, work, View.START))
+
+
+def dump(cluster: Cluster, client: str, wait: float, name: str, file: BinaryIO, show: Show) -> DumpStats:
+    """Write a snapshot's metadata to ``file`` in dump format.  Errors propagate to the caller."""
+
+    async def work(catalog: Catalog) -> DumpStats:
+        snapshot = catalog.select(await _snapshots_in(catalog), name, None, say)
+        with Tree(catalog.open(snapshot), cluster.n, show) as tree:
+            say(f"snapshot {snapshot}; its blocks are kept until {moment_text(snapshot.until_ns)}")
+            await tree.read(ROOT)
+            return await write_copy(tree, file, show, snapshot.head.moment, cluster.key_fingerprint)
+
+    return trio.run(_with_catalog, cluster, client, wait, work)
+
+
+async def _snapshots_in(catalog: Catalog) -> list[Snapshot]:
+    """Return the snapshots that can be opened, and print a message about each lost one."""
+    found = await catalog.snapshots()
+    for lost in catalog.headless:
+        say(f"snapshot {lost} is lost: no block server has served its head")
+    return found
+
+
+async def _with_catalog(cluster: Cluster, client: str, wait: float, work: Callable[[Catalog], Awaitable[T]]) -> T:
+    async with open_catalog(cluster, client, wait) as catalog:
+        return await work(catalog)
+
+
+async def _read(tree: Tree, path: Path) -> int | None:
+    """Load the subtree at ``path`` into ``tree``, and return its object id, or None if the path does not exist."""
+    along = await follow(tree.core, path)
+    if len(along) <= len(path):
+        return None
+    await tree.read(along[-1])
+    return along[-1]
+
+
+async def _older_snapshot_hint(catalog: Catalog, older: list[Snapshot], path: Path) -> str:
+    """Return a hint that names the newest of the ``older`` snapshots that contains ``path``.
+
+    The snapshot that the user chose may have been taken after the path was removed.
+    """
+    for snapshot in reversed(older):
+        try:
+            if len(await follow(catalog.open(snapshot), path)) > len(path):
+                return f"the newest one that has it is {snapshot}"
+        except (OSError, LocalError):
+            continue
+    return f"neither has an older one ({FROM_THE_ROOT})"

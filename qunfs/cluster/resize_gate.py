@@ -1,0 +1,78 @@
+"""Decide which clients a server admits during a resize (docs/internals/resize.md).
+
+The first connection with the *seal* key closes an old server to all clients, and the first with the *open* key opens a
+new server to them.  A marker file beside the server's keys records this, so it survives a restart and the loss of the
+data.
+"""
+
+import os
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from qunfs.base.paths import sync_directory
+from qunfs.cluster import keys
+from qunfs.cluster.model import FILE_NAME, Client, Cluster
+from qunfs.net.tls import Peer
+
+SEALED: Final = "it is sealed for a resize"
+CLOSED: Final = "it waits for the end of a resize"
+
+
+class ResizeGate:
+    """Admission control for one process.  A replica and its block server each have one, and share the marker file."""
+
+    def __init__(self, cluster: Cluster, server: int) -> None:
+        self._cluster, self._server = cluster, server
+        self._remove_cancelled_seals()
+        self.admitted = self._callers()
+        """The clients that may use the server, by index."""
+
+    def refusal(self, peer: Peer) -> str:
+        """Return the message that refuses a peer's connection, or an empty string if the peer is admitted."""
+        resize = self._cluster.resize
+        if resize is None or peer.kind == "server" or peer.index in self._callers():
+            return ""
+        if self._cluster.is_new_set:
+            return CLOSED
+        return f"{SEALED}, and clients need version {resize.new.number} of {FILE_NAME} or a later one to go on"
+
+    def let_in(self, peer: Peer) -> bool:
+        """Seal or open the server if ``peer`` is the key for that, and return whether ``admitted`` changed.
+
+        Raises OSError.
+        """
+        resize = self._cluster.resize
+        if resize is None:
+            return False
+        if peer == Peer("client", (resize.open if self._cluster.is_new_set else resize.seal).index):
+            keys.replace(self._note(), "", 0o644, writer=f"-{os.getpid()}")
+            sync_directory(self._note().parent)
+        before, self.admitted = self.admitted, self._callers()
+        return self.admitted != before
+
+    def _callers(self) -> dict[int, Client]:
+        """Return the clients and resize keys that are admitted at this stage of the resize, by index."""
+        resize, callers = self._cluster.resize, self._cluster.clients
+        if resize is not None and self._cluster.is_new_set:
+            opened = (*callers, resize.copy) if self._note().exists() else (replace(resize.copy, rights="rw"),)
+            callers = (*opened, resize.open)
+        elif resize is not None:
+            callers = (*(() if self._note().exists() else (*callers, resize.copy)), resize.seal)
+        return {client.index: client for client in callers}
+
+    def _remove_cancelled_seals(self) -> None:
+        """Delete the markers of cancelled resizes.  ``opened-for-N`` stays, as proof that it is too late to cancel."""
+        resize = self._cluster.resize
+        current = self._cluster.version if resize is None else resize.new.number
+        for note in self._cluster.server_directory(self._server).glob("sealed-for-*"):
+            with suppress(OSError, ValueError):
+                if int(note.name.removeprefix("sealed-for-")) < current:
+                    note.unlink()
+
+    def _note(self) -> Path:
+        """Return the path of the marker file that records that this server was sealed or opened."""
+        assert self._cluster.resize is not None
+        what = "opened" if self._cluster.is_new_set else "sealed"
+        return self._cluster.server_directory(self._server) / f"{what}-for-{self._cluster.resize.new.number}"

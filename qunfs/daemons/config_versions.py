@@ -1,0 +1,85 @@
+"""Track which version of cluster.toml each replica uses, on behalf of a mount.
+
+The mount warns if its own file is outdated.  It also avoids false accusations: servers with different versions may have
+different keys for each other, and then reject each other's MACs although neither lies.
+"""
+
+import logging
+import math
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from qunfs.cluster import FILE_NAME
+from qunfs.health.replicas import ClusterStatus, newest
+from qunfs.health.status_queries import answers_of
+from qunfs.protocol.model.evidence import Finding, Ground
+
+if TYPE_CHECKING:
+    from qunfs.driver.client import QuClient
+
+LOOK_EVERY_S: Final = 60.0
+"""Interval between status queries to the replicas, which cost a few hundred bytes each."""
+_REPLY_TIMEOUT_S: Final = 2.0
+_DISAGREEMENTS: Final = (Ground.BAD_MACS, Ground.COMPLAINTS)
+
+log = logging.getLogger("qunfs.mount")
+
+
+class ConfigVersionTracker:
+    """The version of cluster.toml that each replica has last reported."""
+
+    def __init__(self, core: "QuClient") -> None:
+        self._core = core
+        self._versions: dict[int, int] = {}
+        self._judged: set[tuple[int, Ground, tuple[int, ...]]] = set()
+        """The findings of disagreement that have already triggered a status query."""
+        self._caught_up: set[tuple[int, int]] = set()
+        """The (server, version) pairs already reconciled.  Each counts once, or a liar could keep erasing evidence."""
+        self._warned_version = 0
+        self._next_poll = -math.inf
+
+    async def judged(self, findings: Sequence[Finding]) -> list[Finding]:
+        """Return the findings, with those that differing keys could explain marked as unproven.
+
+        Call this about once a second.  It queries the replicas when a poll is due, or when a new disagreement appears.
+        """
+        new = {(f.server, f.ground, f.others) for f in findings if f.ground in _DISAGREEMENTS} - self._judged
+        if new or trio.current_time() >= self._next_poll:
+            self._judged |= new
+            self._next_poll = trio.current_time() + LOOK_EVERY_S
+            await self._poll()
+        return [self._judge(finding) for finding in findings]
+
+    def _judge(self, finding: Finding) -> Finding:
+        mine = self._core.cluster.version
+        concerned = (finding.server, *finding.others)
+        if finding.ground not in _DISAGREEMENTS or all(self._versions.get(s, mine) == mine for s in concerned):
+            return finding
+        why = f"; or they know different keys: not all use the same version of {FILE_NAME}"
+        return finding._replace(proof=False, text=finding.text + why)
+
+    async def _poll(self) -> None:
+        """Poll the replicas' versions, reconcile those that have caught up, and warn if our own file is outdated."""
+        cluster = self._core.cluster
+        reached = set(range(cluster.n)).difference(self._core.unreached())
+        status = ClusterStatus(cluster, await answers_of(self._core, reached, _REPLY_TIMEOUT_S))
+        for server, one in status.replicas.items():
+            version, before = one.file_version, self._versions.get(server)
+            if version is None:
+                continue
+            self._versions[server] = version
+            reached_version = (server, version)
+            if before is not None and before != version == cluster.version and reached_version not in self._caught_up:
+                self._caught_up.add(reached_version)
+                self._core.reconciled(server)
+        latest = newest(status)
+        if latest > max(cluster.version, self._warned_version):
+            self._warned_version = latest
+            log.warning(
+                "%s here is version %d, replicas use version %d: bring the newest one here, the mount reloads it",
+                cluster.directory / FILE_NAME,
+                cluster.version,
+                latest,
+            )

@@ -1,0 +1,38 @@
+"""Free the expired duplicate-request rows (receipts and sessions) of idle objects.
+
+Any update of an object deletes such rows, so an idle object that holds many is sent an update.
+"""
+
+import time
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from qunfs.nfs.calls import query_call
+from qunfs.objects.expired_rows import OUTDATED
+from qunfs.protocol.model.operation import QueryUpdate
+from qunfs.scan.histories import TOGETHER
+from qunfs.scan.lagging import refresh
+from qunfs.scan.object_lists import Listing
+from qunfs.scan.walk import SUPERUSER, replies
+
+WORTH_BYTES: Final = 1024
+"""Minimum size of expired rows that justifies an update, which itself adds a version and a row."""
+
+
+async def tidy(core: QueryUpdate, listing: Listing, on_progress: Callable[[str], None]) -> int:
+    """Update each object that holds enough expired rows, acting as root.  Return the number of such objects."""
+    ids = listing.present
+    untidy: set[int] = set()
+    for start in range(0, len(ids), TOGETHER):
+        untidy.update(await holding_much(core, ids[start : start + TOGETHER], time.time_ns()))
+        on_progress(f"looking for expired request records: {min(start + TOGETHER, len(ids))} of {len(ids)}")
+    await refresh(core, untidy, lambda done, of: on_progress(f"deleting expired request records: {done} of {of}"))
+    return len(untidy)
+
+
+async def holding_much(core: QueryUpdate, objects: Sequence[int], now_ns: int) -> list[int]:
+    """Return the objects that hold at least WORTH_BYTES of expired rows."""
+    answers = await replies(core, [query_call(SUPERUSER, OUTDATED, obj, now_ns) for obj in objects])
+    return [
+        obj for obj, reply in zip(objects, answers, strict=True) if reply and reply.ok and reply.result >= WORTH_BYTES
+    ]

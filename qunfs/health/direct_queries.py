@@ -1,0 +1,124 @@
+"""Query servers over direct connections, without a Q/U client, using the keys of a client or of a server."""
+
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing
+from typing import Any, Final
+
+from qunfs.blocks import messages
+from qunfs.cluster import Cluster
+from qunfs.health.replicas import ClusterStatus, cause_of
+from qunfs.net.connection import Connection
+from qunfs.net.reactor import Reactor
+from qunfs.net.tls import Peer, TlsIdentity
+from qunfs.protocol.model.errors import LocalError, MalformedMessage
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import StatusQuery, StatusReply
+from qunfs.protocol.model.parsing import parse_reply_untrusted
+
+TIMEOUT_S: Final = 3.0
+"""How long a server has to accept a connection, and then again to reply."""
+
+
+def server_keys(cluster: Cluster) -> TlsIdentity | None:
+    """Return the keys of one of this machine's servers, if it has any.  Raises LocalError if they are unusable."""
+    here = (server for server in range(cluster.n) if cluster.server_directory(server).is_dir())
+    return next(map(cluster.server_tls, here), None)
+
+
+def keys_here(cluster: Cluster, client: str | None) -> TlsIdentity:
+    """Return a client's keys, or a local server's if no client was named and the default client's are unusable.
+
+    Client keys are preferred, because replicas mistake a connection with a server's keys for that server.
+    """
+    try:
+        return cluster.client_tls(client)
+    except LocalError:
+        if client is not None or (keys := server_keys(cluster)) is None:
+            raise
+        return keys
+
+
+def status_of_others(cluster: Cluster, server: int) -> ClusterStatus:
+    """Return the other replicas' status, queried with a server's keys.  Raises LocalError if those are unusable."""
+    return status_as(cluster, cluster.server_tls(server), set(range(cluster.n)) - {server})
+
+
+def status_as(cluster: Cluster, keys: TlsIdentity, servers: Iterable[int], seconds: float = 0.0) -> ClusterStatus:
+    """Return the status of the given replicas, queried with ``keys``."""
+
+    def parse(server: int, payload: bytes) -> dict[str, Any] | None:
+        try:
+            reply = parse_reply_untrusted(payload)[1]
+        except MalformedMessage:  # This is a request meant for the server whose keys we use.  The sender will retry it.
+            return None
+        if not isinstance(reply, StatusReply):
+            return None
+        if isinstance(wall_ns := reply.values.pop("wall_ns", None), int):
+            reply.values["clock_ahead_s"] = wall_ns / 1e9 - (calls.connected_at[server] + time.time()) / 2
+        return reply.values
+
+    calls = RequestBatch([StatusQuery().pack(1)], parse, seconds)
+    calls.run(cluster, keys, servers, to_blocks=False)
+    return ClusterStatus(cluster, [next(iter(calls.replies[server]), None) for server in range(cluster.n)], calls.why)
+
+
+class RequestBatch:
+    """A batch of requests, sent to several servers concurrently.  ``parse`` returns None for a frame to ignore."""
+
+    def __init__(self, requests: Sequence[bytes], parse: Callable[[int, bytes], Any], seconds: float) -> None:
+        self._requests, self._parse, self._seconds = requests, parse, seconds or TIMEOUT_S
+        self._deadlines: dict[int, float] = {}
+        self._undialled: list[int] = []
+        self.connected_at: dict[int, float] = {}
+        self.replies: defaultdict[int, list[Any]] = defaultdict(list)
+        self.why: dict[int, str] = {}
+        """Map from server to the reason why its connection failed.  A timeout has no entry."""
+
+    def run(self, cluster: Cluster, keys: TlsIdentity, servers: Iterable[int], to_blocks: bool) -> None:
+        """Send the requests, and wait until each server has replied, failed or timed out."""
+        with closing(Reactor(self, keys, cluster.peers, messages.LIMITS if to_blocks else DEFAULT_LIMITS)) as reactor:
+            self._undialled = sorted(servers)
+            self._deadlines = dict.fromkeys(self._undialled, time.monotonic() + self._seconds)
+            while (left_s := max(self._deadlines.values(), default=0.0) - time.monotonic()) > 0:
+                if not self._undialled:
+                    reactor.poll(left_s)
+                    continue
+                server = self._undialled.pop(0)
+                peer, address = Peer("server", server), cluster.servers[server]
+                if to_blocks:
+                    reactor.dial(peer, address.host, address.block_port, cluster.local_blocks_directory(server))
+                else:
+                    reactor.dial(peer, address.host, address.port, cluster.local_directory(server))
+            self._deadlines.clear()
+
+    def on_connected(self, connection: Connection) -> None:
+        """Send the requests."""
+        self.connected_at[connection.peer.index] = time.time()
+        self._deadlines[connection.peer.index] = time.monotonic() + self._seconds
+        for request in self._requests:
+            connection.send(request)
+
+    def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
+        """Collect the replies."""
+        for connection, payload in batch:
+            server = connection.peer.index
+            try:
+                if server in self._deadlines and (reply := self._parse(server, payload)) is not None:
+                    self.replies[server].append(reply)
+            except MalformedMessage as error:
+                connection.close(f"malformed message: {error}")
+            if len(self.replies[server]) == len(self._requests):
+                self._deadlines.pop(server, None)
+
+    def on_closed(self, connection: Connection, reason: str) -> None:
+        """Treat a lost connection like a failed one."""
+        self.on_dial_failed(connection.peer, reason)
+
+    def on_dial_failed(self, peer: Peer, reason: str) -> None:
+        """Record the failure and stop waiting for the server, or reconnect if only the handshake has timed out."""
+        if cause_of(reason) == "time-out" and peer.index not in self.connected_at:
+            self._undialled.append(peer.index)
+        elif self._deadlines.pop(peer.index, None) is not None:
+            self.why[peer.index] = reason

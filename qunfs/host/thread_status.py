@@ -1,0 +1,131 @@
+"""Inspect another program's thread through /proc: whether a signal is killing it, and its capabilities."""
+
+import os
+import signal
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import IntFlag
+from pathlib import Path
+from typing import Final
+
+from qunfs.nfs.types import fattr3
+
+PROC: Final = Path("/proc")
+
+_KILL: Final = 1 << signal.SIGKILL - 1
+
+_HARMLESS: Final = sum(
+    1 << number - 1
+    for number in (
+        signal.SIGCHLD,
+        signal.SIGCONT,
+        signal.SIGURG,
+        signal.SIGWINCH,
+        signal.SIGSTOP,
+        signal.SIGTSTP,
+        signal.SIGTTIN,
+        signal.SIGTTOU,
+    )
+)
+"""Mask of the signals whose default action does not terminate a process."""
+
+_EXITING: Final = 4
+"""PF_EXITING, a bit in the flags of /proc/PID/stat (field 9 in proc(5))."""
+
+_FLAGS_AT: Final = 9 - 3
+_EXIT_CODE_AT: Final = 52 - 3
+"""Indexes of /proc/PID/stat fields, counted from the one after the program name (field 2)."""
+
+_GONE: Final = (b"Z", b"X")
+"""The zombie and dead states, of threads that have exited but have not been reaped."""
+
+
+def status_of(thread: int, proc: Path) -> dict[bytes, list[bytes]]:
+    """Parse /proc/PID/status into a map from field name to values.  Return {} if it cannot be read.
+
+    Lines are split only at newlines, because a program name may contain any other byte.
+    """
+    try:
+        lines = (proc / str(thread) / "status").read_bytes().split(b"\n")
+    except OSError:
+        return {}
+    return {name: values.split() for name, _, values in (line.partition(b":") for line in lines)}
+
+
+def is_dying(thread: int, proc: Path = PROC) -> bool:
+    """Return whether /proc shows that a signal is killing a thread."""
+    try:
+        stat = (proc / str(thread) / "stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return False
+    # This thread has exited, so the waiter is another thread that uses a file which this one opened.
+    if stat[0] in _GONE:
+        return False
+    status, names = status_of(thread, proc), (b"SigPnd", b"ShdPnd", b"SigBlk", b"SigIgn", b"SigCgt")
+    own, shared, blocked, ignored, caught = (int(status.get(name, [b"0"])[0], 16) for name in names)
+    pending, spared = own | shared, blocked | ignored | caught | _HARMLESS
+    if pending & _KILL or pending & ~spared:
+        return True
+    # By the time the kernel closes a killed program's files, the signal is no longer pending.
+    if not int(stat[_FLAGS_AT]) & _EXITING:
+        return False
+    return bool(int(stat[_EXIT_CODE_AT]) & 0x7F) or not _shows_exit_code(thread, proc)
+
+
+def _shows_exit_code(thread: int, proc: Path) -> bool:
+    """Return whether /proc shows a thread's real exit code.  Without ptrace permission, it reads as 0.
+
+    In that case every exiting thread counts as killed.  This is harmless, because an exiting thread never sees the
+    result of closing its files.
+    """
+    try:
+        os.readlink(proc / str(thread) / "exe")
+    except PermissionError:
+        return False
+    except OSError:  # The thread has already released its executable.
+        return True
+    return True
+
+
+class Capability(IntFlag):
+    """The capabilities(7) that override file permissions, as bits of the masks in /proc/PID/status."""
+
+    CHOWN = 1 << 0
+    DAC_OVERRIDE = 1 << 1
+    DAC_READ_SEARCH = 1 << 2
+    FOWNER = 1 << 3
+
+
+_ANY: Final = Capability.CHOWN | Capability.DAC_OVERRIDE | Capability.DAC_READ_SEARCH | Capability.FOWNER
+
+
+@dataclass(frozen=True, slots=True)
+class ThreadCapabilities:
+    """A thread's effective capabilities, and the uids and gids of the files to which they apply."""
+
+    capabilities: int
+    users: Sequence[range]
+    groups: Sequence[range]
+
+    def over(self, attributes: fattr3, one_of: Capability) -> bool:
+        """Return whether the thread has any capability in ``one_of`` for a file with these attributes."""
+        return (
+            bool(self.capabilities & one_of)
+            and any(attributes.uid in users for users in self.users)
+            and any(attributes.gid in groups for groups in self.groups)
+        )
+
+
+def held_by(thread: int, proc: Path = PROC) -> ThreadCapabilities | None:
+    """Return a thread's file-related capabilities, or None if /proc shows none."""
+    effective, folder = int(status_of(thread, proc).get(b"CapEff", [b"0"])[0], 16) & _ANY, proc / str(thread)
+    try:
+        return ThreadCapabilities(effective, _ids(folder / "uid_map"), _ids(folder / "gid_map")) if effective else None
+    except OSError:
+        return None
+
+
+def _ids(table: Path) -> list[range]:
+    """Parse a uid_map or gid_map, and return the mapped id ranges as this process sees them."""
+    rows = [[int(field) for field in line.split()] for line in table.read_bytes().split(b"\n") if line]
+    return [range(outside, outside + count) for _, outside, count in rows]

@@ -1,0 +1,85 @@
+"""Decide how other lockers' claims on a file affect the local lock requests."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from qunfs.locks.claims import Claim
+from qunfs.locks.errors import LocksUnavailable
+from qunfs.locks.ranges import Kind, Lock, Span, in_the_way, lock_in_the_way
+from qunfs.locks.recall_tracker import RecallTracker, is_confirmed
+from qunfs.locks.table import LockTable, Request
+from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX, WANTED_MAX
+
+_FULL: Final = f"too many mounts and servers lock one file: the limit is {CLIENT_CLAIMS_MAX} for each client"
+_TOO_MANY: Final = f"too many locked ranges: the limit is {HELD_MAX} while another mount or server also locks the file"
+_TOO_ROUGH: Final = f"cannot tell if the range is free: another mount or server has over {HELD_MAX} locks on the file"
+
+
+class CompetingClaims:
+    """The other lockers' claims on one file, as the replicas last reported them."""
+
+    def __init__(self, table: LockTable) -> None:
+        self._table = table
+        self.claims: Sequence[Claim] = ()
+        self.probes: Final = RecallTracker()
+        self.leave_no_room = False
+
+    def saw(self, claims: Sequence[Claim], now: float) -> None:
+        self.claims = claims
+        self.probes.saw(claims, now)
+
+    def blocking(self, request: Request) -> list[Claim]:
+        if self.leave_no_room and not request.is_test:  # Any claim may be dead, and revoking it would free a slot.
+            return list(self.claims)
+        return [claim for claim in self.claims if in_the_way(claim.held, request.lock.span)]
+
+    def wanted(self) -> list[Span]:
+        return [span for claim in self.claims for span in claim.wanted]
+
+    def is_unclear(self, request: Request) -> bool:
+        """Return whether only approximate (rough) spans block a request, so publishing its span can clarify them."""
+        blockers = [] if self.leave_no_room else self.blocking(request)
+        return bool(blockers) and not any(lock_in_the_way(claim.held, request.lock.span) for claim in blockers)
+
+    def ask_anew(self, spans: Sequence[Span]) -> None:
+        """Forget earlier recalls for the requests whose spans are about to be published as wanted.
+
+        The holders answered those recalls without knowing the spans, and their claims may have become approximate
+        (rough) since they were last seen.
+        """
+        for request in self._table.requests:
+            if request.lock.span in spans and not self.leave_no_room:
+                request.questions.clear()
+
+    def judge(self, request: Request, own: Claim | None) -> None:
+        """Finish a request that the other claims rule out, or a lock test whose result is known."""
+        blockers, span = self.blocking(request), request.lock.span
+        confirmed = [claim for claim in blockers if is_confirmed(claim, request)]
+        obstacle = lock_in_the_way((held for claim in confirmed for held in claim.held), span)
+        request.is_blocked |= any(claim.is_exact for claim in blockers)
+        if self.leave_no_room and not request.is_test:
+            if len(confirmed) == len(blockers):
+                self._table.end(request, error=LocksUnavailable(_FULL))
+        elif obstacle is not None and not request.waits:
+            self._table.end(request, _as_lock(request.lock.obj, obstacle))
+        elif blockers and obstacle is None and len(confirmed) == len(blockers):
+            if not self._may_become_clear(request, own):
+                self._table.end(request, error=LocksUnavailable(_TOO_ROUGH))
+        elif not blockers and request.is_test:
+            self._table.end(request)
+        elif not blockers and own is not None and span in own.wanted:
+            self._table.end(request, error=LocksUnavailable(_TOO_MANY))
+
+    def _may_become_clear(self, request: Request, own: Claim | None) -> bool:
+        """Return whether a request that only approximate (rough) spans block may still get an exact answer.
+
+        It may if its span has yet to be published as wanted, or if it can wait and a holder is too busy to answer.
+        """
+        wanted = () if own is None else own.wanted
+        if request.lock.span not in wanted and len(wanted) < WANTED_MAX and not self.leave_no_room:
+            return True
+        return request.waits and not all(claim.is_exact for claim in self.blocking(request))
+
+
+def _as_lock(obj: int, span: Span) -> Lock:
+    return Lock(obj, None, span.start, span.end, span.exclusive, Kind(span.kind), span.pid, host=span.host)

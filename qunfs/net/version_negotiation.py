@@ -1,0 +1,73 @@
+"""Version negotiation: each end announces its protocol numbers, and the connecting side checks compatibility.
+
+The connecting side encodes its versions in the TLS server name (SNI, RFC 6066 section 3), which has no other use here.
+The server sends its own in the greeting.  Neither format may ever change, because all releases must understand it.
+"""
+
+import re
+from typing import Final, NamedTuple
+
+from qunfs.base import release
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
+
+RELEASE: Final = release.version()
+"""The installed qunfs release.  Read once, because the package may be upgraded while the process runs."""
+
+_LOCAL: Final = b" on this machine"
+"""Greeting suffix on a Unix socket.  Sent over TLS, it shows that no relay to another transport is in between."""
+_GREETING: Final = re.compile(rb"qunfs ([0-9]{1,5})(?: up to ([0-9]{1,5}))?(%s)?" % _LOCAL)
+_NAME: Final = re.compile(r"version-([1-9][0-9]{0,15})(?:\.protocol-([0-9]{1,5})\.([A-Za-z0-9.-]{1,60}))?\.qunfs")
+
+
+class PeerVersions(NamedTuple):
+    """The versions that a connecting peer reports: of its cluster.toml, its newest protocol, and its release."""
+
+    file_version: int
+    newest_protocol: int
+    release: str
+
+
+def name_to_call(file_version: int) -> str:
+    """Return the TLS server name (SNI) that encodes this process's versions."""
+    label = ".".join(filter(None, re.sub(r"[^A-Za-z0-9.]", "-", RELEASE)[:60].split("."))) or "unknown"
+    return f"version-{file_version}.protocol-{PROTOCOL}.{label}.qunfs"
+
+
+def caller_untrusted(name: str) -> PeerVersions | None:
+    """Decode the versions in a TLS server name, or return None if it has another format."""
+    found = _NAME.fullmatch(name)
+    return (
+        None
+        if found is None
+        else PeerVersions(int(found[1]), int(found[2] or 0), (found[3] or "").replace("-", "+", 1))
+    )
+
+
+def greeting(protocol: int, local: bool) -> bytes:
+    """Return the first frame of a server whose cluster.toml has this protocol."""
+    return b"qunfs %d" % protocol + (b" up to %d" % PROTOCOL) * (protocol < PROTOCOL) + _LOCAL * local
+
+
+def greeted_untrusted(payload: bytes, protocol: int, local: bool) -> int:
+    """Check a server's greeting, and return the protocol number in the server's cluster.toml.
+
+    ``protocol`` is the number in our own cluster.toml.  Raises MalformedMessage if the server refuses us or the two
+    sides are incompatible; for a version mismatch, the message includes the remedy.
+    """
+    found, said = _GREETING.fullmatch(payload), payload[:200].decode("ascii", "replace")
+    if found is None:
+        raise MalformedMessage(f"refuses us: {said}")
+    theirs, their_newest = int(found[1]), int(found[2] or found[1])
+    if theirs > PROTOCOL:
+        remedy = "this program is too old, so install the servers' release here and start it again"
+    elif their_newest < protocol:
+        remedy = "that server is too old, so install this release there and restart it"
+    elif theirs < OLDEST:
+        remedy = "bring it the newest cluster.toml, and run qunfs reload there"
+    elif bool(found[3]) != local:
+        raise MalformedMessage("its greeting is for another transport: a proxy may be in between")
+    else:
+        return theirs
+    ours = greeting(protocol, False).decode()
+    raise MalformedMessage(f"speaks another protocol ({said.removesuffix(_LOCAL.decode())}; this is {ours}): {remedy}")

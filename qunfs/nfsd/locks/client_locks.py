@@ -1,0 +1,187 @@
+"""The locks that NFS clients hold or wait for, stored in the server's locker and limited by quotas.
+
+A waiting request is *offered* to its client once nothing conflicts with it.  An offer excludes other owners like a
+lock, but changes its owner's locks only when the client accepts it.  So a client that no longer wants the lock keeps
+exactly what it had.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from qunfs.locks.errors import LockLost
+from qunfs.locks.locker import Locker
+from qunfs.locks.ranges import Kind, Lock, covers, including, without
+from qunfs.locks.table import Request
+from qunfs.nfsd.locks.owners import LockSelector, Quota, QuotaExceeded, address_of, is_selected
+from qunfs.nfsd.rpc import Address
+from qunfs.protocol.model.operation import Credentials
+
+BLOCKED_AFTER_S: Final = 1.0
+"""How long a blocking request waits for other mounts and servers to yield before the client gets BLOCKED."""
+
+
+@dataclass(eq=False, slots=True)
+class Waiter:
+    """A blocking lock request whose client got BLOCKED and is waiting for a GRANTED callback."""
+
+    request: Request
+    wording: bytes
+    """Encoded arguments of the GRANTED callback.  They echo the request, so that the client can match it."""
+    is_listed: bool = True
+
+    @property
+    def lock(self) -> Lock:
+        return self.request.lock
+
+    @property
+    def is_offered(self) -> bool:
+        request = self.request
+        return self.is_listed and request.is_done and request.obstacle is None and request.error is None
+
+
+class ClientLocks:
+    """The table of held and waiting locks.  Methods raise the locker's errors.
+
+    ``on_wait`` is called with each new waiter, and must arrange for it to be accepted or withdrawn.
+    """
+
+    def __init__(
+        self,
+        locker: Locker,
+        on_wait: Callable[[Waiter], None],
+        on_lost: Callable[[list[Lock]], None],
+        locks: Quota,
+        waiters: Quota,
+    ) -> None:
+        self._locker, self._on_wait, self._on_lost = locker, on_wait, on_lost
+        self._lock_quota, self._waiter_quota = locks, waiters
+        self._counted: dict[int, Counter[Address]] = {}
+        self._waiting: dict[int, list[Waiter]] = {}
+        locker.on_lost.append(self._lost)
+
+    def held(self) -> list[Lock]:
+        return self._locker.held()
+
+    def waiting(self) -> list[Waiter]:
+        return [waiter for waiters in self._waiting.values() for waiter in waiters]
+
+    def has(self, lock: Lock) -> bool:
+        """Return whether a lock's owner already holds its whole range.  Offers count, as they may be accepted."""
+        offers = [waiter.lock for waiter in self._waiting.get(lock.obj, ()) if waiter.is_offered]
+        own = [one.span for one in (*self._locker.held(lock.obj), *offers) if one.owner == lock.owner]
+        return covers(own, lock._replace(kind=Kind.RECORD).span)
+
+    async def obstacle(self, wanted: Lock, who: Credentials) -> Lock | None:
+        """Return a conflicting lock or offer from anywhere in the cluster, or None."""
+        return await self._locker.test(wanted, who).outcome()
+
+    async def lock(self, wanted: Lock, who: Credentials, *, reclaim: bool = False) -> bool:
+        """Try to take a lock without blocking, and return whether it was granted.  Raises `QuotaExceeded`."""
+        self._prepare(wanted._replace(uid=who.uid), including)
+        obstacle = await self._locker.request(wanted, who, reclaim=reclaim).outcome()
+        self._count(wanted.obj)
+        return obstacle is None
+
+    async def reclaim(self, wanted: Lock, who: Credentials) -> bool:
+        """Reclaim a lock from before the server's restart, and return whether it was granted.
+
+        A whole-file lock is retried as a record lock, because the client may have merged adjacent record locks.
+        """
+        try:
+            return await self.lock(wanted, who, reclaim=True)
+        except LockLost:
+            return wanted.kind is Kind.BOTH and await self.reclaim(wanted._replace(kind=Kind.RECORD), who)
+
+    async def lock_or_wait(self, wanted: Lock, who: Credentials, wording: bytes) -> bool:
+        """Take a lock, or else queue the request and return False.  A retried request keeps its place."""
+        waiter = self.waiter_for(wanted)
+        if waiter is not None and not waiter.is_offered:
+            waiter.request.lock, waiter.wording = waiter.lock._replace(note=wanted.note), wording
+            return False
+        self._prepare(wanted._replace(uid=who.uid), including)
+        request = self._locker.request(wanted, who, wait=True, offer=True)
+        if await request.wait(0.0 if request.is_blocked else BLOCKED_AFTER_S):
+            is_granted = await request.outcome() is None and self._locker.accept(request)
+            self._count(wanted.obj)
+            return is_granted
+        try:
+            self._waiter_quota.require(address_of(wanted))
+        except QuotaExceeded:
+            self._locker.cancel(request)
+            raise
+        self._waiter_quota.count(address_of(wanted), 1)
+        self._waiting.setdefault(wanted.obj, []).append(waiter := Waiter(request, wording))
+        self._on_wait(waiter)
+        return False
+
+    def unlock(self, gap: Lock) -> None:
+        """Unlock a range.  This may raise `QuotaExceeded`, because unlocking the middle of a lock splits it in two."""
+        self._prepare(gap, without)
+        self._locker.unlock(gap)
+        self._count(gap.obj)
+
+    def waiter_for(self, wanted: Lock) -> Waiter | None:
+        waiters = self._waiting.get(wanted.obj, ())
+        return next((one for one in waiters if one.lock._replace(note=wanted.note, uid=wanted.uid) == wanted), None)
+
+    def accept(self, waiter: Waiter) -> None:
+        """Turn an offer into a lock, unless it has ended.  No quota applies, because the client relies on it."""
+        if waiter.is_offered:
+            self._dequeue(waiter)
+            if not self._locker.accept(waiter.request):
+                self._on_lost([waiter.lock])
+            self._count(waiter.lock.obj)
+
+    def withdraw(self, waiter: Waiter) -> None:
+        """Cancel a waiting or offered request, unless it has already been removed."""
+        if waiter.is_listed:
+            self._dequeue(waiter)
+            self._locker.cancel(waiter.request)
+
+    def free(self, doomed: LockSelector) -> int:
+        """Release the locks and requests that ``doomed`` selects, and return how many there were."""
+        for waiter in self.waiting():
+            if is_selected(doomed, waiter.lock):
+                self._dequeue(waiter)
+        ended = self._locker.release(lambda lock: is_selected(doomed, lock))
+        for obj in list(self._counted):
+            self._count(obj)
+        return ended
+
+    def _lost(self, locks: list[Lock]) -> None:
+        """Report lost locks to ``on_lost``, and remove them from the locker.
+
+        Otherwise the locker would fence their users on every client machine, and forever if the holder is dead.
+        """
+        self._on_lost(locks)
+        for lock in locks:
+            self._locker.unlock(lock)
+        self._count(locks[0].obj)
+
+    def _prepare(self, span: Lock, changed: Callable[[list[Lock], Lock], Iterable[Lock]]) -> None:
+        """Accept the owner's offers that overlap ``span``, and check the quota for a lock or unlock there.
+
+        An owner's next call may arrive before its reply to an offer.  That late reply must then change nothing.
+        """
+        for waiter in list(self._waiting.get(span.obj, ())):
+            if waiter.lock.owner == span.owner and waiter.lock.overlaps(span):
+                self.accept(waiter)
+        held = self._locker.held(span.obj)
+        self._lock_quota.require(address_of(span), len(list(changed(held, span))) - len(held))
+
+    def _count(self, obj: int) -> None:
+        """Update the lock quota to match the locks that are now held on an object."""
+        before, now = self._counted.pop(obj, Counter()), Counter(map(address_of, self._locker.held(obj)))
+        for address in before | now:
+            self._lock_quota.count(address, now[address] - before[address])
+        if now:
+            self._counted[obj] = now
+
+    def _dequeue(self, waiter: Waiter) -> None:
+        waiter.is_listed = False
+        self._waiter_quota.count(address_of(waiter.lock), -1)
+        self._waiting[waiter.lock.obj].remove(waiter)
+        if not self._waiting[waiter.lock.obj]:
+            del self._waiting[waiter.lock.obj]

@@ -1,0 +1,24 @@
+"""A cache of the object id that each name last referred to, used as a hint for removals.
+
+With a hint, a removal needs no lookup.  In a busy directory a lookup would wait for other updates and prevent them from
+being batched.  The replicas verify the hint, so a stale one costs only a retry.
+"""
+
+from typing import Final
+
+from qunfs.protocol.model.recent_cache import Recent
+
+_NAMES_KEPT: Final = 16_384
+
+
+class NameHints:
+    """Map from (directory, name) to object id, for names that clients recently looked up, listed or created."""
+
+    def __init__(self) -> None:
+        self._bound: Recent[tuple[int, bytes], int] = Recent(_NAMES_KEPT)
+
+    def saw(self, directory: int, name: bytes, obj: int) -> None:
+        self._bound.put((directory, name), obj)
+
+    def of(self, directory: int, name: bytes) -> int | None:
+        return self._bound.get((directory, name))

@@ -1,0 +1,59 @@
+"""The duplicate-request cache, which answers a retransmitted call with its first reply.
+
+It covers only this server process.  Retransmissions to another server or after a restart are recognized by receipts,
+which the replicas store in the changed directory.
+"""
+
+import time
+from collections import OrderedDict
+from hashlib import blake2b
+from typing import Final
+
+import trio
+
+from qunfs.base.bounded_dict import remember
+from qunfs.nfsd.rpc import Procedure, RpcCall
+from qunfs.objects.receipts import KEPT_NS, TAG_BYTES
+
+KEPT: Final = 16_384
+"""Maximum number of cached replies.  Each takes about 300 bytes."""
+_KEPT_S: Final = KEPT_NS / 1e9
+
+_Key = tuple[bytes, bool, int | None]
+
+
+def tag_of(call: RpcCall) -> bytes:
+    """Return a digest that is the same for a call and its retransmissions.
+
+    Call this before the arguments are read.  The client's port is left out, because NAT may change it.
+    """
+    caller = (str(call.peer.address), call.machine, call.xid, call.procedure, *(call.credentials or ()))
+    return blake2b(repr(caller).encode() + call.arguments.rest(), digest_size=TAG_BYTES).digest()
+
+
+class ReplyCache:
+    """A duplicate-request cache: recent replies, and the calls that are still running."""
+
+    def __init__(self) -> None:
+        self._running: dict[_Key, trio.Event] = {}
+        self._replies: OrderedDict[_Key, tuple[float, bytes]] = OrderedDict()
+
+    async def once(self, procedure: Procedure, call: RpcCall) -> bytes:
+        """Run a procedure, or return the first reply if the same call is running or has already been answered.
+
+        An exception is not cached, so the retransmitted call runs again.
+        """
+        # Include the caller's privileges, so that a less privileged caller cannot get the cached reply.
+        key = (tag_of(call), call.peer.is_privileged, call.peer.uid)
+        while key in self._running:
+            await self._running[key].wait()
+        known = self._replies.get(key)
+        if known is not None and time.monotonic() < known[0]:
+            return known[1]
+        self._running[key] = trio.Event()
+        try:
+            reply = await procedure(call)
+        finally:
+            self._running.pop(key).set()
+        remember(self._replies, key, (time.monotonic() + _KEPT_S, reply), KEPT)
+        return reply

@@ -1,0 +1,229 @@
+"""Online compaction: copy a live database into a new file, in short slices.  LMDB never shrinks a file by itself.
+
+The rows are appended to a new database in the subdirectory ``rewrite``, which packs its pages full.  Rows that change
+after they were copied are copied again.  When both databases hold the same rows, the new one is flushed and renamed
+over the old one.
+
+Until that rename, only the old database counts, and the subdirectory may be removed at any time.  The write-ahead log
+matches both databases, because the row with the last applied record is copied like any other.
+"""
+
+import contextlib
+import os
+import shutil
+import stat
+import threading
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from qunfs.base.paths import sync_directory
+from qunfs.protocol.model.errors import QunfsError, StorageError
+from qunfs.server.disk_rows import DiskRows
+from qunfs.server.lmdb_rows import RESERVE_BYTES, LmdbRows
+
+FOLDER: Final = "rewrite"
+SLICE_ROWS: Final = 2048
+SLICE_BYTES: Final = 256 << 10
+"""A slice ends at this size or at ``SLICE_ROWS`` rows.  It takes a few milliseconds, plus the wait for the disk."""
+_ROWS_PER_CHANGED: Final = 8
+"""Cost of recopying a changed row, in appended rows.  A changed row dirties a page, while appended rows share one."""
+_LEFT_FREE: Final = RESERVE_BYTES
+"""Disk space that a rewrite leaves free for other uses."""
+_PER_ROW_BYTES: Final = 16
+_DATA, _LOCK = "data.mdb", "lock.mdb"
+
+
+class RewriteAborted(QunfsError):
+    """A rewrite was aborted.  The live database is unchanged."""
+
+
+class _NewDatabase(LmdbRows):
+    """The new database that a rewrite fills."""
+
+    _appending_bytes: int | None = None
+
+    def append(self, rows: Sequence[tuple[bytes, bytes]]) -> None:
+        """Append rows, which must be in key order and sort after all existing rows."""
+        self._appending_bytes = sum(len(key) + len(value) + _PER_ROW_BYTES for key, value in rows)
+        try:
+            self.apply(rows)
+        finally:
+            self._appending_bytes = None
+
+    def _cost(self, rows: int, size: int) -> int:
+        """Return an upper bound on the bytes needed, with a tighter one for appends.
+
+        A page of appended rows is at least half full, and any excess preallocation would stay in the file.
+        """
+        return super()._cost(rows, size) if self._appending_bytes is None else 2 * self._appending_bytes
+
+    def _change(self, changed: list[tuple[bytes, bytes]], removed: list[bytes]) -> None:
+        transaction = self._begin()
+        with transaction.cursor() as cursor:
+            cursor.putmulti(changed, append=self._appending_bytes is not None)
+        for key in removed:
+            transaction.delete(key)
+        self._commit(transaction)
+
+
+def remove_leftovers(directory: Path) -> None:
+    """Delete the files of an interrupted rewrite.  The caller must own the data directory."""
+    shutil.rmtree(directory / FOLDER, ignore_errors=True)
+
+
+class Rewrite:
+    """One rewrite of a database.  The log must have no unapplied records when it begins.
+
+    Any failure of the new database raises RewriteAborted.  A StorageError means that the live database has failed.
+    """
+
+    def __init__(self, rows: DiskRows, slice_rows: int = SLICE_ROWS) -> None:
+        self._rows, self._old, self._slice_rows = rows, rows.table, slice_rows
+        self._directory = self._old.directory
+        self._new: _NewDatabase | None = None
+        self._next: bytes | None = b""
+        """The first key that has not been copied yet, or None once the scan has reached the end."""
+        self._changed: set[bytes] = set()
+        """Keys that have changed since they were copied."""
+        self._recopy_factor = 1
+        """Size multiplier for slices of changed rows.  It doubles until recopying keeps up with the checkpoints."""
+        self._copied = 0
+        with self._abort_on_error():
+            self._require_in_place()
+            remove_leftovers(self._directory)
+            # Leftover rows in that directory would be mistaken for copied rows.
+            if os.path.lexists(self._directory / FOLDER):
+                raise RewriteAborted(f"{self._directory / FOLDER} is in the way; remove it")
+            self._require_free(self._old.live_bytes() + RESERVE_BYTES + _LEFT_FREE)
+            self._new = _NewDatabase(self._directory / FOLDER, self._old.durability)
+        self._old.on_apply = self._mark_changed
+
+    def progress(self) -> float:
+        """Return the fraction of the rows that have been copied."""
+        return min(1.0, self._copied / max(1, self._old.entries()))
+
+    def step(self) -> bool:
+        """Copy one slice, and return whether the new database has now replaced the old one."""
+        new = self._new
+        assert new is not None
+        with self._abort_on_error():
+            self._require_free(_LEFT_FREE)
+            self._copy_changed(new)
+            self._copy_next(new)
+            # Flush after each slice, or the last one would have to wait for all the data.
+            if new.durability == "async":
+                new.sync()
+            if self._changed or self._next is not None:
+                return False
+            self._prepare(new)
+            held = os.open(self._directory / _DATA, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            self._replace_old(new)
+        finally:
+            _close_in_background(held)
+        return True
+
+    def close(self) -> None:
+        """Abort the rewrite if it is unfinished, and delete its temporary files.  A second call does nothing."""
+        if self._new is not None:
+            self._old.on_apply = None
+            self._new.close()
+            self._new = None
+        remove_leftovers(self._directory)
+
+    def _mark_changed(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
+        """Mark the already copied keys in ``rows`` for recopying.  The live database calls this before each write."""
+        reached = self._next
+        if self._changed:
+            self._recopy_factor *= 2
+        self._changed.update([key for key, _ in rows if reached is None or key < reached])
+
+    def _copy_changed(self, new: _NewDatabase) -> None:
+        rows: list[tuple[bytes, bytes | None]] = []
+        size, rows_max = 0, self._recopy_factor * self._slice_rows // _ROWS_PER_CHANGED
+        while self._changed and len(rows) < rows_max and size < self._recopy_factor * SLICE_BYTES:
+            key = self._changed.pop()
+            rows.append((key, value := self._old.get(key)))
+            size += len(value or b"")
+        if rows:
+            new.apply(sorted(rows))
+
+    def _copy_next(self, new: _NewDatabase) -> None:
+        if self._next is None:
+            return
+        rows: list[tuple[bytes, bytes]] = []
+        size, start, self._next = 0, self._next, None
+        for row in self._old.scan(start):
+            if len(rows) >= self._slice_rows or size >= SLICE_BYTES:
+                self._next = row[0]
+                break
+            rows.append(row)
+            size += len(row[0]) + len(row[1])
+        if rows:
+            new.append(rows)
+        self._copied += len(rows)
+
+    def _prepare(self, new: _NewDatabase) -> None:
+        """Check that the new database is complete and has enough reserved space, flush it, and set its permissions."""
+        if new.entries() != self._old.entries():
+            raise RewriteAborted(f"the copy has {new.entries()} rows instead of {self._old.entries()}; this is a bug")
+        if new.room() < RESERVE_BYTES // 2 or not new.is_sure(*self._rows.promised()):
+            raise RewriteAborted(f"the disk of {self._directory} has filled up; free space there")
+        new.sync()
+        self._require_in_place()
+        for name in (_DATA, _LOCK):
+            with contextlib.suppress(PermissionError, FileNotFoundError):
+                old = (self._directory / name).stat()
+                (new.directory / name).chmod(stat.S_IMODE(old.st_mode))
+                # This matters when root runs another user's replica.
+                os.chown(new.directory / name, old.st_uid, old.st_gid)
+
+    def _replace_old(self, new: _NewDatabase) -> None:
+        """Rename the new database over the old one and switch to it.
+
+        The lock file moves too, because it identifies the newest transaction.  After a crash, LMDB recreates it.
+        """
+        with self._abort_on_error():
+            (new.directory / _DATA).replace(self._directory / _DATA)
+        self._old.exchange(new)
+        try:
+            (new.directory / _LOCK).replace(self._directory / _LOCK)
+            # The rename must be durable before the log is restarted in reliance on the new file.
+            sync_directory(self._directory)
+        except OSError as error:
+            raise self._old.fail(error) from error
+        finally:
+            self.close()
+
+    def _require_in_place(self) -> None:
+        if not self._old.is_at(self._directory / _DATA):
+            raise RewriteAborted(f"{self._directory / _DATA} is a link, or was moved; link the whole directory instead")
+
+    def _require_free(self, needed: int) -> None:
+        free = shutil.disk_usage(self._directory).free
+        if free < needed:
+            missing_mb = -(-(needed - free) // 10**6)
+            raise RewriteAborted(f"no room for a second copy in {self._directory}; free {missing_mb} MB or more there")
+
+    @contextlib.contextmanager
+    def _abort_on_error(self) -> Iterator[None]:
+        """Abort the rewrite on an error, and raise RewriteAborted unless the live database has failed."""
+        try:
+            yield
+        except (RewriteAborted, StorageError, OSError) as error:
+            self.close()
+            if isinstance(error, RewriteAborted) or self._old.failure is not None:
+                raise
+            cause = error.__cause__ or error
+            raise RewriteAborted(
+                f"cannot write in {self._directory} ({cause}); free space or repair the disk"
+            ) from error
+
+
+def _close_in_background(file: int) -> None:
+    """Close a file in a background thread, because the last close of a deleted file blocks while its space is freed."""
+    try:
+        threading.Thread(target=os.close, args=(file,), daemon=True).start()
+    except RuntimeError:  # The thread limit has been reached.
+        os.close(file)

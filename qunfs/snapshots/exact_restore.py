@@ -1,0 +1,115 @@
+"""Exact restore: build the snapshot's tree beside the live one, swap the two, and keep the replaced tree."""
+
+import secrets
+import time
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from qunfs.mirror.namespace import is_local
+from qunfs.nfs.types import RENAME_EXCHANGE, RENAME_NOREPLACE, nfsstat3, sattr3
+from qunfs.objects.codes import NAME_MAX
+from qunfs.objects.ids import ROOT, is_directory
+from qunfs.protocol.model.errors import LocalError
+from qunfs.scan.walk import SUPERUSER
+from qunfs.snapshots.restoring import Destination, Restore
+from qunfs.snapshots.tree_diff import Change, Path, list_directory, pairs, path_text
+
+KEPT: Final = b".replaced-"
+_KEPT_MODE: Final = 0o700
+
+
+class ExactRestore(Restore):
+    """A restore that makes a path identical to the snapshot, instead of merging into the existing files."""
+
+    mounted: Collection[int] = ()
+    """Ids of mounted directories.  A mount would follow a moved directory, so only their entries are swapped."""
+    _replaced: Destination | None = None
+    _kept_earlier: Collection[bytes] = ()
+    _keeps_top = False
+    _is_exact = True
+
+    def _plan(self, found: Iterable[Change], target: Path, old: int, there: int | None) -> None:
+        self._keeps_top = is_directory(old) and there in (ROOT, *self.mounted)
+        self._kept_earlier = {name for name, obj in self._live.entries(there) if self._is_kept(old, name, obj)}
+        for change in found:
+            if self._keeps_top and change.kind == "added" and change.path[len(target)] in self._kept_earlier:
+                continue
+            if there and not self._is_in_place:
+                raise LocalError(f"{path_text(target)} exists; with --exact, --to needs a new path")
+            self.done.plan.add({"removed": "restore", "changed": "replace", "added": "remove"}[change.kind], change)
+        for a, b in pairs(self._old, self._live, (old, there), names := list(target)):
+            was, now = self._old.item(a), self._live.item(b)
+            if was and now and (is_local(was.attributes) or (a in self._damaged and was.target != now.target)):
+                raise LocalError(f"{path_text(names)}: the snapshot lacks its contents; move it away, or use --to")
+        self._links.clear()  # These hard links point into the tree that will be replaced.
+
+    async def _restore(self, old: int, place: Destination) -> None:
+        if not place.there or (not self.done.plan.names and self._live.is_complete()):
+            await super()._restore(old, place)
+        elif self._keeps_top:
+            await self._swap_entries(old, place.there, place)
+        else:
+            self._replaced = place._replace(there=None)
+            await super()._restore(old, self._replaced)
+
+    async def _name(self, old: int, place: Destination, flags: int) -> None:
+        if place != self._replaced:
+            await super()._name(old, place, flags)
+            return
+        # Rename the draft before the swap.  If live files ever had a draft's name, a rerun would overwrite them.
+        draft, kept = place._replace(name=self._draft(old)), await self._name_to_keep(place.where, place.name)
+        await self._move(draft, kept)
+        swapped = await self._service.rename(SUPERUSER, kept.where, kept.name, place.where, place.name, RENAME_EXCHANGE)
+        if swapped.status is not nfsstat3.NFS3_OK:
+            await self._move(kept, draft)
+            raise LocalError(f"{self._text(place)}: {swapped.status.name}; move it away, and run this again")
+        self.done.replaced, self.done.kept = 1, self._text(kept)
+
+    async def _swap_entries(self, old: int, top: int, place: Destination) -> None:
+        """Replace the entries of the directory ``top``, which itself must stay in place.
+
+        All live entries move out before any restored one moves in, so that old and new files never mix.
+        """
+        draft = Destination(top, self._draft(old))
+        built = await self._draft_directory(old, draft)
+        self._path.append(place.name)
+        for name, obj in self._old.entries(old):
+            await super()._restore(obj, Destination(built, name, self._live.child(built, name)))
+        names = await list_directory(self._service, top)
+        if going := [name for name in names if name != draft.name and name not in self._kept_earlier]:
+            kept, now = await self._name_to_keep(top, b""), self._live.item(top)
+            owner = self._item(old).attributes.uid  # A different current owner may be an intruder.
+            private = sattr3(mode=_KEPT_MODE, uid=owner if now and now.attributes.uid == owner else None)
+            aside = self._made(await self._service.mkdir(SUPERUSER, top, kept.name, private), kept)
+            self.done.kept = self._text(kept)
+            for name in going:
+                await self._move(Destination(top, name), Destination(aside, name))
+        for name in await list_directory(self._service, built):
+            await self._move(Destination(built, name), Destination(top, name))
+        self._check((await self._service.rmdir(SUPERUSER, top, draft.name)).status, draft)
+        await self._finish_directory(old, top, place)
+
+    def _may_link(self, old: int) -> bool:
+        """Return whether to reuse the live file, which is done only to keep hard links from outside the tree."""
+        return self._old.has_other_names(old) and self._live.has_other_names(old)
+
+    def _is_kept(self, old: int, name: bytes, obj: int) -> bool:
+        """Return whether an entry is the backup directory of an earlier exact restore.
+
+        Any user can create such a name, so the owner and mode are checked too.
+        """
+        if not name.startswith(KEPT) or self._old.child(old, name) or not (item := self._live.item(obj)):
+            return False
+        owners = (SUPERUSER.uid, self._item(old).attributes.uid)
+        return is_directory(obj) and item.attributes.mode & 0o777 == _KEPT_MODE and item.attributes.uid in owners
+
+    async def _name_to_keep(self, where: int, name: bytes) -> Destination:
+        """Return an unused, timestamped name under which to keep the replaced files."""
+        suffix = stamp = KEPT + time.strftime("%Y%m%d-%H%M%S").encode()
+        while (await self._service.find(SUPERUSER, where, kept := name[: NAME_MAX - len(suffix)] + suffix)).object:
+            suffix = stamp + b"-" + secrets.token_hex(2).encode()
+        return Destination(where, kept)
+
+    async def _move(self, source: Destination, to: Destination) -> None:
+        moved = await self._service.rename(SUPERUSER, source.where, source.name, to.where, to.name, RENAME_NOREPLACE)
+        self._check(moved.status, source)

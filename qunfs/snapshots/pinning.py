@@ -1,0 +1,105 @@
+"""Pin blocks and add snapshots to the block servers' catalogs, for both taking and scrubbing snapshots.
+
+A *drop* is an operator's order in cluster.toml to delete snapshots before they expire.
+"""
+
+from collections.abc import Container, Sequence
+from typing import Final
+
+from qunfs.blocks.messages import StoreHealth
+from qunfs.cluster import FILE_NAME
+from qunfs.cluster.times import time_text
+from qunfs.protocol.model.errors import LocalError
+from qunfs.upkeep.garbage_collection import require_right_clock
+from qunfs.upkeep.server_group import BlockServerGroup, Copies
+
+
+class SnapshotPinner:
+    """A helper that pins blocks and registers snapshots at all block servers.
+
+    Methods exclude servers that refuse, and raise LocalError when too few remain.
+    """
+
+    def __init__(self, holders: BlockServerGroup, retain: bool = False) -> None:
+        self._holders, self._blocks, self._retain = holders, holders.blocks, retain
+        self.conditions: Final[dict[int, StoreHealth]] = {}
+
+    async def begin(self) -> None:
+        """Fetch each server's status.  A server that drops snapshots after this call will refuse :meth:`enter`."""
+
+        async def ask(server: int) -> None:
+            self.conditions[server] = await self._blocks.condition(server)
+
+        await self._holders.each(ask)
+
+    async def begin_checked(self, keep_s: float = 0.0) -> None:
+        """Fetch each server's status, and exclude servers with a wrong clock or a pending drop of snapshots.
+
+        Raise LocalError if ``keep_s`` exceeds the cluster's ``keep_max``.
+        """
+        if keep_s > (keep_max_s := self._blocks.cluster.times.keep_max_s):
+            remedy = f"to allow more: qunfs snapshot schedule DIR --keep-max {time_text(keep_s)}"
+            raise LocalError(f"block servers keep a snapshot for {time_text(keep_max_s)} at most; {remedy}")
+
+        async def ask(server: int) -> None:
+            require_right_clock((condition := await self._blocks.condition(server)).now_ns)
+            self.conditions[server] = condition
+
+        await self._holders.each(ask)
+        self.leave_out_those_yet_to_drop()
+
+    async def require_no_drop(self) -> None:
+        """Raise LocalError if more than b servers have dropped snapshots since :meth:`begin`."""
+        since = SnapshotPinner(self._holders)
+        await since.begin()
+        dropping = [
+            server for server, now in since.conditions.items() if now.dropped != self.conditions[server].dropped
+        ]
+        if len(dropping) > self._holders.quorums.b:
+            raise LocalError("snapshots were dropped meanwhile; run this again")
+
+    def leave_out_those_yet_to_drop(self) -> None:
+        """Exclude servers whose cluster.toml lacks the latest order to drop snapshots.
+
+        Such servers still list the dropped snapshots, and will cancel new pins too when they get the order.
+        """
+        for server, condition in self.conditions.items():
+            if condition.dropped < self._blocks.cluster.snapshots.drop_version:
+                self._holders.left_out[server] = f"it has yet to drop snapshots: bring it the newest {FILE_NAME}"
+        self._holders.require_enough()
+
+    async def pin(self, names: Sequence[bytes], until_ns: int) -> list[Copies]:
+        """Pin up to NAMES_MAX blocks until ``until_ns``, and return which servers have pinned each one."""
+        found = [Copies(name) for name in names]
+
+        async def ask(server: int) -> None:
+            for copies, has in zip(found, await self._blocks.pin(server, names, until_ns, self._retain), strict=True):
+                if has:
+                    copies.servers.add(server)
+
+        await self._holders.each(ask)
+        self._holders.require_enough()
+        return found
+
+    def is_safe(self, copies: Copies) -> bool:
+        """Return whether more than t servers have pinned a block, so that at least one of them is not faulty."""
+        return len(copies.servers) > self._holders.quorums.t
+
+    async def enter(self, name: bytes, sealed: bytes, until_ns: int, at: Container[int], is_copy: bool) -> set[int]:
+        """Store and pin a head block at the servers in ``at``, and add it to their catalogs.
+
+        Return the servers that refuse to list it.
+        """
+        refusing = set()
+
+        async def ask(server: int) -> None:
+            if server not in at:
+                return
+            if await self._blocks.pin(server, [name], until_ns) != [True]:
+                await self._blocks.put_to(server, {name: sealed})
+                await self._blocks.pin(server, [name], until_ns)
+            if not await self._blocks.enter(server, name, until_ns, self.conditions[server].dropped, is_copy):
+                refusing.add(server)
+
+        await self._holders.each(ask, allowed_s=1.0)
+        return refusing

@@ -1,0 +1,150 @@
+"""Garbage collection: delete the blocks that no file refers to.
+
+A new root consists of blocks of the old root and blocks that were put recently: at most FRESH_NS ago, and at most half
+the cluster's grace period ago.  A PUT clears a block's garbage mark.  So once a block has stayed marked for the grace
+period, no file can gain a reference to it.  If a scan that *begins* after that finds no reference, the block is garbage
+for good.
+
+All times are on the clock of the server that stores the block.  It does not matter who made a mark, so collectors need
+no lock.
+"""
+
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from itertools import compress
+from typing import Final
+
+from qunfs.block_server.log import footprint
+from qunfs.blocks.messages import Listed
+from qunfs.fsck.findings import FINDINGS_MAX
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.upkeep.reference_scan import ReferenceScan
+from qunfs.upkeep.server_group import left_out_lines
+
+REGISTER: Final = "contents/pinned"
+NOTICE: Final = {"bytes": int}
+"""Fields of the notice from which ``qunfs status`` shows the space that only snapshots used at the last gc."""
+_FAR_FUTURE_NS: Final = 1 << 62
+
+
+@dataclass(slots=True)
+class ServerGcCounts:
+    """One server's block counts from a gc run: referenced, waiting out the grace period, deleted and pinned."""
+
+    server: int
+    named: int = 0
+    waiting: int = 0
+    waiting_bytes: int = 0
+    deleted: int = 0
+    deleted_bytes: int = 0
+    pinned: int = 0
+    """Number of copies that are kept only for snapshots."""
+    pinned_bytes: int = 0
+    """Disk space used by those copies."""
+
+
+@dataclass(slots=True)
+class GcResult:
+    """The result of a garbage collection, or of a dry run."""
+
+    files: int
+    blocks: int
+    damaged_files: int
+    servers: list[ServerGcCounts]
+    left_out: dict[int, str] = field(default_factory=dict)
+    litter: dict[int, int] = field(default_factory=dict)
+
+    def pinned_bytes(self, b: int) -> int:
+        """Return the space that only snapshots use.  The b highest reports may be lies, so they are capped."""
+        reported = sorted(swept.pinned_bytes for swept in self.servers)
+        return sum(min(one, reported[-1 - b]) for one in reported)
+
+    def undone(self) -> str:
+        """Return a description of the problems that need the operator's attention, or an empty string."""
+        return "; ".join(left_out_lines(self.left_out))
+
+
+async def collect(survey: ReferenceScan, grace_ns: int, dry_run: bool = False) -> GcResult:
+    """Mark the blocks that no file refers to, and delete those whose grace period has passed.
+
+    With a grace period of 0, blocks are deleted in the same run.  Any LocalError is raised before a block is marked.
+    """
+    holders, inventory = survey.holders, survey.inventory
+    sweep = _Sweep(survey, grace_ns, dry_run)
+    await holders.each(sweep.read_clock)
+    holders.require_enough()
+    await survey.find_blocks(settle=not dry_run)
+    _require_that_no_node_returns(survey)
+    await holders.each(sweep.run)
+    damaged = len(inventory.hurt(FINDINGS_MAX))
+    return GcResult(inventory.count("root"), inventory.blocks(), damaged, sweep.swept, holders.left_out, survey.litter)
+
+
+def _require_that_no_node_returns(survey: ReferenceScan) -> None:
+    """Raise LocalError if a tree node is missing while some servers are excluded.
+
+    An excluded server may have the last copy of the node, in which case the file can still be saved.
+    """
+    if survey.lacks_nodes and survey.holders.left_out:
+        raise LocalError(
+            f"a file lacks a list of blocks, and block servers are left out ({survey.holders.reasons()}): "
+            "bring them back, or remove the files that this names: qunfs contents scrub --quick --dry-run"
+        )
+
+
+def require_right_clock(now_ns: int) -> None:
+    """Raise OSError if a server's clock reading, ``now_ns``, is too far from this machine's time.
+
+    Marking with a slow clock, or deleting with a fast one, would shorten the grace period.
+    """
+    off_ns = abs(now_ns - time.time_ns())
+    if off_ns > DEFAULT_LIMITS.client_time_window_ns:
+        raise OSError(f"its clock and this machine's are {off_ns // 10**9:,} s apart: set them right")
+
+
+class _Sweep:
+    def __init__(self, survey: ReferenceScan, grace_ns: int, dry_run: bool) -> None:
+        self._survey, self._blocks, self._grace_ns, self._dry_run = survey, survey.holders.blocks, grace_ns, dry_run
+        self._began: dict[int, int] = {}
+        self._done = self._total = 0
+        self.swept = [ServerGcCounts(server) for server in range(survey.holders.quorums.n)]
+
+    async def read_clock(self, server: int) -> None:
+        usage = await self._blocks.usage(server)
+        require_right_clock(usage.now_ns)
+        self._began[server] = usage.now_ns
+        self._total += usage.blocks
+
+    async def run(self, server: int) -> None:
+        after = b""
+        while page := await self._blocks.listing(server, after):
+            after = page[-1].name
+            await self._sweep(self.swept[server], page)
+            self._done += len(page)
+            self._survey.progress("copies checked", self._done, self._total)
+
+    async def _sweep(self, swept: ServerGcCounts, page: Sequence[Listed]) -> None:
+        named: list[Listed] = []
+        garbage: list[Listed] = []
+        for listed in page:
+            (named if self._survey.inventory.is_named(listed.name) else garbage).append(listed)
+        server, began = swept.server, self._began[swept.server]
+        before = began - self._grace_ns if self._grace_ns else _FAR_FUTURE_NS
+        unmarked = [one.name for one in garbage if not 0 < one.condemned_ns < began]
+        pins = await self._blocks.pinned(server, [one.name for one in garbage])
+        swept.pinned += sum(pins)
+        swept.pinned_bytes += sum(footprint(one.size) for one in compress(garbage, pins))
+        garbage = [one for one, is_pinned in zip(garbage, pins, strict=True) if not is_pinned]
+        due = [one for one in garbage if not self._grace_ns or 0 < one.condemned_ns < before]
+        if not self._dry_run:
+            await self._blocks.pardon(server, [one.name for one in named if one.condemned_ns])
+            await self._blocks.condemn(server, unmarked, began)
+            due = list(compress(due, await self._blocks.delete(server, [one.name for one in due], before)))
+        freed = sum(one.size for one in due)
+        swept.named += len(named)
+        swept.deleted += len(due)
+        swept.deleted_bytes += freed
+        swept.waiting += len(garbage) - len(due)
+        swept.waiting_bytes += sum(one.size for one in garbage) - freed

@@ -1,0 +1,87 @@
+"""Read and write the shared state of the gc and scrub jobs, in the registers ``upkeep/gc`` and ``upkeep/scrub``.
+
+These records avoid duplicate runs and report the outcome of the last one.  Data safety does not depend on them, because
+any number of runs may overlap.
+"""
+
+import os
+import socket
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Final
+
+import trio
+
+from qunfs.cluster.model import is_keeper
+from qunfs.driver.registers import Registers
+from qunfs.upkeep import notices
+from qunfs.upkeep.schedule import JobRecord, minute_or
+
+_SHAPE: Final = {"since": int, "has_run": bool, "took_s": int, "failures": int, "trouble": str, "runner": str}
+_RACE_S: Final = 2.0
+"""Time to wait after claiming a job, within which a competing machine will have written its claim too."""
+
+
+async def read(registers: Registers, job: str) -> JobRecord | None:
+    """Return a job's record, or None if none was ever written.
+
+    Waits while too few servers reply, and may raise QunfsError.
+    """
+    notice = await notices.read(registers, f"upkeep/{job}", _SHAPE)
+    if notice is None:
+        return None
+    if not notice or not is_keeper(registers.cluster.client(notice["client"])):
+        # Treat an invalid record as if a run had stalled long ago, so that the job is due at once.  Otherwise any
+        # client could defer it for ever.
+        return JobRecord(int(time.time()), runner="?")
+    record = JobRecord(at=notice["at"], **{name: notice[name] for name in _SHAPE})
+    return record._replace(since=min(record.since, record.at + 1))
+
+
+async def current(registers: Registers, job: str, client: str) -> JobRecord:
+    """Return a job's record.  If there is none, start the first period now."""
+    record = await read(registers, job) or JobRecord(int(time.time()))
+    if not record.at and is_keeper(registers.cluster.client(client)):
+        await write(registers, job, client, record)
+    return record
+
+
+async def write(registers: Registers, job: str, client: str, record: JobRecord) -> None:
+    """Publish a job's record.  May raise QunfsError."""
+    await notices.post(registers, f"upkeep/{job}", client, notices.shaped(record._asdict(), _SHAPE))
+
+
+async def note_end(registers: Registers, job: str, client: str, began: float, trouble: str = "") -> JobRecord:
+    """Publish the outcome of a run, and return the job's new record."""
+    record = (await read(registers, job) or JobRecord(int(began))).after(began, time.time(), trouble)
+    await write(registers, job, client, record)
+    return record
+
+
+async def claim(registers: Registers, job: str, client: str, every_s: float) -> tuple[JobRecord, bool]:
+    """Try to claim a job if it is due.  Return its record, and whether this process should run it now."""
+    record = await current(registers, job, client)
+    if record.due(every_s) > time.time():
+        return record, False
+    runner = f"process {os.getpid()} on {socket.gethostname()}"
+    await write(registers, job, client, record._replace(runner=runner))
+    await trio.sleep(min(_RACE_S, every_s / 4))
+    record = await current(registers, job, client)
+    return record, record.runner in (runner, "?")
+
+
+@asynccontextmanager
+async def renewing(registers: Registers, job: str, client: str, every_s: float) -> AsyncIterator[None]:
+    """Keep renewing a job's record during the ``async with`` block, so that other machines see it running."""
+
+    async def renew() -> None:
+        while True:
+            await trio.sleep(minute_or(every_s))
+            if (record := await read(registers, job)) and record.runner:
+                await write(registers, job, client, record)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(renew)
+        yield
+        nursery.cancel_scope.cancel()

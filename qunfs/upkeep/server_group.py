@@ -1,0 +1,141 @@
+"""Send requests to all block servers in parallel, and exclude the servers that fail or are too slow."""
+
+import math
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+import trio
+
+from qunfs.blocks.client import BlockClient
+from qunfs.blocks.placing import is_gone
+from qunfs.protocol.model.errors import LocalError
+
+READ_TOGETHER: Final = 32
+CONNECT_S: Final = 10.0
+"""Timeout for the first connection.  It is generous, because block servers have a low priority.
+
+A server that misses it is excluded.
+"""
+PATIENCE_S: Final = 60.0
+"""Total lag after which a server is excluded.  Delays accumulate, so a liar gains nothing by stalling each reply."""
+_SLOWER_MAX: Final = 4
+"""A server lags once it takes this many times as long as all but b servers did, plus a round trip."""
+_ROUND_TRIP_S: Final = 0.25
+
+
+@dataclass(slots=True)
+class Copies:
+    """The servers that have a copy of a block, and the block's encrypted bytes if it was read."""
+
+    name: bytes
+    servers: set[int] = field(default_factory=set)
+    sealed: bytes | memoryview | None = None
+
+
+def left_out_lines(reasons: Mapping[int, str]) -> list[str]:
+    """Return one line of text for each excluded server, with the reason."""
+    return [f"block server {server} was left out: {why}" for server, why in sorted(reasons.items())]
+
+
+class BlockServerGroup:
+    """The group of a cluster's block servers, for sending the same request to all of them.
+
+    ``source`` is the group of another cluster with the same key.  It is asked for blocks that no server here has.
+    """
+
+    def __init__(self, blocks: BlockClient, source: "BlockServerGroup | None" = None) -> None:
+        self.blocks: Final = blocks
+        self.quorums: Final = blocks.cluster.quorums
+        self.left_out: Final[dict[int, str]] = {}
+        """Map from each excluded server to the reason.  Excluded servers get no further requests."""
+        self._source = source
+        self._behind_s = [0.0] * self.quorums.n
+        self._short_timeout_s: float | None = None
+
+    def hurry(self, patience_s: float) -> None:
+        """From now on, exclude up to t servers that lag by ``patience_s``, because others are waiting for this work."""
+        self._behind_s = [0.0] * self.quorums.n
+        self._short_timeout_s = patience_s
+
+    async def each(self, work: Callable[[int], Awaitable[None]], allowed_s: float = 0.0) -> None:
+        """Run ``work`` for each server in parallel.  Exclude any server that raises OSError or lags too much.
+
+        For unevenly distributed work, ``allowed_s`` is extra time that a server may take however fast the others are.
+        """
+        busy = {server: trio.CancelScope() for server in range(self.quorums.n) if server not in self.left_out}
+        began, due = trio.current_time(), math.inf
+
+        async def one(server: int) -> None:
+            nonlocal due
+            await self._attempt(work, server, busy[server])
+            del busy[server]
+            now = trio.current_time()
+            in_time = min(due, began + _SLOWER_MAX * (now - began) + _ROUND_TRIP_S + allowed_s)
+            self._behind_s[server] = max(0.0, self._behind_s[server] + now - in_time)
+            if len(busy) <= self._spare():
+                due = in_time
+                for other, scope in busy.items():
+                    scope.deadline = due + self._patience_s(other)
+
+        async with trio.open_nursery() as nursery:
+            for server in busy:
+                nursery.start_soon(one, server)
+
+    async def _attempt(self, work: Callable[[int], Awaitable[None]], server: int, scope: trio.CancelScope) -> None:
+        try:
+            with scope:
+                await work(server)
+        except OSError as error:
+            self.left_out[server] = error.strerror or str(error)
+        if scope.cancelled_caught:
+            self.left_out[server] = "it took far longer than the others"
+
+    def _patience_s(self, server: int) -> float:
+        return (PATIENCE_S if self._short_timeout_s is None else self._short_timeout_s) - self._behind_s[server]
+
+    def _spare(self) -> int:
+        """Return how many servers may be excluded for being slow."""
+        return self.quorums.b if self._short_timeout_s is None else self.quorums.t - len(self.left_out)
+
+    def reasons(self) -> str:
+        """Return one line that lists the excluded servers and the reasons."""
+        return "; ".join(f"{server}: {why}" for server, why in sorted(self.left_out.items()))
+
+    def require_enough(self) -> None:
+        """Raise LocalError if so many servers are excluded that the others could miss a stored block."""
+        if not is_gone(self.quorums, self.quorums.n - len(self.left_out)):
+            raise LocalError(f"too few block servers answer ({self.reasons()}); see: qunfs status")
+
+    async def claims(self, names: Sequence[bytes]) -> list[Copies]:
+        """Return, for each block, the servers that claim to have it.  The blocks are not read."""
+        found = [Copies(name) for name in names]
+
+        async def ask(server: int) -> None:
+            for copies, has in zip(found, await self.blocks.has(server, names), strict=True):
+                if has:
+                    copies.servers.add(server)
+
+        await self.each(ask)
+        return found
+
+    async def read(self, names: Sequence[bytes]) -> list[Copies]:
+        """Read each block from all servers, and return which servers have a valid copy.
+
+        A result without bytes means that the block is certainly lost.  Raises LocalError if too few servers reply to be
+        sure.
+        """
+        found = [Copies(name) for name in names]
+
+        async def ask(server: int) -> None:
+            for copies, sealed in zip(found, await self.blocks.get_from(server, names), strict=True):
+                if sealed is not None:
+                    copies.servers.add(server)
+                    copies.sealed = sealed
+
+        await self.each(ask)
+        if missing := {copies.name: copies for copies in found if copies.sealed is None}:
+            self.require_enough()
+            for there in await self._source.read(list(missing)) if self._source else ():
+                missing[there.name].sealed = there.sealed
+        return found
