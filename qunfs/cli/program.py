@@ -71,7 +71,7 @@ def top(
       qunfs umount m && qunfs down c
 
     Exit codes: 0 done, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
-    """
+    """  # noqa: D401 - this is the first line of --help
 
 
 def program(words: Sequence[str]) -> typer.Typer:

@@ -29,7 +29,7 @@ from qunfs.protocol.model.operation import Answer, Call
 from qunfs.protocol.model.quorum import threshold
 from qunfs.snapshots.rows import RowSorter as TableRows
 from qunfs.snapshots.table import ID_BYTES, SnapshotReader, TableBuilder
-from tests.dump.conftest import OK, RowSorter, grow, load, new_core, quiet, tree_of
+from tests.dump.conftest import OK, Rows, grow, load, new_core, quiet, tree_of
 from tests.fsck.conftest import Bench, N, bench_on
 from tests.nfs.conftest import ROOT_USER
 from tests.nfs.tree import check_objects
@@ -76,7 +76,7 @@ class Result:
 
     written: DumpStats
     table: list[tuple[bytes, bytes]]
-    rows: RowSorter
+    rows: Rows
     dump: bytes
     steps: int
     """The database has run so many hundreds of instructions."""
@@ -184,7 +184,7 @@ class Crowd:
             await write(self._bench, await self._bench.make(where, name), 1 << 20)
 
 
-async def crowded(bench: Bench, seed: int, share: float, still_s: float | None) -> tuple[Result, list[RowSorter]]:
+async def crowded(bench: Bench, seed: int, share: float, still_s: float | None) -> tuple[Result, list[Rows]]:
     """Return the result of a walk among a crowd, and all states that the tree has had meanwhile."""
     chance = random.Random(seed)
     crowd = Crowd(bench, chance)

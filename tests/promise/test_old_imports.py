@@ -109,13 +109,13 @@ from qunfs.compat.old_names import MOVED
 
 MOVED |= {"qunfs.then": "qunfs.metrics", "qunfs.then.where": "qunfs.metrics.address"}
 MOVED |= {"qunfs.run": "qunfs.bench.workloads.attack.flood"}
-MOVED |= {"qunfs.then.page": "qunfs.metrics.page", "qunfs.earlier": "qunfs.then.where"}
-import qunfs.metrics.page, qunfs.then.page
+MOVED |= {"qunfs.then.page": "qunfs.metrics.endpoint", "qunfs.earlier": "qunfs.then.where"}
+import qunfs.metrics.endpoint, qunfs.then.page
 from qunfs.then import where
 from qunfs.earlier import *
 
 assert parse is where.parse is metrics.address.parse
-assert qunfs.then.page.serve is metrics.page.serve and metrics.page.__name__ == "qunfs.metrics.page"
+assert qunfs.then.page.serve is metrics.endpoint.serve and metrics.endpoint.__name__ == "qunfs.metrics.endpoint"
 runpy.run_module("qunfs.run", run_name="__main__")
 """
 

@@ -32,14 +32,8 @@ RECORDED_RESIZES = ("simulation/test_resize_rules.py",)
 """Run only in protocols that can resize. In earlier ones, their updates would wait forever."""
 DEFINES_BYTES = re.compile(r"Struct\(|struct\.pack|^_?(\w+_)?(FORMAT|MAGIC)\b|CREATE TABLE", re.MULTILINE)
 ALSO = (
-    *(
-        "blocks/names",
-        "blocks/encryption",
-        "block_server/losses",
-        "net/handshake",
-        "net/version_negotiation",
-        "cluster/history",
-    ),
+    *("blocks/names", "blocks/encryption", "block_server/losses", "cluster/history"),
+    *("net/handshake", "net/version_negotiation"),
     *("protocol/model/packing", "protocol/model/private_ids", "protocol/store/resting", "nfsd/locks/monitor_list"),
     *("objects/genesis", "snapshots/table", "upkeep/notices", "upkeep/job_records", "nfsd/handles"),
     *("delegation/backlog", "delegation/commit_timestamps", "own_types/execution", "own_types/values", "own_types/ids"),

@@ -32,7 +32,7 @@ def count_operations() -> None:
     closed_loop.Schedule = start
 
 
-class _Member(clients._Member):
+class _Member(clients._ClientProcess):
     def __init__(self, module: str, task: Any, log: Any, environment: Any) -> None:
         variables = {**environment, _CLIENT_MODULE: module, "PYTHONPATH": os.pathsep.join(sys.path)}
         super().__init__(__spec__.name, task, log, variables)
@@ -53,5 +53,5 @@ class _Clients(clients.Clients):
 
 if __name__ == "__main__":
     count_operations()
-    clients._Member, clients.Clients = _Member, _Clients
+    clients._ClientProcess, clients.Clients = _Member, _Clients
     runpy.run_module(os.environ.get(_CLIENT_MODULE, "qunfs.cli.main"), run_name="__main__")
