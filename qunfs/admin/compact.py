@@ -24,7 +24,7 @@ _POLL_S: Final = 0.1
 _REPLY_TIMEOUT_S: Final = 2.0
 _TIMEOUT_S_MIN: Final = 5.0
 """The shortest timeout.  It must exceed a replica's pause between two rewrites."""
-_TIMED_OUT: Final = "takes longer than --wait allows, and goes on by itself"
+_TIMED_OUT: Final = "takes longer than --wait allows, and continues in the background"
 
 
 async def compact_all(core: QuClient, wait_s: float, show: Callable[[str], None]) -> dict[str, Any]:
@@ -155,7 +155,7 @@ class MaintenanceRunner:
                 await trio.sleep(_POLL_S)
                 before, status = status, await self._ask(server, Chore.NONE)
                 if status.count("uptime_s") < before.count("uptime_s"):
-                    raise _Skipped("has started again meanwhile")
+                    raise _Skipped("was restarted meanwhile")
             if chore is Chore.REWRITE and status.count("rewrites") <= first.count("rewrites"):
                 raise _Skipped(f"has not rewritten its database: {status.rewrite_failure}")
         except _Skipped as why:

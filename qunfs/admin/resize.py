@@ -352,9 +352,9 @@ async def check_snapshots(
     else:
         steps, troubles = [], left_out_lines(done.troubles())
         for name in done.damaged_snapshots:
-            say(f"snapshot {name} cannot be read in full, and no old server has served what it lacks")
+            say(f"snapshot {name} cannot be read in full, and no old server has served its missing blocks")
         if (done.lost_snapshot_blocks or done.damaged_snapshots) and source.left_out:
-            steps.append(f"bring back the old block servers that may have what snapshots lack ({source.reasons()})")
+            steps.append(f"bring back the old block servers that may have missing snapshot blocks ({source.reasons()})")
         if done.unpinned:
             steps.append(f"fix the new block servers, or give another --client ({'; '.join(troubles)})")
         elif done.snapshots and troubles:

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 FILES_SHOWN: Final = 10
 """Maximum number of files that status and upkeep's log list by name."""
 _BYTES_MAX: Final = 64 << 20
-_REMEDY: Final = "write it anew or remove it; to keep what it has: cp -p FILE NEW && mv NEW FILE"
+_REMEDY: Final = "rewrite or remove it; to keep the remaining data: cp -p FILE NEW && mv NEW FILE"
 _NO_NAME: Final = "so it cannot be renamed or linked"
 _CAUSES: Final[dict[int, tuple[str, str]]] = {
     CUT_SHORT: ("killed-mount", "a mount was killed before it had stored them, so it cannot replace another file"),
@@ -63,9 +63,9 @@ def litter_lines(cluster: Cluster, litter: Mapping[int, int]) -> list[str]:
     """Return a report line for each client that has abandoned objects."""
     names, lines = {client.index: client.name for client in cluster.clients}, []
     for index, count in _without_resize_keys(litter):
-        left = f"has left at least {counted(count, 'object')} unfinished or useless"
+        left = f"has abandoned records on at least {counted(count, 'object')}"
         if index in names:
-            lines.append(f"client {names[index]} {left}; crashes and contention leave some, else: qunfs client remove")
+            lines.append(f"client {names[index]} {left}; a few are normal after crashes, else: qunfs client remove")
         else:
             lines.append(f"client number {index}, which was removed, {left}")
     return lines

@@ -61,7 +61,7 @@ def start(
             systemd_units.start(loaded, some, warn)
             return
         if some and systemd_units.are_installed(loaded):
-            warn("warning: only root can give the new servers units, so they will not come back after a reboot")
+            warn("warning: only root can install units for the new servers, so they will not start after a reboot")
         if some and is_root_visiting(loaded.directory):
             warn(f"warning: replicas run as root; the owner of {loaded.directory} will need a chown -R to run them")
         processes.start_and_wait(loaded, some, arguments, on_listening=on_listening)

@@ -103,7 +103,7 @@ def require_may_finish(cluster: Cluster, client: str | None, force: bool) -> str
         return None
     old = "; ".join(releases.against_finishing())
     if old and not force:
-        raise LocalError(f"nothing changed: {old}. Upgrade or start these first; --force shuts out all that are old")
+        raise LocalError(f"nothing changed: {old}. Upgrade or start these first; --force locks out the old ones")
     new = releases.status.those(lambda one: one.newest_protocol >= PROTOCOL)
     waiting = "" if cluster.quorums.contains_quorum(mask_of(new)) else ", and all operations wait"
     return old and f"until they run this release, these are locked out{waiting}: {old}"
@@ -117,7 +117,7 @@ def next_step(releases: Releases, release: str, directory: str) -> str:
     if shut_out := [server for server in status.silent() if status.cause(server) == OTHER_RELEASE]:
         return f"on the machine of {named('server', shut_out)}, run with the newest release: qunfs down, and qunfs up"
     if status.silent():
-        return f"see to {named('server', status.silent())}; on its machine: qunfs up {directory}"
+        return f"check {named('server', status.silent())}; on its machine: qunfs up {directory}"
     if behind:
         return f"bring the newest cluster.toml to {named('server', behind)}, and run there: qunfs reload {directory}"
     if status.cluster.protocol < releases.protocol:

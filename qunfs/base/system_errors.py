@@ -14,8 +14,8 @@ from typing import Final
 from qunfs.protocol.model.errors import QunfsError
 
 _OF_DISKS: Final = {
-    errno.ENOSPC: "make room there",
-    errno.EDQUOT: "raise this user's disk quota, or make room within it",
+    errno.ENOSPC: "free space there",
+    errno.EDQUOT: "raise this user's disk quota, or free space within it",
     errno.EFBIG: "allow larger files (ulimit -f), or use a file system that has them",
     errno.EIO: "check that disk (dmesg), or the log of that mount",
     errno.EROFS: "choose a place that can be written to",

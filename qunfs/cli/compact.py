@@ -83,4 +83,4 @@ def _print_pending_tombstones(cluster: "Cluster", outcome: dict[str, Any], left:
     if outcome["objects_of_earlier_releases"]:
         tell("for objects that an earlier release removed, that time starts now")
     if left:
-        tell(f"some may also wait for {named('replica', left)}: a quorum must agree that they are dead")
+        tell(f"some may also wait for {named('replica', left)}: a quorum must agree that they were removed")

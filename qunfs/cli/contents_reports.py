@@ -46,10 +46,10 @@ def tell_collected(done: "GcResult", grace: str, dry_run: bool) -> None:
     freed = size(sum(swept.deleted_bytes for swept in done.servers))
     print(f"{counted(done.files, 'file')} in {counted(done.blocks, 'block')}; {freed} {deleted}")
     if pinned := sum(swept.pinned_bytes for swept in done.servers):
-        print(f"snapshots hold {size(pinned)} until their dates; to free it see: qunfs snapshot drop --help")
+        print(f"snapshots hold {size(pinned)} until they expire; to free it see: qunfs snapshot drop --help")
     if waiting := sum(swept.waiting_bytes for swept in done.servers):
         print(
-            f"{size(waiting)} can go {grace} after a run has marked them; to free it now see: qunfs contents gc --help"
+            f"{size(waiting)} can be deleted {grace} after gc marked them; to free it now see: qunfs contents gc --help"
         )
 
 

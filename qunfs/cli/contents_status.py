@@ -108,9 +108,9 @@ class ContentsStatus:
             return "the snapshots are unknown: too few block servers answer"
         if not reported["count"]:
             return f"no snapshots; to take them regularly, see: qunfs snapshot schedule {where}"
-        held = "the next gc will measure the space that only they hold"
+        held = "the next gc will measure the space that only snapshots hold"
         if reported["bytes"] is not None:
-            held = f"only they held {size(reported['bytes'])} at the gc of {date(reported['bytes_at'])}"
+            held = f"they alone held {size(reported['bytes'])} at the gc of {date(reported['bytes_at'])}"
         return f"{counted(reported['count'], 'snapshot')}, the newest of {date(int(reported['newest']))}; {held}"
 
     def tell_of_mounts(self) -> None:

@@ -69,7 +69,7 @@ class FaultInjector:
         for server in self.crashing:
             processes.kill(cluster, server)
             self._set_state(server, "killed")
-        self._emit_event(f"{_name(self.crashing)} killed with SIGKILL; PostMark goes on")
+        self._emit_event(f"{_name(self.crashing)} killed with SIGKILL; PostMark continues")
         while self._tenths < RETURN_TENTH:
             yield
         began = time.monotonic()
@@ -87,7 +87,7 @@ class FaultInjector:
         yield from self._await_listening(self.lying, launched)
         for server in self.lying:
             self._set_state(server, "lying", f"lied ({LIE})")
-        self._emit_event(f"{_name(self.lying)} lying from now on ({LIE}); PostMark goes on")
+        self._emit_event(f"{_name(self.lying)} lying from now on ({LIE}); PostMark continues")
         self.finished = True
 
     def _await_listening(self, servers: list[int], pids: dict[int, int]) -> Iterator[None]:

@@ -100,7 +100,7 @@ def _print_summary(written: "DumpStats", is_snapshot: bool) -> None:
     if not (written.moment or is_snapshot):
         say("the tree is complete, but not as it was at one moment: files kept changing during the dump")
     if written.set_aside:
-        say(f"{counted(written.set_aside, 'object')} in /{ASIDE.decode()}: they kept moving, or have no name")
+        say(f"{counted(written.set_aside, 'object')} in /{ASIDE.decode()}: constantly moved, or orphaned")
     if written.left_out or written.mended:
         done = f"{counted(written.left_out, 'name')} left out, {written.mended} counts and locations corrected"
         say(f"the namespace has faults: {done}; qunfs fsck says which")

@@ -66,15 +66,15 @@ def _classify_record(
     elif quorums.contains_quorum(holders):
         name, reason = "complete", f"{held}, a quorum"
     elif record == ZERO:
-        name, reason = "proven", "every object begins with it"
+        name, reason = "proven", "it is every object's initial version"
     elif record.kind is not Kind.BARRIER and proof.of_version(record):
         name, reason = "proven", f"{held}, but other records show that its version is established"
     elif quorums.contains_repairable(holders):
         name, reason = "repairable", f"{held}: no quorum, but enough that it may be established"
     elif quorums.exceeds_malevolent(holders):
-        name, reason = "incomplete", f"{held}: under way, or it has lost to another"
+        name, reason = "incomplete", f"{held}: in progress, or it lost to a competing update"
     else:
-        name, reason = "incomplete", f"{held}: under way, abandoned, or made up by a liar"
+        name, reason = "incomplete", f"{held}: in progress, abandoned, or forged by a lying replica"
     return {"class": name, "reason": reason}
 
 
@@ -116,9 +116,9 @@ def _next_step(quorums: QuorumSystem, sight: ObjectReport, proof: Proof) -> Json
     kind, source, _, latest = classify(quorums, ObjectHistorySet.of(sight.obj, sight.histories, view), proof)
     reasons = {
         Kind.METHOD: f"the latest record, {latest}, is complete, so an update can build on it",
-        Kind.COPY: f"the barrier {latest} is complete, so version {source.src} can be carried past it",
+        Kind.COPY: f"the barrier {latest} is complete, so version {source.src} can be copied past it",
         Kind.BARRIER: f"the latest record, {latest}, is not complete; unless a client can complete it or find a quorum "
-        f"without it, a barrier stops the contenders and a copy carries version {source.src} on",
+        f"without it, a barrier stops the contenders and a copy brings version {source.src} forward",
     }
     return {"kind": kind.name, "view": servers_of(view), "reason": reasons[kind]}
 

@@ -70,7 +70,7 @@ def rebuild(
             f"qunfs rebuild {shlex.quote(str(directory))} --server {server}"
         )
         if cluster.replicates_contents:
-            say("do run that: only a client can give the server its blocks again")
+            say("that step is required: only a client can restore the server's blocks")
         return
     with ProgressLine() as line:
         show = rarely(line)

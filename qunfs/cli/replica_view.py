@@ -67,7 +67,7 @@ def accusations(found: Sequence[Suspect]) -> Iterator[str]:
         first, last = _clock(suspect["first"]), _clock(suspect["last"])
         yield f"replica {suspect['server']}: {verdict}, since {first}, last {last}"
         yield from wrapped(suspect["text"], "  ")
-        yield from wrapped(f"told by {suspect['told_by']}", "  ")
+        yield from wrapped(f"reported by {suspect['told_by']}", "  ")
 
 
 def table(found: Sequence[Suspect]) -> "Table":

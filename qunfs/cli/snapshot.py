@@ -350,7 +350,7 @@ def drop(
 def _before_s(text: str | None) -> float | None:
     before_s = _parsed(parse_time, text, "--before")
     if before_s is not None and before_s > time.time():
-        say(f"warning: {text} is in the future, so --before leaves out no snapshot")
+        say(f"warning: {text} is in the future, so --before excludes no snapshot")
     return before_s
 
 

@@ -142,7 +142,7 @@ def diff(
             path = await locate(cluster, wanted.path, [other, old.core], say)
             tops = await _read(old, path), await _read(new, path)
             if tops == (None, None):
-                raise LocalError(f"{path_text(path)} is on neither side; {FROM_THE_ROOT}")
+                raise LocalError(f"{path_text(path)} is in neither of the compared trees; {FROM_THE_ROOT}")
             show("")
             reports.tell_changes(first, second, changes(old, new, path, tops, {}), as_json)
         return True
@@ -212,7 +212,7 @@ async def _snapshots_in(catalog: Catalog) -> list[Snapshot]:
     """Return the snapshots that can be opened, and print a message about each lost one."""
     found = await catalog.snapshots()
     for lost in catalog.headless:
-        say(f"snapshot {lost} is lost: no block server has served its head")
+        say(f"snapshot {lost} is lost: no block server has served its head block")
     return found
 
 
@@ -241,4 +241,4 @@ async def _older_snapshot_hint(catalog: Catalog, older: list[Snapshot], path: Pa
                 return f"the newest one that has it is {snapshot}"
         except (OSError, LocalError):
             continue
-    return f"neither has an older one ({FROM_THE_ROOT})"
+    return f"no older snapshot has it either ({FROM_THE_ROOT})"

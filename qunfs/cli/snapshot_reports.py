@@ -23,7 +23,9 @@ from qunfs.upkeep.server_group import left_out_lines
 _SIGNS: Final = {"added": "+", "removed": "-", "changed": "M"}
 _LATE_NS: Final = 600 * 10**9
 _REASONS_SHOWN: Final = 20
-_MIXING_WARNING: Final = "warning: this mixes files of two times, which can damage a database or a repository"
+_MIXING_WARNING: Final = (
+    "warning: this mixes files from two points in time, which can damage a database or a repository"
+)
 _COUNTS: Final = ("directories", "files", "size", "left_out", "set_aside", "local_files", "unprotected_files")
 
 

@@ -68,7 +68,7 @@ def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: b
 def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     """Print the status of replicas, block servers and mounts."""
     with ProgressLine() as line:
-        line.show_on_terminal("asking the replicas")
+        line.show_on_terminal("querying the replicas")
         view = collect(load(directory), client)
     cluster, status, found = view.cluster, view.status, problems(view)
     contents = ContentsStatus(cluster, client, view) if cluster.replicates_contents else None

@@ -79,7 +79,7 @@ async def _run_full_screen(core: QuClient, console: Console, delay_s: float) -> 
         console.screen() as screen,
     ):
         number = None
-        screen.update(Text("asking the replicas; q quits"))
+        screen.update(Text("querying the replicas; q quits"))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_show, core, delay_s, None, lambda frame: _draw(console, screen.update, frame))
             nursery.start_soon(_cancel_at_q, nursery.cancel_scope)
@@ -91,7 +91,7 @@ async def _run_full_screen(core: QuClient, console: Console, delay_s: float) -> 
 def _draw(console: Console, update: Callable[[Text], None], frame: str) -> None:
     lines = frame.splitlines()
     hidden = len(lines) - console.height + 1
-    foot = f"{hidden} more lines need a higher window; q quits" if hidden > 0 else "q quits"
+    foot = f"{hidden} more lines need a taller window; q quits" if hidden > 0 else "q quits"
     console.control(Control.home())
     update(Text("\n".join([*lines[: console.height - 1], foot])))
 

@@ -46,7 +46,7 @@ def helper(
     if pids := processes.wait_gone(pids, mounts.UNMOUNT_STEP_SECONDS):
         say(f"{NAME}: waiting for process {pids[0]} to send its last changes")
     if processes.wait_gone(pids, _EXIT_TIMEOUT_S):
-        say(f"{NAME}: process {pids[0]} goes on; a bind mount or a container may still have {mountpoint}")
+        say(f"{NAME}: process {pids[0]} keeps running; a bind mount or a container may still have {mountpoint}")
     elif folder is not None and (left := unmount_warning(folder)):
         say(f"{NAME}: {left}")
 

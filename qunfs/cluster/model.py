@@ -381,7 +381,7 @@ class Cluster:
                 secret = private.exchange(X25519PublicKey.from_public_bytes(other.mac_public))
             except ValueError as error:
                 raise LocalError(
-                    f"{self._toml}: server[{other.index}].mac_public is no X25519 key; restore it"
+                    f"{self._toml}: server[{other.index}].mac_public is not an X25519 key; restore it"
                 ) from error
             kdf = HKDF(SHA256(), length=32, salt=self.identity, info=b"qunfs history authenticator" + ends)
             keys[other.index] = kdf.derive(secret)
@@ -501,7 +501,9 @@ def _tls_identity(directory: Path, peer: Peer, pinned_der: bytes) -> TlsIdentity
     try:
         shown_der = ssl.PEM_cert_to_DER_cert(_read_private(identity.certificate))
     except ValueError as error:
-        raise LocalError(f"{identity.certificate}: not a PEM certificate; copy it from the cluster's maker") from error
+        raise LocalError(
+            f"{identity.certificate}: not a PEM certificate; copy it from where the cluster was made"
+        ) from error
     if shown_der != pinned_der:
         raise LocalError(f"{identity.certificate}: not the certificate of {peer} in {FILE_NAME}; restore the right one")
     return identity

@@ -36,7 +36,7 @@ class ResizeGate:
             return ""
         if self._cluster.is_new_set:
             return CLOSED
-        return f"{SEALED}, and clients need version {resize.new.number} of {FILE_NAME} or a later one to go on"
+        return f"{SEALED}, and clients need version {resize.new.number} of {FILE_NAME} or later to continue"
 
     def let_in(self, peer: Peer) -> bool:
         """Seal or open the server if ``peer`` is the key for that, and return whether ``admitted`` changed.

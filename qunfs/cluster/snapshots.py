@@ -81,7 +81,7 @@ def parse_schedule(words: Sequence[str], warn: Warn = warn_on_stderr) -> tuple[S
             raise LocalError(f"{word!r} is not a rule; write EVERY:KEEP, such as 1h:2d")
         rule = ScheduleRule(parse_period(every, warn), parse_period(keep, warn))
         if rule.keep_s < rule.every_s:
-            raise LocalError(f"{word} would leave times without a snapshot; write EVERY:KEEP, such as 1h:2d")
+            raise LocalError(f"{word} would leave gaps without a snapshot; write EVERY:KEEP, such as 1h:2d")
         rules.add(rule)
     if (kept := sum(rule.keep_s / rule.every_s for rule in rules)) > KEPT_MAX:
         raise LocalError(

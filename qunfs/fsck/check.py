@@ -73,28 +73,28 @@ class Check:
         torn = book.number("SELECT count(*) FROM object WHERE torn")
         if second.unsettled or torn:
             report.notes.append(
-                f"{second.unsettled + torn} directories or objects changed all the time and could not be judged: "
-                "check again when there is less to do"
+                f"{second.unsettled + torn} directories or objects kept changing and could not be checked: "
+                "check again under less load"
             )
         if second.unread:
             them = "1 directory" if second.unread == 1 else f"{second.unread} directories"
-            they = "it names" if second.unread == 1 else "they name"
-            report.notes.append(f"{them} cannot be read: what {they} cannot be judged")
+            they = "its" if second.unread == 1 else "their"
+            report.notes.append(f"{them} cannot be read: {they} entries cannot be checked")
         if self.repair:
             await Repairs(self.core, self.service, census.holders, self.on_progress).run(faults)
         report.faults += faults
         if any(len([fault for fault in suspected if fault.kind is kind]) == FINDINGS_MAX for kind in Kind):
-            report.notes.append(f"only the first {FINDINGS_MAX} faults of a kind are told of: check again afterwards")
+            report.notes.append(f"only the first {FINDINGS_MAX} faults of a kind are listed: check again afterwards")
 
     async def _check_contents(self, book: ScanDatabase, report: Report) -> None:
         if self.contents is None or not (self.contents / "store").exists():
-            report.notes.append("no contents folder to look at")
+            report.notes.append("no contents folder to check")
             return
         self.on_progress(f"checking {self.contents}")
         try:
             check = ContentsCheck(self.contents, self.core, self.open_folder)
         except LocalError as error:
-            report.notes.append(f"contents were not looked at: {error}")
+            report.notes.append(f"contents were not checked: {error}")
             return
         try:
             faults = await check.faults(book)
@@ -105,7 +105,7 @@ class Check:
         for fault in faults:
             fault.path = fault.path or book.path(fault.obj)
         for obj in check.shortened[:FINDINGS_MAX]:
-            report.notes.append(f"{book.path(obj)} has lost an unsynced end in a power cut")
+            report.notes.append(f"{book.path(obj)} has lost its last unsynced bytes in a power cut")
         report.contents = check.files
         report.faults += faults
 
@@ -118,8 +118,8 @@ class Check:
             report.notes.append(f"replica {server} was left out: {why}")
         for server in sorted(census.skipped):
             report.notes.append(
-                f"replica {server} lists far more objects than the others (a client has littered there, or it lies), "
-                "or was late for a while: not all were counted"
+                f"replica {server} lists far more objects than the others (it holds abandoned records, or lies), "
+                "or was slow for a while: not all its objects were counted"
             )
         lagging = LaggingReplicas(self.core, self.replicas, self.quorums, census)
         unseen = await self._report_possible_losses(book, lagging, census, report)
@@ -152,14 +152,14 @@ class Check:
                 forgetful |= 1 << server
             if status is not None and not status.is_ready:
                 report.notes.append(
-                    f"replica {server} has lost its data and still learns it from the others: do not stop another one"
+                    f"replica {server} has lost its data and is still rebuilding: do not stop another replica"
                 )
         unseen = await lagging.unseen(census.unseen, forgetful)
         report.unseen = len(unseen)
         if unseen:
             some = ", ".join([book.path(obj) for obj in unseen[:EXAMPLES_MAX]])
             report.notes.append(
-                f"too few replicas hold the newest version of objects for it to count: {len(unseen)}, such as {some}; "
-                "a client was cut off when it changed them, or replicas have lost what they had answered"
+                f"objects whose newest version is on too few replicas to be read: {len(unseen)}, such as {some}; "
+                "a client was cut off when it changed them, or replicas have lost acknowledged updates"
             )
         return set(unseen)

@@ -37,9 +37,9 @@ def suspicions(book: ScanDatabase) -> list[Fault]:
 
 def _unreadable(book: ScanDatabase) -> Iterator[Fault]:
     if book.number("SELECT count(*) FROM object WHERE id = ? AND (state = 2 OR parent != id)", ROOT):
-        yield Fault(Kind.UNREADABLE, ROOT, text="the root directory is not there, or has a parent")
+        yield Fault(Kind.UNREADABLE, ROOT, text="the root directory is missing, or has a parent")
     for (obj,) in book.each("SELECT id FROM object WHERE state = 3 ORDER BY id"):
-        yield Fault(Kind.UNREADABLE, obj, text="its rows make no sense")
+        yield Fault(Kind.UNREADABLE, obj, text="its stored state is malformed")
 
 
 def _dangling(book: ScanDatabase) -> Iterator[Fault]:
@@ -48,7 +48,7 @@ def _dangling(book: ScanDatabase) -> Iterator[Fault]:
         "WHERE o.id IS NULL OR o.state = 2 ORDER BY e.dir, e.name"
     )
     for where, name, obj in book.each(query):
-        yield Fault(Kind.DANGLING, obj, where, name, f"names object {obj & (1 << 64) - 1:x}, which is not there")
+        yield Fault(Kind.DANGLING, obj, where, name, f"names object {obj & (1 << 64) - 1:x}, which does not exist")
 
 
 def _mistyped(book: ScanDatabase) -> Iterator[Fault]:
@@ -179,7 +179,7 @@ _INDEX_QUERIES: Final = (
     (
         "SELECT o.id, (SELECT count(*) FROM entry WHERE dir = o.id) AS n FROM object o "
         "WHERE o.directory AND o.state = 1 AND n != o.entries",
-        "a counter of entries that should say {count}",
+        "an entry count that should be {count}",
     ),
     (
         f"SELECT o.id, 2 + (SELECT count(*) FROM entry WHERE dir = o.id AND type = {_DIRECTORY}) AS n FROM object o "
@@ -226,7 +226,7 @@ def _cycles(book: ScanDatabase) -> Iterator[Fault]:
         where, name = cycle[member]
         ctime = book.number("SELECT ctime FROM object WHERE id = ?", member)
         below = _count_below(book, member)
-        text = f"{len(cycle)} directories name each other, and nothing else leads to the {below + 1} objects there"
+        text = f"{len(cycle)} directories form a cycle, so {below + 1} objects are unreachable from the root"
         yield Fault(Kind.CYCLE, member, where, name, text, (ctime,))
         book.rows(_BELOW + "DELETE FROM loose WHERE id IN below", member, member)
         book.rows("DELETE FROM loose WHERE id = ?", member)

@@ -88,11 +88,11 @@ class ContentsCheck:
                 gone = reply is not None and reply.status is nfsstat3.NFS3ERR_STALE
                 text = "the file is gone" if gone else ""
             elif attributes.type is not ftype3.NF3REG:
-                text = "the object is no file that has contents"
+                text = "the object is not a regular file"
             elif attributes.store == REPLICATED:
-                text = "the file's contents are replicated by now, and this copy is left over"
+                text = "the file's contents are now replicated, and this copy is left over"
             elif attributes.store not in (b"", self._store.identity):
-                text = "the file's contents are another client's by now"
+                text = "the file's contents are now in another client's folder"
             else:
                 text = ""
             if text:

@@ -25,8 +25,8 @@ _ORDER: Final = (Kind.DANGLING, Kind.TYPE, Kind.PARENT, Kind.TWICE, Kind.LINKS, 
 
 _DONE: Final = {
     Kind.DANGLING: "the name was removed",
-    Kind.TYPE: "the entry says the right type",
-    Kind.PARENT: "it says the right parent",
+    Kind.TYPE: "the entry's type was corrected",
+    Kind.PARENT: "its parent was corrected",
     Kind.TWICE: "this name was removed",
     Kind.LINKS: "the link count was set",
     Kind.INDEX: "it was rebuilt",
@@ -90,14 +90,14 @@ class Repairs:
     async def _obstacle(self, fault: Fault) -> str | None:
         """Return why a fault cannot be repaired, if that is known beforehand."""
         if fault.kind is Kind.TWICE and fault.keep is None:
-            return "no name of the root directory can stay: somebody has to look at it"
+            return "the root directory must not have a name: this needs manual repair"
         if fault.kind is Kind.DANGLING and is_valid(fault.obj):
             if self._holders is None:
-                return "the name stays: without holders, nobody asks whether some replica still holds what it names"
+                return "the name stays: without holders, it is unknown whether a replica still has its object"
             if holders := await self._holders(fault.obj):
-                return f"the name stays: replicas {holders} still hold what it names, and others may have lost it"
+                return f"the name stays: replicas {holders} still hold its object, and others may have lost it"
         if fault.kind in (Kind.ORPHAN, Kind.CYCLE) and await self._find_lost_and_found() is None:
-            return "/lost+found cannot be used: it is no directory of root's"
+            return "/lost+found cannot be used: it is not a directory owned by root"
         return None
 
     async def _repair(self, fault: Fault) -> Reply:

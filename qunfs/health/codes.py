@@ -34,10 +34,10 @@ NONE, (VOTES, METADATA, BLOCKS, CONFIG) = Impact.NONE, Impact
 class Code(Enum):
     """A kind of problem.  The names are stable, because programs see them.  DIR and I in a remedy are filled in."""
 
-    UNAVAILABLE = CRITICAL, NONE, "fix the problems of the servers"
+    UNAVAILABLE = CRITICAL, NONE, "fix the servers' problems"
     NO_SPACE = CRITICAL, NONE, "nothing can be created until there is free space; removing still works"
     BLOCKS_UNWRITABLE = CRITICAL, NONE, "start more block servers, or free space on them"
-    RESIZE_PAUSED = CRITICAL, NONE, "if its command has ended, run where it began: qunfs resize DIR, or with --cancel"
+    RESIZE_PAUSED = CRITICAL, NONE, "if qunfs resize has exited, rerun or --cancel it on its machine: qunfs resize DIR"
     REPLICA_DOWN = WARNING, VOTES | METADATA, "check the network, and its log"
     REPLICA_STARTING = WARNING, VOTES, "start the other servers, or repair its links"
     REPLICA_REBUILDING = WARNING, VOTES | METADATA, "wait for it: qunfs rebuild DIR --server I"
@@ -45,7 +45,7 @@ class Code(Enum):
     DISK_FULL = WARNING, VOTES, "free space on its disk"
     DATA_DAMAGED = WARNING, METADATA, "check its disk, then run: qunfs rebuild DIR --server I --from-nothing"
     CLOCK_WRONG = WARNING, VOTES, "set its clock"
-    LINK_BROKEN = WARNING, VOTES, "see to the network between them, and their logs, before you stop a server"
+    LINK_BROKEN = WARNING, VOTES, "check the network between them, and their logs, before you stop a server"
     SERVER_LIES = WARNING, VOTES | METADATA | BLOCKS, "replace it: qunfs server replace DIR I"
     CONFIG_OUTDATED = WARNING, CONFIG, "bring it the newest cluster.toml, and run there: qunfs reload DIR"
     CONFIG_FORKED = WARNING, CONFIG, "compare the files, and bring one of them to all machines"
@@ -57,21 +57,29 @@ class Code(Enum):
     BLOCK_SPACE_LOW = WARNING, NONE, "to free space, remove files and run: qunfs contents gc DIR"
     SNAPSHOTS_HOLD_SPACE = WARNING, NONE, "the servers' operators can free it: qunfs snapshot drop DIR --before TIME"
     SNAPSHOTS_HOLD_QUOTA = WARNING, NONE, "raise it with qunfs client quota, or: qunfs snapshot drop DIR --before TIME"
-    FILES_UNREADABLE = WARNING, NONE, "restore or remove what this lists, then repeat it: qunfs contents scrub DIR"
-    SNAPSHOTS_DAMAGED = WARNING, NONE, "take a new snapshot; this names the damaged ones: qunfs contents scrub DIR"
+    FILES_UNREADABLE = (
+        WARNING,
+        NONE,
+        "restore or remove the files that a scrub lists, then scrub again: qunfs contents scrub DIR",
+    )
+    SNAPSHOTS_DAMAGED = WARNING, NONE, "take a new snapshot; to list the damaged ones, run: qunfs contents scrub DIR"
     COPIES_MISSING = WARNING, NONE, "when the block servers work, run: qunfs contents scrub DIR --quick"
-    BLOCK_SERVER_ACCUSED = WARNING, NONE, "if a scrub by a client that you trust agrees: qunfs server replace DIR I"
+    BLOCK_SERVER_ACCUSED = WARNING, NONE, "if a scrub by a trusted client confirms this: qunfs server replace DIR I"
     UPKEEP_FAILED = WARNING, NONE, "see the log of upkeep"
     UPKEEP_LATE = WARNING, NONE, "see its log, or start: qunfs upkeep DIR"
     SNAPSHOT_MISSED = WARNING, NONE, "see the log of upkeep, or start: qunfs upkeep DIR"
     NAMESPACE_LOST = WARNING, NONE, "before the snapshots expire, restore one of: qunfs snapshot list DIR"
-    RESIZE_UNFINISHED = WARNING, NONE, "bring it here, or if there is none yet, run where it began: qunfs resize DIR"
+    RESIZE_UNFINISHED = (
+        WARNING,
+        NONE,
+        "copy that file here, or finish the resize on the machine that began it: qunfs resize DIR",
+    )
     BLOCKS_UNKNOWN = UNKNOWN, BLOCKS, "upgrade it, or run this command on a client's machine"
     SCRUB_UNKNOWN = UNKNOWN, NONE, "when operations work, run: qunfs contents scrub DIR --quick"
     NO_CLIENT_KEYS = UNKNOWN, NONE, "run this command on a client's machine to see those"
     CLIENT_OUTDATED = NOTICE, CONFIG, "bring the newest cluster.toml there"
     CLIENT_CUT_OFF = NOTICE, CONFIG, "bring it the newest cluster.toml, or check its network"
-    CLOCK_SKEWED = NOTICE, NONE, "set it"
+    CLOCK_SKEWED = NOTICE, NONE, "set the clock"
     UPGRADE_UNFINISHED = NOTICE, NONE, "the next step is shown by: qunfs upgrade DIR"
     RESIZE_RUNNING = NOTICE, NONE, "see: qunfs resize DIR"
     MOUNT_KILLED = NOTICE, NONE, "unmount it, and mount again"

@@ -25,7 +25,7 @@ from qunfs.upkeep.shortage import is_out_of_quota, shortage_of
 
 LOST_NAMESPACE: Final = "the replicas have lost their data: they know of no file, but snapshots have some"
 _LIES: Final = (Ground.WRONG_BLOCK.value, Ground.MALFORMED.value)
-_UNACKNOWLEDGED: Final = "serves, but too few others have noted how recent its data is"
+_UNACKNOWLEDGED: Final = "serves, but too few others have acknowledged how recent its data is"
 
 
 class Health(IntEnum):
@@ -146,13 +146,13 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
         progress, outdated = replicas.progress(server, replica), f"{name} uses version {version}, not {latest}"
         rules = {
             "clock": (Code.CLOCK_WRONG, server in status.wrong_clocks, clocks.get(server, "")),
-            "is learning its data from the others": (Code.REPLICA_REBUILDING, replica.is_rebuilding, progress),
+            "is rebuilding its data from the others": (Code.REPLICA_REBUILDING, replica.is_rebuilding, progress),
             replicas.STARTING: (Code.REPLICA_STARTING, replica.is_starting, ""),
             _UNACKNOWLEDGED: (Code.START_UNACKNOWLEDGED, replica.is_unnoted, ""),
             "disk full": (Code.DISK_FULL, replica.is_full, ""),
             "has damaged data": (Code.DATA_DAMAGED, damaged > 0, damage),
-            "goes by an older cluster.toml": (Code.CONFIG_OUTDATED, version < latest, outdated),
-            "goes by a fork of this machine's cluster.toml": (Code.CONFIG_FORKED, server in forks, ""),
+            "uses an older cluster.toml": (Code.CONFIG_OUTDATED, version < latest, outdated),
+            "uses a fork of this machine's cluster.toml": (Code.CONFIG_FORKED, server in forks, ""),
         }
         for text, (code, applies, detail) in rules.items():
             if applies:
@@ -212,13 +212,13 @@ def _of_block_servers(view: ClusterView) -> Iterator[Problem]:
         if state.losses:
             yield Problem(Code.BLOCKS_LOST, server, f"{name}: has lost blocks")
         elif state.is_up and state.losses is None:
-            yield Problem(Code.BLOCKS_UNKNOWN, server, f"{name}: tells only clients whether it has lost blocks")
+            yield Problem(Code.BLOCKS_UNKNOWN, server, f"{name}: reports lost blocks only to clients")
     if writable < needed:
         text = f"{counted(writable, 'block server')} can store a block, and each block needs {needed}"
         yield Problem(Code.BLOCKS_UNWRITABLE, None, text)
     usages = [state.usage for state in view.blocks.values() if state.usage]
     if shortage_of(view.cluster, usages).disks or any(state.is_full for state in view.blocks.values()):
-        yield Problem(Code.BLOCK_SPACE_LOW, None, "block servers are short of room")
+        yield Problem(Code.BLOCK_SPACE_LOW, None, "block servers are low on space")
         if view.snapshots():
             yield Problem(Code.SNAPSHOTS_HOLD_SPACE, None, "snapshots hold removed files")
 
@@ -261,10 +261,10 @@ def _of_upkeep(view: ClusterView) -> Iterator[Problem]:
     for job, record in view.records.upkeep.items():
         every_s = period_s(view.cluster, job)
         if record.failures:
-            remedy = f"it is tried again, or run: qunfs contents {job} DIR"
+            remedy = f"it will be retried, or run: qunfs contents {job} DIR"
             yield Problem(Code.UPKEEP_FAILED, None, f"{job} failed: {record.trouble}", remedy=remedy)
         elif up_s > min(every_s, 3600) + 3 * record.took_s and now > record.late(every_s):
-            remedy = f"{record.runner} is still at it" if record.runner and now < record.due(every_s) else ""
+            remedy = f"{record.runner} is still running it" if record.runner and now < record.due(every_s) else ""
             yield Problem(Code.UPKEEP_LATE, None, f"no {job} has ended since {date(record.since)}", remedy=remedy)
     if view.has_lost_namespace:
         yield Problem(Code.NAMESPACE_LOST, None, LOST_NAMESPACE)

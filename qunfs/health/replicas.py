@@ -36,7 +36,7 @@ WORTH_TELLING_S: Final = 5.0
 STARTING: Final = "is starting, and waits until enough others have answered it"
 _CONNECTION_REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 Suspect = dict[str, Any]
-_UNPROVEN_SUFFIX: Final = "; unless who tells it lies"
+_UNPROVEN_SUFFIX: Final = "; unless the reporter lies"
 _LATEST_NS: Final = 1 << 62
 _GROUNDS: Final = {ground.value: ground for ground in (Ground.WRONG_DATA, Ground.MALFORMED)}
 """The kinds of misbehaviour that one replica can observe in another, by name."""
@@ -63,7 +63,7 @@ REMEDIES: Final = {
     CLOSED: "it is a new server of a resize, and lacks the last cluster.toml",
     "refused": "nothing listens at that address; start the server there, or see its log",
     "time-out": "its host is down or overloaded, its process hangs, or a firewall drops packets",
-    "wrong certificate": "if it has new keys, fetch the newest cluster.toml; else see who has its port",
+    "wrong certificate": "if it has new keys, fetch the newest cluster.toml; else check what listens on its port",
     "another cluster.toml": "bring it the newest file and run qunfs reload, unless this client was removed",
     OTHER_RELEASE: "it, or this program, is too old for the cluster's protocol; see: qunfs upgrade DIR",
     "unknown host": "check the name in cluster.toml, and the name service",
@@ -163,7 +163,7 @@ def progress(server: int, status: ReplicaStatus) -> str:
         return f"server {server} {STARTING}"
     done, part, size = map(status.count, ("objects_learnt", "learnt_part", "synced_bytes"))
     if part >= 1:
-        far = f"{done:,.0f} objects, {int(status.count('objects_unsettled')):,} left that clients have left half done"
+        far = f"{done:,.0f} objects, {int(status.count('objects_unsettled')):,} with unfinished updates remaining"
     # Estimate the total from the fraction of the id space that has been covered.
     elif done and (share := part_of_files(part * 2**64)):
         digits = 0 if done / share < 10_000 else -3
@@ -266,7 +266,7 @@ def older(status: ClusterStatus, records: Sequence[MountRecord]) -> list[Outdate
     for server, one in status.replicas.items():
         version = one.file_version
         if server in forks:
-            text = f"replica {server} has another version {version}, a fork: first compare with qunfs client list"
+            text = f"replica {server} uses a fork of version {version}: first compare with qunfs client list"
             found.append(OutdatedConfig(f"replica {server}", version, text))
         elif version is not None and version < latest:
             found.append(OutdatedConfig(f"replica {server}", version, f"replica {server} uses version {version}"))

@@ -29,4 +29,4 @@ def tell_ready(status: str) -> None:
             manager.settimeout(_PATIENCE_S)
             manager.sendto(f"READY=1\nSTATUS={status}".encode(), "\0" + address[1:] if address[0] == "@" else address)
     except OSError as error:
-        log.warning("cannot tell the service manager at %s that this is ready: %s", address, error)
+        log.warning("cannot notify the service manager at %s of readiness: %s", address, error)

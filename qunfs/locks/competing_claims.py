@@ -12,7 +12,9 @@ from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX, WANTED_MAX
 
 _FULL: Final = f"too many mounts and servers lock one file: the limit is {CLIENT_CLAIMS_MAX} for each client"
 _TOO_MANY: Final = f"too many locked ranges: the limit is {HELD_MAX} while another mount or server also locks the file"
-_TOO_ROUGH: Final = f"cannot tell if the range is free: another mount or server has over {HELD_MAX} locks on the file"
+_TOO_ROUGH: Final = (
+    f"cannot determine whether the range is free: another mount or server has over {HELD_MAX} locks on the file"
+)
 
 
 class CompetingClaims:

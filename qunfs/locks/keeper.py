@@ -234,7 +234,7 @@ class ClaimKeeper:
             try:
                 may_pause = await self._step()
             except QunfsError as error:
-                self._refuse(self._free_requests(), LocksUnavailable(f"no lock can be had ({error}); {_REMEDY}"))
+                self._refuse(self._free_requests(), LocksUnavailable(f"cannot acquire a lock ({error}); {_REMEDY}"))
                 self._who = self._accepted_credentials
                 if self.claim is not None or self._reliance.is_rung():
                     await self._runtime.signal().wait(RETRY_S)

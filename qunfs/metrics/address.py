@@ -20,4 +20,4 @@ def parse(text: str, server: int = 0) -> tuple[str, int]:
             port += server
         if port <= _PORT_MAX:
             return match[1] or match[2] or "127.0.0.1", port
-    raise LocalError(f"{text!r} is no address for metrics: give PORT or HOST:PORT, such as 9470 or 0.0.0.0:9470")
+    raise LocalError(f"{text!r} is not a metrics address: give PORT or HOST:PORT, such as 9470 or 0.0.0.0:9470")

@@ -20,7 +20,10 @@ _COUNTERS: Final[endpoint.Table] = {
     "retries_total": ("retries", "Updates retried."),
     "repairs_total": ("repairs", "Repairs of objects."),
     "refused_updates_total": ("updates refused", "Updates acknowledged with -o writeback, then refused by replicas."),
-    "overtakes_total": ("holders overtaken", "Times this client stopped waiting for another's write-back queue."),
+    "overtakes_total": (
+        "holders overtaken",
+        "Times this client stopped waiting for another client's write-back queue.",
+    ),
     "overtaken_total": ("leases overtaken", "Times another client stopped waiting for this write-back queue."),
     "network_bytes_total": ("wire_bytes", "Bytes to and from replicas."),
     "block_network_bytes_total": ("block_wire_bytes", "Bytes to and from block servers."),

@@ -33,7 +33,10 @@ _REPLICA: Final[endpoint.Table] = {
     "rewrites_total": ("rewrites", "Rewrites of the database, which release unused disk space."),
     "sweep_passes_total": ("sweep_passes", "Sweep passes, which prune the old versions of idle objects."),
     "longest_stall_seconds": ("stall_s_max", "Longest pause for a checkpoint or a sweep step since startup."),
-    "unnoted": ("unnoted", "1 while the replica serves although too few others have acknowledged its start."),
+    "unnoted": (
+        "unnoted",
+        "1 while the replica serves although too few others have acknowledged how recent its data is.",
+    ),
     "config_version": ("file_version", "The version of cluster.toml in use."),
     "protocol": ("protocol", "The protocol of its cluster.toml."),
     "newest_protocol": ("newest_protocol", "The latest protocol that its release speaks."),

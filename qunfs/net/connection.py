@@ -260,8 +260,8 @@ class Connection:
     def _eof_reason(self) -> str:
         """Return the close reason for an end of stream.  A clean close needs a close_notify, except locally."""
         if self._decoder.inside_frame():
-            return "lost inside a frame"
-        return "closed by the peer" if self._channel is None else "lost without a TLS end"
+            return "lost in the middle of a frame"
+        return "closed by the peer" if self._channel is None else "lost without a TLS shutdown"
 
     def _has_used_its_share(self, received: int, frames: int) -> bool:
         """Return whether this connection has used up its share of the peer's input limit for one wake-up."""

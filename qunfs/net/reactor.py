@@ -219,7 +219,7 @@ class Reactor:
         gone, self.peers = self.peers.changed_in(peers), peers
         for connection in list(self._connections):
             if everyone or connection.peer in gone:
-                connection.close("its keys are not those of the cluster any more")
+                connection.close("its keys are no longer in cluster.toml")
             elif is_raised and not connection.protocol:
                 connection.close("the cluster has another protocol now")
         for handshake in list(self._handshakes if everyone else self._inbound if is_raised else ()):
@@ -465,5 +465,5 @@ def _listen_advice(error: OSError) -> str:
     if error.errno == errno.EADDRINUSE:
         return "the address is in use; stop what listens there (ss -ltnp shows it) or change the server's port"
     if error.errno == errno.EADDRNOTAVAIL:
-        return "not an address of this host; run this server where it lives, correct cluster.toml, or give --listen"
+        return "not an address of this host; run this server on its own host, correct cluster.toml, or give --listen"
     return f"{error.strerror}; correct the server's address in cluster.toml"

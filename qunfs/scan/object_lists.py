@@ -332,8 +332,10 @@ class Census:
             others = [s for s, one in listings.items() if mine is not None and one.lt == mine.lt]
             against = [s for s in sorted(others) if mine is not None and listings[s].present != mine.present]
             if mine is not None and self._quorums.exceeds_malevolent(mask_of(against)):
-                said = "that it is there" if mine.present else "that nothing is left of it"
-                text = f"replica {server} says of the newest version of this object {said}, unlike {against}"
+                said = "exists" if mine.present else "is removed"
+                text = (
+                    f"replica {server} reports that this object {said} in its newest version, unlike replicas {against}"
+                )
                 found.append(Contradiction(obj, server, text))
         return found
 

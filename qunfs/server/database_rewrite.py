@@ -204,7 +204,7 @@ class Rewrite:
         free = shutil.disk_usage(self._directory).free
         if free < needed:
             missing_mb = -(-(needed - free) // 10**6)
-            raise RewriteAborted(f"no room for a second copy in {self._directory}; free {missing_mb} MB or more there")
+            raise RewriteAborted(f"no space for a second copy in {self._directory}; free {missing_mb} MB or more there")
 
     @contextlib.contextmanager
     def _abort_on_error(self) -> Iterator[None]:

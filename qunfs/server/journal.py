@@ -67,7 +67,7 @@ class Journal:
                 raise StorageError(f"{path} is damaged")
             if magic != MAGIC:
                 raise OtherRelease(
-                    f"{path} was made by another release of qunfs: go on with that one, or make a new cluster"
+                    f"{path} was made by another release of qunfs: use that release, or make a new cluster"
                 )
             if os.fstat(self._file).st_size != size:
                 raise StorageError(f"{path} has been cut or extended")

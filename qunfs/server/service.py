@@ -262,7 +262,7 @@ class Service:
         if not self._waits_for_space:
             self._waits_for_space = True
             log.error(
-                "no disk space left in %s: server %d waits for some",
+                "no disk space left in %s: server %d waits for free space",
                 self._cluster.data_directory(self._server),
                 self._server,
             )
@@ -319,7 +319,7 @@ class Service:
         self._rights.update({index: client.granted for index, client in self._gate.admitted.items()})
         for connection in list(self._links.values()):
             if connection.peer.kind == "client" and connection.peer.index not in self._rights:
-                connection.close("it is not admitted any more")
+                connection.close("it is no longer admitted")
 
     def _admit_during_resize(self, connection: Connection) -> None:
         """Handle a client connecting during a resize.
@@ -331,8 +331,8 @@ class Service:
             if self._gate.let_in(connection.peer):
                 log.info("server %d is %s", self._server, "open" if self._cluster.is_new_set else "sealed")
         except OSError as error:
-            log.error("server %d cannot note a step of the resize: %s", self._server, error)
-            connection.close("the step is not noted")
+            log.error("server %d cannot record a step of the resize: %s", self._server, error)
+            connection.close("the resize step could not be recorded")
         self._use_gate()
 
     def _report_reload(self, refused: str | None = None) -> None:

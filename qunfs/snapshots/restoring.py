@@ -42,7 +42,7 @@ from qunfs.upkeep.scrubbing import Scrub
 
 DRAFT: Final = b".qunfs-restore-"
 DIFFERS: Final = "it exists and differs, and is left as it is"
-_LOST_BLOCKS: Final = "the snapshot has lost blocks of it, so it cannot be read in full"
+_LOST_BLOCKS: Final = "the snapshot has lost some of its blocks, so it cannot be read in full"
 _AT_ONCE: Final = 32
 _LISTED_MAX: Final = 1000
 _CONFIRMED_S: Final = 60.0
@@ -203,7 +203,11 @@ class Restore:
             return "a directory has this name, and is left as it is; move that away, or give another --to"
         if there and not self._overwrite:
             return DIFFERS
-        return "the snapshot has lost blocks of it, so it is left as it is" if there and old in self._damaged else None
+        return (
+            "the snapshot has lost some of its blocks, so it is left as it is"
+            if there and old in self._damaged
+            else None
+        )
 
     async def _restore(self, old: int, place: Destination) -> None:
         await (self._restore_tree if is_directory(old) else self._restore_file)(old, place)

@@ -34,7 +34,7 @@ Otherwise, copies of forged snapshots could use up the rows that the client need
 _ATTEMPTS: Final = 3
 _CLOCK_SKEW_NS: Final = DEFAULT_LIMITS.client_time_window_ns
 """Allowed clock skew.  A snapshot that expires within this time may already have expired at some server."""
-_CROWDED: Final = "its catalog is crowded, as by false snapshots, or it has just dropped some"
+_CROWDED: Final = "its catalog is full, perhaps of forged snapshots, or it has just dropped some"
 _TABLE_DEPTH_OFFSET: Final = 0x100
 """Offset added to the depth of a snapshot table's node, to distinguish it from a node of a file's block tree."""
 

@@ -260,7 +260,7 @@ class SnapshotCreator:
         name = name_of(sealed)
         for server in await self._keeper.enter(name, sealed, head.until_ns, range(self._holders.quorums.n), False):
             self._holders.left_out[server] = (
-                "its catalog is full, it has dropped snapshots meanwhile, or the date is over"
+                "its catalog is full, it has dropped snapshots meanwhile, or the expiry date has passed"
             )
         for listing in await Catalog(self._holders, self._survey.seal).listings():
             if listing.name == name:

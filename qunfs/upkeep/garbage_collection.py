@@ -101,7 +101,7 @@ def require_right_clock(now_ns: int) -> None:
     """
     off_ns = abs(now_ns - time.time_ns())
     if off_ns > DEFAULT_LIMITS.client_time_window_ns:
-        raise OSError(f"its clock and this machine's are {off_ns // 10**9:,} s apart: set them right")
+        raise OSError(f"its clock and this machine's are {off_ns // 10**9:,} s apart: synchronise them")
 
 
 class _Sweep:

@@ -76,7 +76,7 @@ class JournalFile:
             raise self._damaged() from error
 
     def _damaged(self) -> LocalError:
-        return LocalError(f"{self._path} is damaged: remove it to do without the last changes of its mount")
+        return LocalError(f"{self._path} is damaged: remove it to discard the last changes of its mount")
 
     def _records(self, data: bytes) -> list[bytes]:
         """Parse and verify the records.  Drop an incomplete last record, which was never acknowledged."""

@@ -132,7 +132,7 @@ class LocalContents(Contents):
         """Commit the smaller size that a power cut has left, keeping the file's mode and mtime."""
         known, size = file.known, size_of(file.local.fd)
         log.warning(
-            "object %x: a power cut has cost its last %d bytes, which were not synced; it has %d now",
+            "object %x: a power cut has lost its last %d bytes, which were not synced; it has %d now",
             file.object,
             known.size - size,
             size,
@@ -280,7 +280,7 @@ class LocalContents(Contents):
         if self._files.outlives(file, result.status):
             return
         if result.status == nfsstat3.NFS3ERR_REMOTE and file.dirty and file.local.appended_from is None:
-            log.error("object %x: another store took its contents over; what was written here is lost", file.object)
+            log.error("object %x: its contents are now in another store; the writes made here are lost", file.object)
         self._files.learn(result.obj_wcc.after, asked)
         self._files.check(result.status, file.object)
         file.local.commit_in_doubt = file.known.size != new.size

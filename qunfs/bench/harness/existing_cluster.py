@@ -30,7 +30,7 @@ def existing_system(
     """
     cluster = load(directory.absolute())
     name = free_client(cluster, client)
-    on_step("asking the servers")
+    on_step("querying the servers")
     durability = _durability(cluster, name)
     with temporary_directory(where) as temporary:
         system = System(

@@ -84,7 +84,7 @@ class FaultInjector:
 
         Raises FaultHadNoEffect if the fault affected the workload in none of the attempts.
         """
-        assert self.among([fault]), "somebody's cluster must never be struck"
+        assert self.among([fault]), "faults must never be injected into a user's cluster"
         if fault == HEALTHY:
             self._prepare(fault)
             return measure(contextlib.nullcontext) | self.described(fault)

@@ -25,13 +25,13 @@ def contents(
     durability: DurabilityOption = Durability.SYNC,
     files: FilesOption = 500,
     transactions: Annotated[
-        int, typer.Option(min=10, metavar="N", help="PostMark transactions, and writes per kind in the part room.")
+        int, typer.Option(min=10, metavar="N", help="PostMark transactions, and writes per kind in the part 'room'.")
     ] = 1000,
     file_mib: Annotated[
         int, mebibytes_option(min=1, max=1024, metavar="N", help="Size of the large file, which is held in memory.")
     ] = 256,
     stream_mib: Annotated[
-        int, mebibytes_option(min=10, metavar="N", help="Size of the file in the part memory.")
+        int, mebibytes_option(min=10, metavar="N", help="Size of the file in the part 'memory'.")
     ] = 2048,
     against: Annotated[
         Path | None,

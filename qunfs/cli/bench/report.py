@@ -79,7 +79,7 @@ def _read_validated(path: Path) -> dict[str, Any]:
     try:
         page_of([made])
     except _MALFORMED_VALUE_ERRORS as error:
-        raise LocalError(f"{path}: it has a value that makes no sense; measure again, or take the file away") from error
+        raise LocalError(f"{path}: it has an invalid value; measure again, or remove the file") from error
     return made
 
 

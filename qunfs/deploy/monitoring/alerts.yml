@@ -33,11 +33,11 @@ groups:
         labels: {severity: warning}
         annotations:
           problem: REPLICA_REBUILDING
-          summary: Replica {{ $labels.server }} is still starting, or learning its data from the others.
-          description: Run qunfs status, which says how far it is. Stop no other server meanwhile.
+          summary: Replica {{ $labels.server }} is still starting, or rebuilding its data from the others.
+          description: Run qunfs status, which shows the progress. Stop no other server meanwhile.
 
       - alert: QunfsLinkBroken
-        # That nobody reaches a replica which is down is no news.
+        # Ignore links to a replica that is down, which has its own alert.
         expr: >-
           qunfs_replica_reaches == 0
           and on (filesystem, peer) label_replace(qunfs_replica_ready, "peer", "$1", "server", "(.*)")
@@ -54,8 +54,8 @@ groups:
         labels: {severity: warning}
         annotations:
           problem: START_UNACKNOWLEDGED
-          summary: Too few servers have noted how recent the data of replica {{ $labels.server }} is.
-          description: Run qunfs status, which says whom it cannot reach. Do not restore its disk meanwhile.
+          summary: Too few servers have acknowledged how recent the data of replica {{ $labels.server }} is.
+          description: Run qunfs status, which lists the replicas that it cannot reach. Do not restore its disk meanwhile.
 
       - alert: QunfsDiskFull
         expr: qunfs_replica_disk_full == 1
@@ -63,7 +63,7 @@ groups:
         labels: {severity: critical}
         annotations:
           problem: DISK_FULL
-          summary: Replica {{ $labels.server }} has no room for new objects.
+          summary: Replica {{ $labels.server }} has no disk space for new objects.
           description: Free space on its disk.
 
       - alert: QunfsDataDamaged
@@ -82,7 +82,7 @@ groups:
         annotations:
           problem: CLOCK_SKEWED
           summary: The clock of replica {{ $labels.server }} is off.
-          description: Set it. At ten minutes the replica refuses updates.
+          description: Set the clock. Once it is ten minutes off, the replica refuses updates.
 
       - alert: QunfsUpgradeUnfinished
         expr: min by (filesystem) (qunfs_replica_protocol) < max by (filesystem) (qunfs_replica_newest_protocol)
@@ -101,8 +101,8 @@ groups:
         labels: {severity: warning}
         annotations:
           problem: CONFIG_OUTDATED
-          summary: Replica {{ $labels.server }} goes by an older cluster.toml.
-          description: Bring it the newest file and run qunfs reload.
+          summary: Replica {{ $labels.server }} uses an older cluster.toml.
+          description: Copy the newest file to its machine and run qunfs reload there.
 
       - alert: QunfsBlockServerDown
         expr: qunfs_blocks_up == 0
@@ -129,7 +129,7 @@ groups:
         annotations:
           problem: BLOCKS_LOST
           summary: Block server {{ $labels.server }} has lost blocks.
-          description: Its log says what. Check its disk. Upkeep scrubs soon, or run qunfs contents scrub --quick.
+          description: Its log has the details. Check its disk. Wait for upkeep to scrub, or run qunfs contents scrub --quick.
 
       - alert: QunfsUpkeepFailed
         expr: qunfs_upkeep_failing == 1
@@ -146,7 +146,7 @@ groups:
         labels: {severity: warning}
         annotations:
           problem: UPKEEP_LATE
-          summary: No {{ $labels.task }} has ended well for three of its periods.
+          summary: No {{ $labels.task }} has succeeded for three of its periods.
           description: Run qunfs status --check, and see the log of upkeep at {{ $labels.instance }}.
 
       - alert: QunfsUpkeepMissing
@@ -155,7 +155,7 @@ groups:
         labels: {severity: warning}
         annotations:
           problem: UPKEEP_LATE
-          summary: Nothing is seen to collect garbage and to scrub.
+          summary: Prometheus sees no upkeep process, so gc and scrub may not be running.
           description: Run qunfs upkeep with --metrics on a client's machine, and add it to prometheus.yml.
 
       - alert: QunfsMountDown
@@ -173,8 +173,8 @@ groups:
         labels: {severity: critical}
         annotations:
           problem: MOUNT_WAITING
-          summary: Operations wait at {{ $labels.mount }} of {{ $labels.client }}.
-          description: Run qunfs status on its machine, which says for what.
+          summary: Operations are blocked at {{ $labels.mount }} of {{ $labels.client }}.
+          description: Run qunfs status on its machine, which shows what they wait for.
 
       - alert: QunfsReplicaUnreached
         expr: qunfs_client_reaches == 0 and on (filesystem, server) qunfs_replica_ready == 1
@@ -186,8 +186,8 @@ groups:
           description: Run qunfs status on the machine of the mount, which says why.
 
       - alert: QunfsUpdatesRefused
-        # A mount sends what the last one left before it is first scraped, and increase() does not see that.  So a
-        # counter above zero also counts when its series is new, or its process.
+        # A mount sends its predecessor's queued updates before the first scrape, and increase() misses that.  So a
+        # counter above zero also counts when its series or its process is new.
         expr: >-
           increase(qunfs_client_refused_updates_total[1h]) > 0
           or (max_over_time(qunfs_client_refused_updates_total[30m]) > 0

@@ -184,29 +184,29 @@ def text_of(ground: Ground, count: int, others: Sequence[int], detail: str, outv
 
     ``outvoted`` means that the server has MAC disputes with more servers than can be Byzantine.
     """
-    who = "one of the two lies, nobody can tell which"
+    who = "one of the two lies, but it is unknown which"
     if outvoted:
-        who = "more than can lie, so it lies"
+        who = "too many to all be lying, so it lies"
     elif len(others) > 1:
         who = "it lies or all of these do"
     named = f"server{'s' if len(others) > 1 else ''} {', '.join(map(str, others))}"
     if ground is Ground.WRONG_ANSWER:
-        return f"{count} answers differed from what more servers than can lie gave for the same candidate or version"
+        return f"{count} answers differed from those of more than b servers for the same candidate or version"
     if ground is Ground.BAD_MACS:
         return f"the MACs of its histories were refused by {named}: {who}"
     if ground is Ground.COMPLAINTS:
         return f"it refused the MACs of histories of {named}: {who}"
     if ground is Ground.MALFORMED:
         last = f", the last: {detail[:_DETAIL_MAX]}" if detail else ""
-        return f"{count} messages that no correct server sends, and the connection closed each time{last}"
+        return f"{count} malformed messages, each of which closed the connection{last}"
     if ground is Ground.WRONG_DATA:
-        return f"{count} object syncs or vouchings differed from what more servers than can lie agree on"
+        return f"{count} object syncs or answers sent to replicas differed from those of more than b servers"
     if ground is Ground.WRONG_BLOCK:
-        return f"{count} blocks that it sent did not match their names"
+        return f"{count} blocks that it sent did not match their hashes"
     if ground is Ground.MISSING_BLOCKS:
-        return f"it lacked {count} or more blocks that belong on it: it was away or full, has lost them, or lies"
+        return f"it lacked {count} or more blocks that it should store: it was down or full, has lost them, or lies"
     if ground is Ground.FUTURE:
-        return f"{count} times it showed a time that no correct clock allows yet, unless that of this machine is wrong"
+        return f"{count} timestamps that it sent were in the future, unless this machine's clock is wrong"
     if ground is Ground.DENIED:
-        return f"{count} times it said that it has accepted what the history it showed lacks; after repairs some may"
-    return f"late {count} times with nothing said for seconds before, though connected: slow, stopped or silent"
+        return f"{count} times it claimed to accept a record that its history lacks; repairs can also cause this"
+    return f"late {count} times after seconds of silence, though connected: it is slow, stopped or not replying"

@@ -150,7 +150,7 @@ class VersionStore(Forgetting):
             self._rows, self._bytes_per_kept = rows, BYTES_PER_KEPT
         elif not found.startswith((FORMAT, _FORMAT_5, _FORMAT_4, RELEASED_FORMAT)):
             raise StorageError(
-                "the stored data was made by another release of qunfs: go on with that one, or make a new cluster"
+                "the stored data was made by another release of qunfs: use that release, or make a new cluster"
             )
         elif found != expected:
             raise StorageError("the stored data was made for another genesis: use the cluster directory it belongs to")
