@@ -307,7 +307,7 @@ def test_pair_keys_are_bound_to_the_cluster(copy: Cluster) -> None:
 def test_a_public_key_of_small_order_is_refused(copy: Cluster) -> None:
     path = copy.directory / "cluster.toml"
     path.write_text(path.read_text().replace(copy.servers[3].mac_public.hex(), "00" * 32))
-    with pytest.raises(LocalError, match=r"cluster\.toml: server\[3\]\.mac_public is no X25519 key"):
+    with pytest.raises(LocalError, match=r"cluster\.toml: server\[3\]\.mac_public is not an X25519 key"):
         load(copy.directory).pair_keys(0)
 
 

@@ -99,7 +99,7 @@ class Problem:
     code: Code
     server: int | None
     summary: str
-    """The line of ``status --check``, which scripts may match."""
+    """The line of ``status --check``, which scripts may match.  A released one keeps its wording."""
     detail: str = ""
     """A longer form of the summary, with numbers."""
     remedy: str = ""

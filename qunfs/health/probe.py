@@ -98,4 +98,4 @@ async def _probe_server(blocks: BlockClient, server: int, may_delete: bool) -> s
     if may_delete:
         await blocks.condemn(server, [name], (await blocks.usage(server)).now_ns + 1)
         await blocks.delete(server, [name], (await blocks.usage(server)).now_ns + 1)
-    return "did not return the block that it accepted" if back is None else None
+    return "did not return the block that it took" if back is None else None

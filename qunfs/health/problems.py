@@ -25,7 +25,7 @@ from qunfs.upkeep.shortage import is_out_of_quota, shortage_of
 
 LOST_NAMESPACE: Final = "the replicas have lost their data: they know of no file, but snapshots have some"
 _LIES: Final = (Ground.WRONG_BLOCK.value, Ground.MALFORMED.value)
-_UNACKNOWLEDGED: Final = "serves, but too few others have acknowledged how recent its data is"
+_UNACKNOWLEDGED: Final = "serves, but too few others have noted how recent its data is"
 
 
 class Health(IntEnum):
@@ -146,13 +146,13 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
         progress, outdated = replicas.progress(server, replica), f"{name} uses version {version}, not {latest}"
         rules = {
             "clock": (Code.CLOCK_WRONG, server in status.wrong_clocks, clocks.get(server, "")),
-            "is rebuilding its data from the others": (Code.REPLICA_REBUILDING, replica.is_rebuilding, progress),
+            "is learning its data from the others": (Code.REPLICA_REBUILDING, replica.is_rebuilding, progress),
             replicas.STARTING: (Code.REPLICA_STARTING, replica.is_starting, ""),
             _UNACKNOWLEDGED: (Code.START_UNACKNOWLEDGED, replica.is_unnoted, ""),
             "disk full": (Code.DISK_FULL, replica.is_full, ""),
             "has damaged data": (Code.DATA_DAMAGED, damaged > 0, damage),
-            "uses an older cluster.toml": (Code.CONFIG_OUTDATED, version < latest, outdated),
-            "uses a fork of this machine's cluster.toml": (Code.CONFIG_FORKED, server in forks, ""),
+            "goes by an older cluster.toml": (Code.CONFIG_OUTDATED, version < latest, outdated),
+            "goes by a fork of this machine's cluster.toml": (Code.CONFIG_FORKED, server in forks, ""),
         }
         for text, (code, applies, detail) in rules.items():
             if applies:
@@ -218,7 +218,7 @@ def _of_block_servers(view: ClusterView) -> Iterator[Problem]:
         yield Problem(Code.BLOCKS_UNWRITABLE, None, text)
     usages = [state.usage for state in view.blocks.values() if state.usage]
     if shortage_of(view.cluster, usages).disks or any(state.is_full for state in view.blocks.values()):
-        yield Problem(Code.BLOCK_SPACE_LOW, None, "block servers are low on space")
+        yield Problem(Code.BLOCK_SPACE_LOW, None, "block servers are short of room")
         if view.snapshots():
             yield Problem(Code.SNAPSHOTS_HOLD_SPACE, None, "snapshots hold removed files")
 

@@ -1,7 +1,7 @@
 """The client side of cluster-wide file locks (docs/internals/locks.md).
 
 Each mount or NFS server has one :class:`Locker`, which arbitrates between its own programs in memory.  For each locked
-file it holds a *claim* at the replicas: the byte ranges that it may grant.  A :class:`SnapshotPinner` maintains that
+file it holds a *claim* at the replicas: the byte ranges that it may grant.  A :class:`ClaimKeeper` maintains that
 claim.  A locker that needs a claimed range sends a *recall*, which makes the holder shrink its claim to what is really
 locked.  A claim whose holder does not answer is revoked, and :class:`Fence` then fails the writes that were made under
 it.

@@ -4,7 +4,7 @@ Read ``layer.py`` first.  Its ``FileLayer`` opens, reads, writes, syncs and clos
 and a *commit* (one SETATTR to the replicas) makes it clean again. docs/internals/file-layer.md has the rules.
 
 * ``open_file.py``, ``files.py``: the state of one open file (``OpenFile``), and the table of open files
-  (``FileWorkload``).
+  (``FileTable``).
 * ``commits.py``: the commit logic (``Contents``).  Its subclasses are in ``local.py`` and ``replicated.py``.
 * ``content_store.py``, ``power_cuts.py``: file data on the client's own disk (``ContentStore``), and crash recovery.
 * ``inodes.py``, ``name_cache.py``, ``namespace.py``: cached attributes and names; create, link, remove and rename.

@@ -121,7 +121,7 @@ def test_a_key_may_be_given_through_a_pipe(made: Cluster, tmp_path: Path) -> Non
         (errno.EMFILE, "ulimit -n"),
         (errno.ENFILE, "fs.file-max"),
         (errno.ENOMEM, "free memory"),
-        (errno.ENOSPC, "make room"),
+        (errno.ENOSPC, "free space"),
         (errno.EDQUOT, "disk quota"),
         (errno.EFBIG, "ulimit -f"),
         (errno.EIO, "check that disk"),

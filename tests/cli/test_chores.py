@@ -95,7 +95,7 @@ def test_an_only_replica_is_waited_for_much_longer_than_the_wait():
         (Chore.BURY, lambda told: told | {"burial_passes": "many"}, "takes longer"),
         (Chore.BURY, lambda told: told | {"stage": "learning"}, "is rebuilding"),
         (Chore.BURY, lambda told: told | {"chore": None}, "ignores this client"),
-        (Chore.BURY, lambda told: told | {"uptime_s": 1 / (1 + told["uptime_s"])}, "started again"),
+        (Chore.BURY, lambda told: told | {"uptime_s": 1 / (1 + told["uptime_s"])}, "was restarted"),
         (Chore.REST, lambda told: told | {"sweep_hurried": True}, "takes longer"),
         (Chore.REST, lambda told: told | {"room": "none"}, "too little free space"),
         (Chore.REST, lambda _: None, "does not answer"),

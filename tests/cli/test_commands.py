@@ -213,7 +213,7 @@ def test_bench_refuses_an_unwritable_json_file_before_it_runs(
         ({"objects_learnt": 80, "learnt_part": 0.3}, "80 of about 80 objects"),
         (
             {"objects_learnt": 80, "learnt_part": 1.0, "objects_unsettled": 2},
-            "80 objects, 2 left that clients have left half done",
+            "80 objects, 2 with unfinished updates remaining",
         ),
         ({"objects_learnt": "lots", "learnt_part": None}, "it has just begun"),
     ],

@@ -29,7 +29,7 @@ def test_a_replica_s_word_is_suspicion_and_that_of_more_than_can_lie_is_proof(si
     (alone,) = suspects(_told(six, 1, value=WRONG_DATA), [])
     assert (alone["server"], alone["evidence"], alone["proof"]) == (3, "wrong-data", False)
     assert alone["told_by"] == "replica 1"
-    assert "unless who tells it lies" in alone["text"]
+    assert "unless the reporter lies" in alone["text"]
     (two,) = suspects(_told(six, 0, 1, value=WRONG_DATA), [])
     assert two["proof"]
     assert two["told_by"] == "replicas 0, 1"

@@ -1,4 +1,4 @@
-"""The rules of docs/internals/protocol.md, "The limit on litter"."""
+"""The rules of docs/internals/protocol.md, "The limit on abandoned records"."""
 
 from dataclasses import replace
 from pathlib import Path

@@ -165,7 +165,7 @@ def test_after_heavy_use_there_is_nothing_to_find(six: Cluster) -> None:
         for worker in workers:
             worker.join()
         assert (code, told["faults"]) == (0, [])
-        assert any("contents were not looked at" in note for note in told["notes"])
+        assert any("contents were not checked" in note for note in told["notes"])
     _, told = fsck(six)
     assert told["directories"] > 1
     assert told["contents"] > 0
@@ -195,7 +195,7 @@ def test_faults_are_found_and_repaired(six: Cluster) -> None:
     assert (code, kinds(told), told["left"]) == (4, expected, 4)
     ended = qunfs("fsck", six.directory)
     assert ended.returncode == 4
-    assert f"/d/nothing: dangling-entry: names object {ids['nothing']:x}, which is not there [left]" in ended.stdout
+    assert f"/d/nothing: dangling-entry: names object {ids['nothing']:x}, which does not exist [left]" in ended.stdout
     code, told = fsck(six, "--repair")
     assert (code, kinds(told), told["left"]) == (1, expected, 0)
     code, told = fsck(six)
@@ -231,7 +231,7 @@ def test_beside_a_directory_that_cannot_be_read_nothing_gets_another_name(six: C
         spoil(six, {obj: malformed(key)})
         code, told = fsck(six, "--repair")
         assert (code, kinds(told)) == (4, [("unreadable", "/d")])
-        assert "1 directory cannot be read: what it names cannot be judged" in told["notes"]
+        assert "1 directory cannot be read: its entries cannot be checked" in told["notes"]
         spoil(six, {obj: mended})
         assert fsck(six)[1]["faults"] == []
 

@@ -101,7 +101,7 @@ async def test_short_contents_are_a_fault_unless_a_power_cut_explains_them(
     report = await bench.check(contents=folder.path, repair=True)
     faults = [(fault.kind.value, fault.path, fault.fate.value) for fault in report.faults]
     if is_cut:
-        assert (faults, report.notes) == ([], ["/a/g has lost an unsynced end in a power cut"])
+        assert (faults, report.notes) == ([], ["/a/g has lost its last unsynced bytes in a power cut"])
     else:
         assert (faults, report.notes) == ([("file-with-short-contents", "/a/g", "left")], [])
 
@@ -160,5 +160,5 @@ async def test_a_folder_in_use_is_left_alone_with_a_word(bench: Bench, tree: dic
 
 async def test_no_folder_is_made_where_there_is_none(bench: Bench, tree: dict[str, int], tmp_path: Path) -> None:
     report = await bench.check(contents=tmp_path / "none")
-    assert report.notes == ["no contents folder to look at"]
+    assert report.notes == ["no contents folder to check"]
     assert not (tmp_path / "none").exists()

@@ -149,7 +149,7 @@ def test_with_replicas_on_the_same_disk(tmp_path):
             said("down", cluster)
         said("up", cluster)
         checked = qunfs("fsck", cluster).stdout  # the contents of the old conf may be left over
-        assert "/unsynced has lost an unsynced end" in checked
+        assert "/unsynced has lost its last unsynced bytes" in checked
         assert "file-with" not in checked
         said("mount", cluster, here)
         check(here)

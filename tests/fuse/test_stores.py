@@ -99,7 +99,7 @@ def test_a_late_report_does_not_undo_a_takeover(two, mounter):
         os.close(fd)
     assert (b / "f").read_bytes() == b"of b!!"
     assert (a / "f").stat().st_size == 6
-    assert "what was written here is lost" in mounter.mounts[0].text()
+    assert "the writes made here are lost" in mounter.mounts[0].text()
 
 
 def test_removed_elsewhere_while_open(two):

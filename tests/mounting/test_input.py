@@ -130,7 +130,7 @@ def test_a_closed_pipe_is_met_with_silence_and_a_full_disk_with_a_line() -> None
         ended = [qunfs("--version", stdout=stream, text=False, env=buffered) for stream in (closed, full)]
     assert [(done.returncode, done.stderr) for done in ended] == [
         (1, b""),
-        (1, b"qunfs: standard output: No space left on device; make room there\n"),
+        (1, b"qunfs: standard output: No space left on device; free space there\n"),
     ]
 
 

@@ -101,7 +101,7 @@ def test_incomplete_frames_of_many_connections_are_bounded_together(bench: Any) 
         raws[0].send_plaintext((struct.pack(">I", FRAME_MAX) if _ == 0 else b"") + os.urandom(200_000))
         polls(server, times=10)
     bench.until(lambda: server.closed, server)
-    assert [reason.split(",")[0] for _, reason in server.closed] == ["4 connections"]
+    assert [reason.split(" one of ")[1] for _, reason in server.closed] == ["4 connections"]
     assert not honest.closed
 
 

@@ -115,7 +115,10 @@ def test_what_passes_is_plain_and_counted(bench: Any) -> None:
 
 def test_a_peer_that_is_lost_inside_a_frame_is_told_from_one_that_left(bench: Any) -> None:
     server = bench.server()
-    for sent, reason in ((frame(b"whole"), "closed by the peer"), (frame(b"broken")[:-1], "lost inside a frame")):
+    for sent, reason in (
+        (frame(b"whole"), "closed by the peer"),
+        (frame(b"broken")[:-1], "lost in the middle of a frame"),
+    ):
         caller = LocalCaller(bench, server)
         caller.socket.sendall(caller.channel.seal(frame(_PLAIN)) + sent)
         caller.socket.close()

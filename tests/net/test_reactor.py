@@ -248,7 +248,7 @@ def test_a_peer_killed_inside_a_frame(bench: Any, reset: bool) -> None:
     bench.until(lambda: server.closed, server)
     assert server.payloads == [b"one"]
     assert server.closed == [
-        (server.connected[0], "lost: Connection reset by peer" if reset else "lost inside a frame")
+        (server.connected[0], "lost: Connection reset by peer" if reset else "lost in the middle of a frame")
     ]
 
 

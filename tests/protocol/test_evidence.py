@@ -58,7 +58,7 @@ def test_who_disagrees_with_more_than_can_lie_lies() -> None:
     evidence.disagree(issuer=3, reporter=0, wall_ns=0)
     evidence.disagree(issuer=3, reporter=2, wall_ns=0)
     assert _found(evidence) == [(3, Ground.BAD_MACS, True)], "nothing is left to hold against 0 and 2"
-    assert "more than can lie" in evidence.findings()[0].text
+    assert "too many to all be lying" in evidence.findings()[0].text
     assert [server for server in range(Q.n) if evidence.is_proven(server)] == [3]
     complainer = Evidence(Q)
     for issuer in (0, 1, 2):

@@ -1,4 +1,4 @@
-"""The query and snapshot rules (docs/internals/protocol.md), where no other test needs one of them alone."""
+"""Rules for queries and consistent reads (docs/internals/protocol.md) that no other test needs alone."""
 
 from qunfs.protocol.client.history_cache import HistoryCache
 from qunfs.protocol.client.query_round import Item, QueryRound

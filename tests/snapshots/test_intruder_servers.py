@@ -229,7 +229,7 @@ async def test_flood_of_two_clients_and_a_scrub_leave_room_for_a_snapshot(server
     for forger in (servers.forger(INTRUDER), servers.forger(ACCOMPLICE)):
         await forger.enter([b"junk %d" % number for number in range(ROWS // 2)], [0, 1])
     await servers.forger().flood(SCRUB_ROWS, [2, 3])
-    assert "crowded" in (await servers.scrub()).undone()
+    assert "catalog is full" in (await servers.scrub()).undone()
     await servers.take()
 
 

@@ -207,7 +207,7 @@ def test_full_disks_stay_manageable(tmp_path: Path) -> None:
             assert any("qunfs snapshot drop" in line for line in problems(made))
             site.do(remove_all)
             assert "snapshots hold 12." in site.text("contents gc", "--grace", "0", "--nobody-writes")
-            assert "only they held 12." in site.text("status")
+            assert "they alone held 12." in site.text("status")
             site.json("snapshot restore", taken, "/large")
             assert site.do(User.read, b"large") == data
             site.do(remove_all)

@@ -514,7 +514,7 @@ def test_a_log_of_another_release_is_refused_and_left_alone(tmp_path, accept_los
     with path.open("r+b") as file:
         file.write(qunfs.server.journal._header(b"qunfs journal 2\n", identity, path.stat().st_size))
     before = path.read_bytes()
-    with pytest.raises(StorageError, match="another release of qunfs: go on with that one"):
+    with pytest.raises(StorageError, match="another release of qunfs: use that release"):
         DiskRows(tmp_path, "sync", accept_loss=accept_loss)
     assert path.read_bytes() == before
 

@@ -93,7 +93,7 @@ def test_the_commands_name_a_client_that_has_littered() -> None:
         house = House(system.cluster)
         house.do(litter)
         for command in ("contents gc", "contents scrub", "fsck"):
-            assert "client client-1 has left at least 2 objects" in house.text(command)
+            assert "client client-1 has abandoned records on at least 2 objects" in house.text(command)
             assert house.json(command)["litter"] == [{"client": 1, "name": "client-1", "objects": 2}]
 
 

@@ -45,7 +45,7 @@ def test_silence_is_a_fault_after_three_periods_unless_the_cluster_has_just_star
     assert line.endswith(f"qunfs upkeep {made.directory}")
     assert not list(complaints(made, {"gc": silent}, up_s=60))
     (line,) = complaints(made, {"gc": silent._replace(at=now, runner="process 1 on far")})
-    assert "process 1 on far is still at it" in line
+    assert "process 1 on far is still running it" in line
 
 
 def test_only_periods_can_be_off(tmp_path: Path) -> None:

@@ -120,7 +120,7 @@ async def test_an_unsynced_end_is_lost_and_nothing_else(machine, caplog):
     assert await machine.m.get(obj) == OLD
     after = await machine.told(obj)
     assert (after.size, after.mode, after.mtime) == (10, 0o4755, 5)
-    assert "has cost its last 4 bytes" in caplog.text
+    assert "has lost its last 4 bytes" in caplog.text
 
 
 @pytest.mark.parametrize("is_reported", [False, True])

@@ -62,7 +62,7 @@ def test_a_broken_link_is_named_and_is_not_healthy(six: Cluster, answers: Answer
     lines = ["replica 0: cannot reach replica 1 (time-out)", "replica 1: cannot reach replica 0 (refused)"]
     assert problems(six) == lines
     assert "operations run" in text_of(six)
-    assert all(f"LINK_BROKEN: {line}; see to the network" in text_of(six) for line in lines)
+    assert all(f"LINK_BROKEN: {line}; check the network" in text_of(six) for line in lines)
     assert told("status", six.directory)["broken_links"] == [
         {"server": 0, "cannot_reach": 1, "cause": "time-out", "confirmed": True},
         {"server": 1, "cannot_reach": 0, "cause": "refused", "confirmed": True},

@@ -2,7 +2,7 @@
 
 A record on an unused id is kept forever.  So a replica allows each client :data:`ALLOWANCE` such ids, and then one per
 second.  It refuses the excess with BUSY, which promises nothing, so replicas need not agree on the count.  See
-docs/internals/protocol.md, "The limit on litter".
+docs/internals/protocol.md, "The limit on abandoned records".
 """
 
 from collections.abc import Mapping, Sequence

@@ -10,7 +10,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 QUERIES = "docs/internals/protocol.md, the query rule"
-SNAPSHOTS = "docs/internals/protocol.md, snapshots"
+SNAPSHOTS = "docs/internals/protocol.md, consistent reads"
 
 ANSWERING = "tests/protocol/test_query_rule.py"
 RULES = "tests/protocol/test_rules_queries.py"

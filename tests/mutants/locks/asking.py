@@ -10,7 +10,7 @@ from tests.mutants.locks.claims import HARD, RULES, _nothing
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/locks.md, asking"
+WHERE = "docs/internals/locks.md, recalls"
 
 
 @mutant("1: a question rings", WHERE, f"{RULES}::test_ranges_and_kinds_exclude_as_on_one_machine")

@@ -9,7 +9,7 @@ from tests.mutants.replica._arguments import Altered
 
 ADMISSION = "docs/internals/protocol.md, smaller rules (rights, credentials and times)"
 LISTS = "docs/internals/protocol.md, lists of objects"
-CHORES = "docs/internals/protocol.md, chores"
+CHORES = "docs/internals/protocol.md, maintenance tasks"
 FLOODS = "docs/internals/protocol.md, smaller rules"
 
 RULES = "tests/protocol/test_rules_server.py"

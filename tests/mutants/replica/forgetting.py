@@ -20,7 +20,7 @@ from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
 ONCE = "docs/internals/protocol.md, exactly once"
-LIMIT = "docs/internals/protocol.md, the limit on litter"
+LIMIT = "docs/internals/protocol.md, the limit on abandoned records"
 OLD = "tests/delegation/test_forgetting.py"
 LITTER = "tests/delegation/test_litter_limit.py"
 ALLOWANCE = f"{LITTER}::test_a_client_has_an_allowance_and_then_one_id_a_second"

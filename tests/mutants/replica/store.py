@@ -10,7 +10,7 @@ from tests.mutants.patching import replace, returns, wrap
 
 SKIP = "docs/internals/protocol.md, skip rule"
 KEPT = "docs/internals/protocol.md, kept versions"
-RESTING = "docs/internals/protocol.md, objects at rest"
+RESTING = "docs/internals/protocol.md, idle objects"
 DAMAGE = "docs/internals/protocol.md, damaged objects"
 FORMATS = "docs/reference/formats.md, formats"
 

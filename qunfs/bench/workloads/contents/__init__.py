@@ -2,5 +2,5 @@
 
 The benchmark consists of independent *parts*, each compared with a baseline such as local contents or plain file copies
 (docs/reference/benchmarks.md).  Read :mod:`rounds` first: it lists the parts and runs them.  Each part is a function
-that takes a ``Stage``, which starts clusters and times runs.
+that takes a ``RoundContext``, which starts clusters and times runs.
 """
