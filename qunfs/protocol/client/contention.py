@@ -7,9 +7,15 @@ from qunfs.protocol.client.context import ClientContext
 from qunfs.protocol.model.messages import AskTurns
 
 _FAILURES_BEFORE_TURNS: Final = 8
-"""Failed steps before a client asks for turns.  Rare collisions stay below it; turns would only slow those down."""
+"""Failed steps on an object before a client asks the replicas to time-slice it among the clients ("turns").
+
+Rare collisions stay below this count, since time slicing would only slow them down.
+"""
 _FAILURES_CANCELLED: Final = 3
-"""Failures that a completed update cancels.  If it cancelled all, others could starve a client by yielding rarely."""
+"""Number of failed steps that a completed update takes off an object's count.
+
+If it reset the count, other clients could starve this one by letting it through only rarely.
+"""
 _OBJECTS_KEPT: Final = 4_096
 
 
@@ -36,7 +42,7 @@ def got_on(context: ClientContext, objects: Iterable[int]) -> None:
 
 
 def take_turn(context: ClientContext, objects: Iterable[int]) -> None:
-    """Claim the objects if it is this client's turn, so that no other client changes them while it reads them."""
+    """Claim the objects if this is the client's time slice, so that no other client changes them during a read."""
     _broadcast(context, AskTurns(tuple(objects), False))
 
 

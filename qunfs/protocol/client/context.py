@@ -47,7 +47,10 @@ class Pause:
 
 
 class Queue:
-    """A step that joins the client's queue for each of ``objects`` (ascending) and waits to be first in all."""
+    """A step that waits for this client's earlier operations on ``objects`` (ascending ids).
+
+    The operation joins the client's FIFO queue for each object, and resumes when it is first in all of them.
+    """
 
     __slots__ = ("objects",)
 
@@ -56,7 +59,7 @@ class Queue:
 
 
 class Leave:
-    """A step that leaves the client's queue for ``obj``, or all queues if ``obj`` is 0."""
+    """A step that leaves the client's operation queue for ``obj``, or all its queues if ``obj`` is 0."""
 
     __slots__ = ("obj",)
 
@@ -109,13 +112,16 @@ class ClientContext:
     now: Callable[[], float] = float
     """The monotonic clock."""
     moved_at: float = -math.inf
-    """Time at which the client last moved to new servers in a resize.
+    """Time at which the client last switched to new servers because the cluster was resized.
 
     Waits for lease holders restart then, because the holders could not respond during the resize.
     """
     polled_lease_at: float = -math.inf
     on_overtaking: Callable[[int, str], None] = _ignore_overtaking
-    """Called with the holder's client number and the reason when an operation goes ahead without a holder's queue."""
+    """Callback for an operation that stops waiting for a lease holder's unsent write-back updates.
+
+    It gets the holder's client number and the reason.
+    """
 
     def backoff(self, attempt: int, stretch: int = 1) -> Pause:
         """Return a pause of randomised exponential length, multiplied by ``stretch``.

@@ -40,8 +40,8 @@ class Flush:
             if passes.for_flushes.is_left(holder, began):
                 yield from self._ask(first)
             else:
-                # The wait budget is spent, so recall.  A correct holder then takes no lease for a while, and one that
-                # hoards leases runs into the limit on recalls.
+                # The time budget for this holder's flushes is spent, so recall the lease.  A correct holder then takes
+                # no lease for a while, and one that hoards leases runs into the limit on recalls.
                 yield from Recalls(context, update, self._credentials).wait_for(lease)
         if passes.view is View.START:
             passes.reading.grant_for_good(lease)
@@ -68,17 +68,20 @@ class Flush:
                 context.passes.add(self._lease)
 
     def _is_pending(self, first: LeaseRow, row: LeaseRow) -> bool:
-        """Return whether updates that were queued at the ``first`` check may still be unsent."""
+        """Return whether updates that the lease holder had queued at the ``first`` check may still be unsent."""
         return row.steps < first.flushed_at and not self._context.passes.has(self._lease)
 
     def _call(self, method: str, argument: bytes) -> Running:
-        """Call a method of the lease object and return its row.  Record a read pass if the holder writes through."""
+        """Call a method of the lease object and return the lease's state.
+
+        If the holder writes through, record a read pass, which lets later queries skip the wait for a flush.
+        """
         context, lease = self._context, self._lease
         sent = Moment(context.now(), context.wall_ns())
         row: LeaseRow = yield from call_lease(context, update, self._credentials, lease, method, argument)
         if row.is_over(lease):
             return row
-        # A recalled lease never returns to queuing, so the read pass does not expire.
+        # A recalled lease never returns to write-back, so queries need never wait for it again.
         if row.stage is Stage.THROUGH and row.state == LeaseState.RECALLED:
             context.passes.reading.grant_for_good(lease)
         elif row.stage is Stage.THROUGH:

@@ -14,7 +14,10 @@ from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocols import FIRST, protocol_of, version_in
 
 _OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max - 1
-"""Maximum number of objects in a group.  One slot is left for the session object that a chain adds."""
+"""Maximum number of objects in a group of updates.
+
+One slot is left for the object that holds the duplicate-request cache of a write-back batch (a CHAIN).
+"""
 _FRAMING_BYTES: Final = 3
 """Bytes of msgpack framing before each member, and before the list of members."""
 BYTES_MAX: Final = DEFAULT_LIMITS.argument_bytes_max - _FRAMING_BYTES * (MEMBERS_MAX + 1)
@@ -58,9 +61,9 @@ class Group:
         return True
 
     def call(self, method: str, session: bytes = NO_SESSION, sequence: int = 0) -> Call:
-        """Return the group as one call.  ``method`` is GROUP or CHAIN.
+        """Return the group as one call.  ``method`` is GROUP, or CHAIN to stop at the first member that fails.
 
-        The call has the first member's session object (``home``) and the latest protocol of any member.
+        The call uses the first member's duplicate-request cache (``home``) and the latest protocol of any member.
         """
         first = self.members[0]
         return Call(
@@ -85,7 +88,8 @@ class Group:
 def update_together(context: ClientContext, group: Group) -> Running:
     """Run a group as one update, and return each member's answer or error.
 
-    The caller must be first in the queues of all the group's objects.
+    The client runs its operations on each object in FIFO order, and the caller must already be first in line for all
+    the group's objects.
     """
     context.counters["groups"] += 1
     context.counters["grouped updates"] += len(group.members)

@@ -14,7 +14,10 @@ from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 OBJECTS_KEPT: Final = 65_536
 """Maximum number of objects in this LRU cache.  An eviction costs one round trip at the object's next update."""
 REMOVED_KEPT: Final = 256
-"""Number of removed objects that stay cached.  A request on the directory may still need them as evidence."""
+"""Number of removed objects that stay cached.
+
+An update of their former directory may still need their histories to prove that the removal is established.
+"""
 
 Vectors = Mapping[int, bytes]
 """Map from server to the MACs that followed its reply body: for each history in turn, one MAC per server."""
@@ -87,7 +90,7 @@ class HistoryCache:
         """Return the cached histories that a request can include, by server.
 
         They have MACs, and are excluded neither for distrust of their server nor for a timestamp that is too far ahead.
-        With ``least`` the histories must form a view, so none is dropped for its timestamp if no quorum would remain.
+        With ``least``, no history is dropped for its timestamp if that would leave less than a quorum.
         """
         with_macs = {s: held.history for held in self.of(obj) if held.vectors for s in servers_of(held.servers)}
         return self._trust.without_late({s: h for s, h in with_macs.items() if not self._trust.left_out(s)}, least)

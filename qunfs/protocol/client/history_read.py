@@ -18,7 +18,7 @@ class Told:
 
     def __init__(self, claims: tuple[ReplicaHistory | None, ...], chosen: bool) -> None:
         self.claims: Final = claims
-        """For each object of each item, the servers' history that the message says is cached, or None."""
+        """For each queried object, the history from these servers that the message says is cached, or None."""
         self.chosen: Final = chosen
         self.servers = 0
         self.likes = 0

@@ -8,7 +8,10 @@ from qunfs.protocol.model.lease import LEASE_S, LeaseRow, holder_of, object_of, 
 WAIT_S: Final = 1.1 * LEASE_S
 """Time after which a silent holder's lease has expired.  The margin allows clock rates to differ by 10 %."""
 _POLL_MAX_S: Final = 0.5
-"""Maximum that one poll adds to the holder's silence, since slow replicas delay its heartbeats too."""
+"""Maximum time that one poll of a lease adds to its holder's measured silence.
+
+A slow poll means slow replicas, which delay the holder's heartbeats too.
+"""
 
 
 class HolderTimeout:
@@ -23,12 +26,12 @@ class HolderTimeout:
         self._waited_s = self._silent_s = 0.0
 
     def has_expired(self, row: LeaseRow) -> bool:
-        """Record the row that a poll has returned, and return whether to stop waiting."""
+        """Record the lease state (``row``) that a poll has returned, and return whether to stop waiting."""
         context, now = self._context, self._context.now()
         budget, context.polled_lease_at = context.passes.for_heartbeats, now
         if context.moved_at > self._polled:  # No replica was reachable during the resize, so restart the wait.
             self._polled, self._waited_s, self._silent_s = context.moved_at, 0.0, 0.0
-        if self._waited_s >= WAIT_S:  # Charge the budget at each poll, so that a cancelled wait counts too.
+        if self._waited_s >= WAIT_S:  # Charge the holder's wait budget now, so that a cancelled wait counts too.
             # Cap the charge, because an outage is not the holder's fault.
             budget.spend(self._holder, max(self._polled, now - WAIT_S), now)
         poll_s = min(now - self._polled, _POLL_MAX_S)

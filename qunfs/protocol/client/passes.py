@@ -15,7 +15,7 @@ _SHOWN: Final = PASSES_MAX // 2
 PATIENCE_S: Final = 10.0
 """Maximum wait that one client's leases may cause in a burst.  It allows for several dead mounts."""
 PATIENCE_SHARE: Final = 0.1
-"""Fraction of the time that waiting for one client's leases may take in the long run."""
+"""Long-run fraction of the time that this client may spend waiting for one other client's leases."""
 FLUSHES_SHARE: Final = 0.5
 """Fraction of the time allowed for waiting on flushes.  It is higher, as even correct holders are asked often."""
 EXTENSION_MAX_S: Final = 60.0
@@ -44,7 +44,7 @@ class Moment(NamedTuple):
 class _ReadPass(NamedTuple):
     lease: bytes
     steps: int
-    """The lease's step count, which stays the same for as long as the holder writes through."""
+    """The lease's count of stage changes, which stays the same for as long as the holder writes through."""
     number: int
     until: float
     until_ns: float
@@ -56,7 +56,7 @@ class ReadPasses:
     def __init__(self) -> None:
         self._passes: dict[int, _ReadPass] = {}
         self.count = 0
-        """Number of passes granted so far.  A pass granted after a query was sent does not cover its answer."""
+        """Number of read passes granted so far.  One granted after a query was sent does not cover its answer."""
 
     def covers(self, lease: bytes, began: Moment, count: int) -> bool:
         """Return whether one of the first ``count`` passes covers ``lease`` for a query that began at ``began``."""
@@ -110,15 +110,15 @@ class Patience:
 
 
 class Passes:
-    """A client's passes and wait budgets.
+    """The leases that a client need not wait for (its *passes*), and its time budgets for waiting on others.
 
-    For each lease object, the pass is the latest lease that is over or that belongs to this client.
+    For each mount's lease object, the pass is the latest lease that is over or that belongs to this client.
     """
 
     def __init__(self) -> None:
         self._latest: dict[int, bytes] = {}
         self.shown = b""
-        """The most recently added passes, concatenated.  Updates include them by default."""
+        """The leases most recently added as passes, concatenated.  Updates cite them so that they are not blocked."""
         self.returned = b""
         """The leases most recently seen returned, concatenated.  No update is queued under them."""
         self.view = View.PRESENT
@@ -126,13 +126,16 @@ class Passes:
         self.for_flushes: Final = Patience(FLUSHES_SHARE)
         self._for_recalls: Final = Patience(PATIENCE_SHARE)
         self.for_heartbeats: Final = Patience(PATIENCE_SHARE, EXTENSION_MAX_S * (1 - PATIENCE_SHARE))
-        """The budget for extended waits.  It refills while it is spent, so it lasts for ``EXTENSION_MAX_S``."""
+        """Time budget for the extra wait that a lease holder earns by sending heartbeats.
+
+        It refills while it is spent, so it lasts for ``EXTENSION_MAX_S``.
+        """
         self.last_overtaken = b""
         self.own_object = 0
         """The id of this mount's lease object, or 0."""
 
     def has(self, lease: bytes) -> bool:
-        """Return whether the client has a pass for a lease."""
+        """Return whether the client has a pass for a lease, that is, need not wait for its holder."""
         return self._latest.get(object_of(lease), b"") >= lease
 
     def add(self, lease: bytes) -> None:
@@ -151,7 +154,7 @@ class Passes:
         self.add(lease)
 
     def beside(self, needed: list[bytes]) -> bytes:
-        """Return the passes for an update to include: the ``needed`` ones, then as many recent ones as fit."""
+        """Return the leases that an update tells the replicas to ignore: ``needed``, then recent ones that fit."""
         return (b"".join(list(dict.fromkeys(needed))) + self.shown)[: PASSES_MAX * LEASE_BYTES]
 
     def has_patience(self, holder: int, now: float) -> bool:

@@ -25,17 +25,18 @@ def fetch(context: ClientContext, calls: list[Call]) -> Running:
 
 
 def _current(context: ClientContext, calls: list[Call], began: Moment) -> Running:
-    """Return items whose answers reflect every update that any client had acknowledged at ``began``.
+    """Run queries, and return results that reflect every update that any client had acknowledged at ``began``.
 
-    One round of waiting is enough: an object is delegated to a new holder only when the previous one has nothing
-    queued.
+    One round of waiting for lease holders is enough: an object is delegated to a new holder only when the previous one
+    has nothing queued.
     """
     reading, items = context.passes.reading, [item_of(context, call) for call in calls]
     count = reading.count
     yield from fetch_all(context, items)
     leases = not_covered(context, b"".join([item.leases for item in items]), began, count)
     for lease in leases:
-        # Queue on an id that no object has, so that one query waits for the flush and the others reuse its read pass.
+        # Serialize on an id that no object has, so that one query waits for the holder's flush and the client's other
+        # queries reuse the outcome (a read pass).
         yield Queue((-object_of(lease),))
         if not reading.covers(lease, began, reading.count):
             yield from Flush(context, calls[0].credentials, lease).wait()
@@ -55,7 +56,7 @@ def _current(context: ClientContext, calls: list[Call], began: Moment) -> Runnin
 
 
 def not_covered(context: ClientContext, named: bytes, began: Moment, count: int) -> list[bytes]:
-    """Return the leases in ``named`` that no read pass covers, and that the query must therefore wait for."""
+    """Return the leases in ``named`` whose holders the query must wait for, because no read pass exempts it."""
     if not named or context.passes.view is View.REPLICAS:
         return []
     return [lease for lease in sorted(set(leases_in(named))) if not context.passes.reading.covers(lease, began, count)]

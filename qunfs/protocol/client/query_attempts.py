@@ -12,7 +12,10 @@ from qunfs.protocol.model.operation import Call, Code, Operation
 from qunfs.protocol.model.protocols import version_in
 
 _QUICK_RETRIES: Final = 2
-"""Number of retries without backoff.  A confirming read or a read by version need not mean contention."""
+"""Number of query retries without backoff.
+
+A second read that confirms the first, or that asks for a specific version, need not mean contention.
+"""
 
 
 def ask_replicas(context: ClientContext, calls: list[Call]) -> Running:
@@ -114,7 +117,7 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
             yield from _make_answerable(context, unsettled)
             pending = [item for item in pending if item.result is None]
         elif any(item.put_off for item in pending):
-            continue  # The replies were full.  Each round answers some more items, so do not back off.
+            continue  # The replies hit their size limit.  Each round answers more items, so do not back off.
         attempt += 1
         if attempt > _QUICK_RETRIES:
             # Asking for these versions failed, so forget them.  Versions that this round has found are kept for the
@@ -137,7 +140,7 @@ def _is_answered_without(context: ClientContext, item: Item, gone: frozenset[int
 
 
 def _end_efforts(context: ClientContext, items: list[Item]) -> None:
-    """Reset the request counts of the repaired objects, so that later repairs start with ordinary rounds."""
+    """Reset the request counts of the repaired objects, so that later repairs start with only a quorum again."""
     for item in items:
         for obj in item.objects if item.proofs else ():
             context.efforts.pop(obj, None)
@@ -146,8 +149,8 @@ def _end_efforts(context: ClientContext, items: list[Item]) -> None:
 def _needs_repair(item: Item, all_were_asked_whole: bool) -> bool:
     """Return whether an unanswered query needs a repair, because a plain retry cannot help.
 
-    A retry can help if it asks for a specific version, confirms an earlier read, follows replies that were full, or
-    asks all servers for the whole answer instead of a digest.
+    A retry can help if it asks for a specific version, confirms an earlier read, follows replies that hit their size
+    limit, or asks all servers for the whole answer instead of a digest.
     """
     if item.at is not None or item.seen is not None or item.put_off:
         return False
@@ -169,6 +172,10 @@ def _make_answerable(context: ClientContext, items: list[Item]) -> Running:
 
 
 def _leave_queues(items: list[Item]) -> Running:
-    """Leave the queues of these items' objects only.  An update that polls a lease must stay in its other queues."""
+    """Let the client's next operations on the queried objects start, by leaving those objects' FIFO queues.
+
+    Other queues are not left: the query may be running inside an update, to poll a lease, and that update must keep its
+    place for its own objects.
+    """
     for obj in sorted({obj for item in items for obj in item.operation.objects}):
         yield Leave(obj)

@@ -64,10 +64,10 @@ class Item:
         self.seen: Versions | None = None
         """For a query on several objects, the newest version of each that the latest read found."""
         self.proofs: tuple[ObjectHistorySet, ...] = ()
-        """Histories seen by a repair, kept because a lying server may show a version there and hide it here."""
+        """Histories that a repair has read, kept because a lying server may hide from the query what it showed then."""
         self.everyone_whole = False
         self.put_off = False
-        """True if the replies were full before the servers reached this query."""
+        """True if the replies hit their size limit before the servers reached this query."""
         self.result: Agreed | None = None
         self.version: LogicalTimestamp | None = None
         """Version of the first object on which the result was computed, or None if the object is gone."""

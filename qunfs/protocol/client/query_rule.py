@@ -87,8 +87,8 @@ def newest_established(
 def _is_newest_in(quorums: QuorumSystem, view: int, holders: int, later: list[int], beyond: int) -> bool:
     """Return whether, within the quorum ``view``, a correct server holds the version and none later can be established.
 
-    ``later`` has the holders of each later version.  The servers in ``beyond`` have a later base, so they may have held
-    and pruned any of those versions.
+    ``later`` has the holders of each later version.  The servers in ``beyond`` claim that a later version is
+    established, so they may have held and pruned any of those versions.
     """
     if not quorums.exceeds_malevolent(holders & view) or quorums.contains_repairable(beyond & view):
         return False
@@ -122,9 +122,9 @@ def unanimous_answer(quorums: QuorumSystem, joint: Sequence[Fresh], servers: int
     """Return the answer if a quorum gave identical replies, computed at the newest version in each history.
 
     This is the fast path for the usual case, and the caller must have no other replies.  :func:`judge` and
-    :func:`newest_snapshot` would give the same result: every non-barrier record of these histories is proven, so the
-    head is the newest version and nothing is later.  ``joint`` has one entry for each object of the query.  None means
-    that the caller must use those functions instead.
+    :func:`newest_snapshot` would give the same result, because a quorum holds each history's newest version and nothing
+    later.  ``joint`` has one entry for each object of the query.  None means that the caller must use those functions
+    instead.
     """
     first = joint[0]
     if first.code is Code.NO_VERSION or not quorums.contains_quorum(servers):

@@ -99,7 +99,7 @@ class Phase(metaclass=ABCMeta):
         self.replied = self.replies = 0
         """The bitmap of the servers that have replied, and their number."""
         self.renewed = False
-        """True if the MACs that the phase started with have become invalid."""
+        """True if servers' keys or incarnations changed during this round trip, which invalidated its MACs."""
         self.asked: dict[int, float] = {}
         self.sent = self.sent_again = 0
         """Bitmaps of the servers that were sent the request at least once, and more than once."""
@@ -175,9 +175,9 @@ class Phase(metaclass=ABCMeta):
 
 
 class QuorumRpc:
-    """The scheduler of all of a client's phases.
+    """The scheduler of a client's round trips to quorums (*phases*): it sends, times out and resends requests.
 
-    The driver drains ``outgoing``.  Each completed phase is appended to ``finished`` as (phase, outcome).
+    The I/O layer drains ``outgoing``.  Each completed phase is appended to ``finished`` as (phase, outcome).
     """
 
     def __init__(self, quorums: QuorumSystem) -> None:
@@ -191,7 +191,7 @@ class QuorumRpc:
         self._slow: dict[int, float] = {}
         """Map from a late server to the time until which it is contacted last.  A timely reply removes it."""
         self._silent: set[int] = set()
-        """The servers that missed a probe deadline and have sent nothing since."""
+        """The servers that missed a reply deadline and have sent nothing since."""
         self._missed: dict[int, float] = {}
         """Map from a silent server to the send time of the first request that it missed, plus any excused time."""
         self._lateness = Lateness()
@@ -204,14 +204,14 @@ class QuorumRpc:
         """Servers that missed a deadline again after their SLOW_FOR_S period, and sent nothing in between."""
         self._round_trip = _FIRST_ROUND_TRIP_S
         self._ended_without: set[int] = set()
-        """Servers that had not replied when a phase reached its final verdict."""
+        """Servers that had not replied when a round trip gave up waiting for them."""
         self._wait_doublings = 0
-        """Number of doublings of the wait before a final verdict.  Replies that arrive too late raise it."""
+        """Number of doublings of the wait for a round trip's last servers.  Replies that come too late raise it."""
         self.outgoing: list[tuple[int, bytes]] = []
         self.finished: list[tuple[Phase, Any]] = []
         self.counters: defaultdict[str, int] = defaultdict(int)
 
-    # ---- interface for the driver
+    # ---- interface for the I/O layer
 
     def called(self, server: int, now: float) -> None:
         """Handle a new connection to a server, and send the pending single-server requests."""
@@ -310,7 +310,7 @@ class QuorumRpc:
             more = self._quorums.to_ask(prompt, order, phase.wanted - hopeful)
             self._send(phase, more, now)
         if not more and now < phase.probe_at:
-            return  # A flapping connection must not postpone the probe.
+            return  # A flapping connection must not postpone asking further servers.
         patience = max(_PROBE_ROUND_TRIPS * self._round_trip, 2 * self._settling_s())
         if patience < PROBE_MIN_S:
             patience = PROBE_MIN_S
@@ -330,7 +330,7 @@ class QuorumRpc:
             self.outgoing.append((server, phase.message(server)))
 
     def tick(self, now: float) -> None:
-        """Send the probes and resends that are due, and evaluate the phases whose wait has ended."""
+        """Contact further servers and resend requests where due, and evaluate round trips whose wait has ended."""
         for phase in list(self._phases.values()):
             if now >= phase.probe_at:
                 self._probe(phase, now)
@@ -408,7 +408,7 @@ class QuorumRpc:
     def _limit_wait(self, phase: Phase, now: float) -> None:
         """Set a deadline for the other servers once a quorum has replied.
 
-        A malevolent server could otherwise use up the client's turn by staying silent.
+        A Byzantine server could otherwise stay silent until the client's time slice on a contended object is over.
         """
         if phase.settle_at == math.inf and self._quorums.contains_quorum(phase.replied):
             phase.settle_at = now + max(self._settling_s(), (now - max(phase.asked.values())) / 2)
@@ -458,9 +458,9 @@ class QuorumRpc:
             self._unexcused[server] = missed + SLOW_FOR_S
 
     def _forgive_common_silence(self, now: float) -> None:
-        """Excuse the time during which a whole repairable set of servers was silent.
+        """Excuse the time during which so many servers (a repairable set) were silent that no quorum avoided them.
 
-        Every quorum then had to wait for a server that is not lying (the paper's constraint 4).
+        Every quorum then had to wait for a server that is not lying (the Q/U paper's constraint 4).
         """
         if not self._quorums.contains_repairable(mask_of(list(self._silent))):
             return

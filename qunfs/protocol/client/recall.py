@@ -44,12 +44,12 @@ class Recalls:
         self._context, self._update, self._credentials = context, update, credentials
         self._rounds: dict[int, int] = {}
         self.passes: list[bytes] = []
-        """The passes obtained so far, newest first."""
+        """The leases that the update may now tell the replicas to ignore (its *passes*), newest first."""
 
     def wait_for(self, named: bytes) -> Running:
-        """Recall the leases that the replicas have named, and obtain a pass for each.
+        """Recall the leases that the replicas have named, and add each to ``passes``, so that the update can proceed.
 
-        If a holder has delayed this update too often, do not wait, and use a pass that covers all its leases.
+        If a holder has delayed this update too often, do not wait, and add a wildcard that covers all its leases.
         """
         leases = sorted(set(leases_in(named)), reverse=True)
         for holder in {holder_of(lease) for lease in leases}:

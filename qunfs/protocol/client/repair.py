@@ -16,14 +16,18 @@ from qunfs.protocol.model.operation import Code
 
 _TOGETHER_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
 _USUAL_STEPS: Final = 2
-"""Steps in a normal repair: a barrier and a copy.  More mean contention or lying servers."""
+"""Steps in a normal repair: a barrier that stops older updates, and a copy of the surviving version.
+
+More steps mean contention or lying servers.
+"""
 
 
 def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: int = 0) -> Running:
     """Send barriers, copies and inline repairs until every ``wanted`` object is ready for an update (a METHOD).
 
-    ``ahead`` is the bitmap of the servers that refused a METHOD; the first step uses views that include them.  If
-    overlapping candidates span more objects than fit into one read, the chain is cut at the wanted objects.
+    ``ahead`` is the bitmap of the servers that refused a METHOD; the first step uses their histories.  If unfinished
+    multi-object updates link more objects than fit into one read, only the links nearest to the wanted objects are
+    followed.
 
     Return an empty set on success.  If some wanted objects turn out to have been removed long ago, return those.
     """
@@ -46,7 +50,8 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
             pause = progress.pause()
             if pause is not None:
                 yield pause
-            # Claim the turn on all the objects.  A step on only some of them would not keep other clients off the rest.
+            # Claim this client's time slice on all the objects.  A step on only some of them would not keep other
+            # clients off the rest.
             if progress.takes_turns():
                 take_turn(context, need)
         progress.forget_outcome()
@@ -106,9 +111,12 @@ class _RepairProgress:
         self._context: Final = context
         self.steps = 0
         self.cuts_chain = False
-        """True once the related objects exceed one read (docs/internals/protocol.md, "Chains of candidates")."""
+        """True once unfinished updates link more objects than fit into one read.
+
+        See docs/internals/protocol.md, "Chains of candidates".
+        """
         self._waited_at = 0
-        """The step after which the client last waited for its turn, or 0 if it has never waited."""
+        """The step after which the client last waited for its time slice on contended objects, or 0 if never."""
         self._until_turn_s = 0.0
         self._is_alone = False
         """True if the last step succeeded and only servers, not other clients, have been delaying the repair.
@@ -118,11 +126,11 @@ class _RepairProgress:
         self._done = self._too_late = self.contended = False
 
     def plan(self, need: frozenset[int], aim: frozenset[int], ahead: int) -> Plan:
-        """Return the next step towards a METHOD on ``aim``, based on the cached histories of ``need``."""
+        """Return the next repair step that readies the objects ``aim`` for an update, from histories of ``need``."""
         return self._context.planner.repair(need, tuple(sorted(aim)), self.steps, ahead, self.cuts_chain)
 
     def note_outcome(self, done: bool, phase: UpdateRound, objects: frozenset[int]) -> None:
-        """Record the outcome of a request.  A failure counts as contention unless it was another client's turn."""
+        """Record a request's outcome.  A failure counts as contention, unless the replicas said when to retry."""
         self._done, self._too_late, self.contended = done, phase.too_late and not done, phase.contended
         self._is_alone = done and phase.is_careful
         self._until_turn_s = 0.0 if done else phase.turn()
@@ -134,17 +142,21 @@ class _RepairProgress:
         self._done = self._too_late = self.contended = False
 
     def has_current_histories(self) -> bool:
-        """Return whether the last request succeeded and no pause will make its replies stale."""
+        """Return whether the next step can use the histories in the last replies instead of rereading them.
+
+        It can if the last request succeeded and no backoff comes first, during which they would go stale.
+        """
         return self._done and (self.steps < _USUAL_STEPS or self._waited_at > 0 or self._is_alone)
 
     def is_held_up(self) -> bool:
-        """Return whether the repair is taking more steps than usual, or must wait for its turn."""
+        """Return whether the repair is taking more steps than usual, or replicas have told the client to wait."""
         return self.steps >= _USUAL_STEPS or self._until_turn_s > 0
 
     def copies_at_once(self, need: frozenset[int], aim: frozenset[int]) -> bool:
-        """Return whether a barrier sent to all servers in a careful round allows a COPY without a pause.
+        """Return whether the last request was a barrier that allows the repair's COPY at once, without a backoff.
 
-        After any other step the client pauses, because server clocks may have to catch up.
+        That needs a round that waited for all servers.  After any other step the client pauses, because server clocks
+        may have to catch up.
         """
         return self._done and self._is_alone and not self._waited_at and _copies(self.plan(need, aim, 0))
 
@@ -153,13 +165,13 @@ class _RepairProgress:
         return self.steps >= _USUAL_STEPS or bool(self._context.trust.suspicion)
 
     def takes_turns(self) -> bool:
-        """Return whether the client has waited for its turn before, and so must claim it before each further step."""
+        """Return whether the objects are time-sliced among clients, so that each step must first claim the slice."""
         return self._waited_at > 0
 
     def pause(self) -> Pause | None:
-        """Return the pause before the next step: the wait for this client's turn, or a backoff.
+        """Return the pause before the next step: the wait for this client's time slice on the objects, or a backoff.
 
-        Return None if the client is making progress in its turn.
+        Return None if the client is making progress in its slice.
         """
         if self._until_turn_s:
             pause = Pause(self._until_turn_s)
@@ -248,7 +260,7 @@ class JointRead(Reading):
         return buried != 0 and not self._context.quorums.contains_quorum(self.replied & ~buried)
 
     def judge(self, final: bool) -> bool | None:
-        """Return True once the wanted objects are ready for a METHOD, or no more replies are expected soon."""
+        """Return True once the wanted objects are ready for an update, or no more replies are expected soon."""
         if not self._context.quorums.contains_quorum(self.replied):
             return None
         return True if final or self._context.planner.method_views(self._wanted, frozenset()) is not None else None

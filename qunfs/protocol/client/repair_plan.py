@@ -40,11 +40,14 @@ from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
 _STEPS_PER_PLAN: Final = 3
-"""Steps spent on one group of objects before trying the next: two inline repairs, then a barrier."""
+"""Repair steps spent on one group of objects before trying the next.
+
+Two try to complete the unfinished update in place (inline repair), and the third cancels it with a barrier.
+"""
 
 
 class Prepared:
-    """A request that is ready to send, and the candidate that every accepting replica will derive from it."""
+    """A request that is ready to send, and the history record that every accepting replica will derive from it."""
 
     __slots__ = ("made", "request")
 
@@ -55,7 +58,7 @@ class Prepared:
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """The plan when no repair is needed: every wanted object is ready for a METHOD."""
+    """The plan when no repair is needed: every wanted object is ready for an update (a METHOD request)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,12 +67,12 @@ class NeedObjects:
 
     objects: frozenset[int]
     greatest: tuple[int, ...]
-    """The objects of the newest of the candidates that need more histories."""
+    """The objects of the newest unfinished update among those that need more histories."""
 
 
 @dataclass(frozen=True, slots=True)
 class Inline:
-    """The plan to complete a candidate in place, by having the servers that lack it adopt it."""
+    """The plan to complete an unfinished update in place: servers that lack its record fetch it from ``hosts``."""
 
     record: Candidate
     hosts: int
@@ -77,7 +80,7 @@ class Inline:
 
 @dataclass(frozen=True, slots=True)
 class Repair:
-    """The plan to send a BARRIER or COPY."""
+    """The plan to send a BARRIER, which stops older updates, or a COPY, which carries a version past one."""
 
     prepared: "Prepared"
 
@@ -90,7 +93,7 @@ class Stuck:
 Plan = Ready | NeedObjects | Inline | Repair | Stuck
 
 _Barrier = tuple[tuple[int, ...], int, Candidate | None]
-"""Objects that need a barrier, the index of the view that shows this, and any candidate to repair inline instead."""
+"""Objects that need a barrier, the index of the quorum that shows this, and any record to complete instead."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,12 +124,12 @@ class Planner:
     def _masks(
         self, obj: int, held: Sequence[Mapping[int, ReplicaHistory]], ahead: int, sides: Sequence[int] = (0,)
     ) -> Iterator[int]:
-        """Yield the bitmaps of the quorums that are worth using as views (docs/internals/protocol.md, "Few views").
+        """Yield the bitmaps of the quorums whose histories are worth building a request on (its *view*).
 
         The first is the least suspected quorum, with as many of the ``ahead`` servers as fit.  Then comes one for each
         distinct latest record, with those same ``ahead`` servers.  These suffice, because the request that a view calls
         for depends on its latest record.  Any other record, even a lying server's, is either earlier and harmless, or
-        later and excluded.
+        later and excluded.  See docs/internals/protocol.md, "Few views".
         """
         ranked = self._ranked(obj, held[0])
         ranked = sorted([s for s in ranked if all(s in h for h in held)], key=lambda s: not ahead >> s & 1)
@@ -166,11 +169,12 @@ class Planner:
                         yield mask
 
     def _sides(self, histories: Mapping[int, ReplicaHistory], proof: Proof) -> list[int]:
-        """Return the server bitmaps to build views from when repairable but unproven multi-object candidates compete.
+        """Return the server bitmaps to draw quorums from when unfinished multi-object updates compete.
 
-        The first is what remains after dropping servers until no such candidate is repairable or only a quorum is left.
-        The rest are the holders of each candidate.  A quorum of correct servers has at most one such candidate, and has
-        it on all its objects.
+        These are the updates that enough servers hold to be repairable, but that are not proven to be established.  The
+        first bitmap is what remains after dropping servers until no such update is repairable or only a quorum is left.
+        The rest are the holders of each update.  A quorum of correct servers has at most one such update, and has it on
+        all its objects.
         """
         holders: dict[Segment, int] = {}
         for server, history in histories.items():
@@ -209,7 +213,7 @@ class Planner:
     def method_views(
         self, objects: Sequence[int], fresh: frozenset[int], ahead: int = 0
     ) -> list[ObjectHistorySet] | None:
-        """Return views under which every object is ready for a METHOD, using all cached proofs, or None."""
+        """Return for each object a quorum's cached histories that allow an update without a repair, or None."""
         if ahead:
             return self.searched_views(objects, fresh, ahead)
         return self.agreed_views(objects, fresh) or self.searched_views(objects, fresh)
@@ -238,9 +242,9 @@ class Planner:
     def searched_views(
         self, objects: Sequence[int], fresh: frozenset[int], ahead: int = 0
     ) -> list[ObjectHistorySet] | None:
-        """Search for views under which every object is ready for a METHOD, or return None.
+        """Search, for each object, for a quorum's histories (a *view*) that allow an update, or return None.
 
-        Objects may use different views, and a proof found anywhere holds for all of them.
+        Objects may use different quorums, and a proof that a record is established holds for all of them.
         """
         held = {obj: self._cache.authenticated(obj) for obj in objects if obj not in fresh}
         first = self._first_views(objects, fresh, held, ahead)
@@ -259,7 +263,10 @@ class Planner:
     def _first_views(
         self, objects: Sequence[int], fresh: frozenset[int], held: dict[int, dict[int, ReplicaHistory]], ahead: int
     ) -> list[ObjectHistorySet] | None:
-        """Return the least suspected view of each object, or None if too few histories of one are cached."""
+        """Return each object's histories from the quorum of servers least suspected of lying.
+
+        Return None if some object has no cached histories from a whole quorum.
+        """
         first: list[ObjectHistorySet] = []
         for obj in objects:
             view = ObjectHistorySet(obj, ()) if obj in fresh else next(self._views(obj, held[obj], ahead), None)
@@ -276,11 +283,11 @@ class Planner:
     def repair(
         self, objects: frozenset[int], wanted: Sequence[int], turn: int, ahead: int = 0, alone: bool = False
     ) -> Plan:
-        """Return the next step towards a METHOD on the ``wanted`` objects, from one joint read of ``objects``.
+        """Return the next repair step that readies ``wanted`` for an update, from one joint read of ``objects``.
 
-        ``turn`` is the number of steps that the repair has taken.  ``alone`` means that candidates overlap in a long
-        chain.  In that case, prefer any step on the wanted objects that some view allows without reading siblings, and
-        otherwise ask for the siblings of one candidate.
+        ``turn`` is the number of steps that the repair has taken.  ``alone`` means that unfinished updates link too
+        many objects to read together.  In that case, prefer any step on the wanted objects that some quorum's histories
+        allow without reading other objects, and otherwise ask for the other objects of one update.
         """
         if self.method_views(sorted(wanted), frozenset(), ahead) is not None:
             return Ready()
@@ -308,7 +315,10 @@ class Planner:
         alone: bool,
         wanted: frozenset[int],
     ) -> Plan:
-        """Return the first COPY that ``places`` (pairs of view and object) allow, else a wider read or a barrier."""
+        """Return the first possible COPY, else a plan to read more objects or to send a barrier.
+
+        ``places`` has the options to try, each as (index of a quorum's histories in ``search``, object).
+        """
         related = self._related(sorted(held))
         incomplete: list[Candidate] = []
         barriers: list[_Barrier] = []
@@ -348,8 +358,8 @@ class Planner:
     ) -> Plan:
         """Choose a group of objects that needs a barrier, and plan the barrier, or an inline repair if that may work.
 
-        Plan 0 puts one barrier on all wanted groups, because a round trip for each may not fit into the client's turn.
-        The other plans take one group each.
+        Plan 0 puts one barrier on all wanted groups, because a round trip for each may not fit into the client's time
+        slice on contended objects.  The other plans take one group each.
         """
         groups = list(dict.fromkeys([lacking for lacking, _, _ in barriers]))
         together = [group for group in groups if wanted.issuperset(group)]
@@ -371,7 +381,10 @@ class Planner:
     # ---- evidence
 
     def proofs(self, objects: Sequence[int]) -> tuple[ObjectHistorySet, ...]:
-        """Return all usable cached histories of the objects, and of siblings that may prove their records."""
+        """Return all usable cached histories of the objects, and of other objects that their updates also changed.
+
+        The latter may prove that those updates are established.
+        """
         return self._evidence(self._related(objects), self._quorums.n)
 
     def _evidence(self, objects: Iterable[int], servers: int) -> tuple[ObjectHistorySet, ...]:
@@ -421,9 +434,10 @@ class Planner:
             yield self.proofs(objects)
 
     def _related(self, objects: Sequence[int]) -> list[int]:
-        """Return the objects, plus as many siblings that may prove their newest records as fit into a request.
+        """Return the objects, plus as many *siblings* as fit into a request as evidence.
 
-        Siblings of records that only lying servers may hold come last, or they could crowd out the others.
+        Siblings are the other objects that the newest records also updated.  Those of records that only lying servers
+        may hold come last, or they could crowd out the others.
         """
         shown: dict[Candidate, int] = {}
         for obj in objects:
@@ -436,7 +450,7 @@ class Planner:
 
 
 def _plan_number(steps: int, plans: int) -> int:
-    """Return which plan to try.  Plans rotate, because any one may rest on a forged history and never succeed."""
+    """Return the index of the repair plan to try.  Plans rotate, since any one may rest on a forged history."""
     return steps // _STEPS_PER_PLAN % plans
 
 
@@ -449,20 +463,24 @@ def _may_repair_inline(steps: int) -> bool:
 
 
 def _in_the_way(unready: list[tuple[int, int]], wanted: Sequence[int]) -> list[tuple[int, int]]:
-    """Return the entries for the wanted objects.  Repairing siblings too would follow a chain of updates to its end."""
+    """Return the entries of ``unready`` that are for wanted objects.
+
+    Repairing the other objects too would follow overlapping multi-object updates from one to the next without bound.
+    """
     return [(index, obj) for index, obj in unready if obj in wanted]
 
 
 def _needs_siblings(incomplete: list[Candidate], barriers: list[_Barrier], alone: bool) -> bool:
-    """Return whether to read the candidates' unread objects first.
+    """Return whether to first read the objects of the ``incomplete`` updates that have not been read yet.
 
-    They are not needed if a chain is being cut and a barrier is possible without them.
+    They are not needed if too many objects are linked to read them all (``alone``) and a barrier is possible without
+    them.
     """
     return bool(incomplete) and not (alone and barriers)
 
 
 def _by_time(candidate: Candidate) -> LogicalTimestamp:
-    return candidate.src  # Not the record's own timestamp, which a lying server can renew at any time.
+    return candidate.src  # Order by version: a lying server can give a COPY of it a later timestamp at any time.
 
 
 def _attempt(quorums: QuorumSystem, request: Request) -> Setup | None:
@@ -474,7 +492,7 @@ def _attempt(quorums: QuorumSystem, request: Request) -> Setup | None:
 
 
 class _ClassifiedViews:
-    """The views from one joint read, with each object classified in each view using all known proofs."""
+    """The histories of several objects as seen by several quorums (*views*), with the step that each calls for."""
 
     def __init__(self, quorums: QuorumSystem, views: list[dict[int, ObjectHistorySet]], proof: Proof) -> None:
         self.views, self.proof = views, proof
@@ -485,27 +503,30 @@ class _ClassifiedViews:
         self._ready = {o: any(c[o].kind is Kind.METHOD for c in self.classes) for o in objects}
 
     def unready(self, index: int) -> list[int]:
-        """Return the objects that no view shows as ready for a METHOD, newest candidate in view ``index`` first."""
+        """Return the objects that need repair in every quorum's histories, newest version in quorum ``index`` first."""
         classes = self.classes[index]
         return sorted((o for o in classes if not self._ready[o]), key=lambda o: classes[o].obj_cand.src, reverse=True)
 
     def is_furthest(self, index: int, obj: int) -> bool:
-        """Return whether view ``index`` shows the object under a barrier, or no view does.
+        """Return whether quorum ``index`` has already accepted a barrier on the object, or no quorum has.
 
-        Views with a barrier are preferred, since lying servers can keep showing later barriers in the others.
+        Quorums with a barrier are preferred, since lying servers can keep showing later barriers in the others.
         """
         return self.classes[index][obj].kind is Kind.COPY or all(c[obj].kind is not Kind.COPY for c in self.classes)
 
     def repaired_together(self, obj: int, source: Candidate) -> tuple[int, ...]:
-        """Return the objects to repair together: all those of an unproven candidate, otherwise only ``obj``."""
+        """Return the objects to repair together: all that ``source`` updates, or only ``obj`` if it is established."""
         return source.whole if len(source.whole) > 1 and not self.proof.of_version(source) else (obj,)
 
     def is_candidate_of_all(self, index: int, group: tuple[int, ...], source: Candidate) -> bool:
-        """Return whether a view has the same candidate on all objects of a group.  If not, their repair must wait."""
+        """Return whether quorum ``index`` would keep the version of ``source`` on all objects of a group.
+
+        If not, their repair must wait.
+        """
         return all(self.classes[index][obj].obj_cand.segment == source.segment for obj in group)
 
     def is_latest_of_all(self, index: int, group: tuple[int, ...], source: Candidate) -> bool:
-        """Return whether ``source`` is a view's latest record on every object, so that servers can still adopt it."""
+        """Return whether quorum ``index`` has no record after ``source`` on any object, so it can still complete."""
         return all(self.classes[index][obj].latest == source.lt for obj in group)
 
     def _copy_view(self, obj: int, source: Candidate) -> int | None:
@@ -515,17 +536,17 @@ class _ClassifiedViews:
         return None
 
     def copies(self, group: tuple[int, ...], source: Candidate) -> dict[int, int] | None:
-        """Map each object of a group to a view that calls for a COPY of ``source``.  Return None if any has none."""
+        """Map each object of a group to a quorum whose histories allow a COPY of ``source``, or return None."""
         found = {obj: self._copy_view(obj, source) for obj in group}
         views = {obj: index for obj, index in found.items() if index is not None}
         return views if len(views) == len(group) else None
 
     def latest(self, index: int, objects: tuple[int, ...]) -> LogicalTimestamp:
-        """Return a view's latest timestamp on any of the objects.  A barrier built on the view is later still."""
+        """Return quorum ``index``'s latest timestamp on any of the objects.  A barrier built on it is later still."""
         return max(self.classes[index][obj].latest for obj in objects)
 
     def latest_view(self, indexes: list[int], objects: tuple[int, ...]) -> int:
-        """Return the view with the latest timestamp, since a server with a later record would refuse the barrier."""
+        """Return the index of the quorum with the latest record, since a server that is ahead refuses a barrier."""
         return max([(self.latest(index, objects), index) for index in indexes])[1]
 
     def needs_barrier(self, obj: int, source: Candidate) -> bool:

@@ -18,29 +18,39 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
 _ATTEMPTS_PER_EXPLANATION: Final = 6
-"""Attempts per explanation.  Enough for a barrier, a copy and a method, each with one failure."""
+"""Attempts made with one guess at the faulty servers (an *explanation*) before the next guess is tried.
+
+That is enough for a barrier, a copy and an update, each with one failure.
+"""
 _LATE_US: Final = DEFAULT_LIMITS.time_ahead_max - DEFAULT_LIMITS.client_time_window_ns // 1000
 """Lead over this clock beyond which a timestamp is *late*: a correct server with a slow clock may refuse it."""
 _FUTURE_US: Final = DEFAULT_LIMITS.time_ahead_max + 2 * DEFAULT_LIMITS.client_time_window_ns // 1000
 """Lead over this clock beyond which no correct server has accepted a timestamp, even with a fast clock.
 
-The second window allows for the operations since then, of which there is less than one per microsecond.
+The second allowance for clock skew covers the operations since then, which advance logical time by less than one per
+microsecond.
 """
 _LATE_FOR_NS: Final = 60 * 1_000_000_000
-"""Time without a late timestamp after which the retry state is reset.  Attempts are less than a second apart."""
+"""Time without a far-future timestamp after which retries no longer allow for one.  Attempts are under 1 s apart."""
 _DOUBLINGS_MAX: Final = 16
 _STRETCHES_MAX: Final = 3
 """Maximum doublings of a repair's pause while it waits for clocks.  The pause is then at most 1.5 s."""
 _EXPLANATIONS_MAX: Final = 256
-"""Maximum number of explanations considered.  It covers all of them for up to eight faulty servers."""
+"""Maximum number of guesses at the set of faulty servers.  It covers all of them for up to eight faulty servers."""
 _EXPLANATIONS_TRIED: Final = 4
-"""Number of the most plausible explanations that are tried in turn while nothing new is observed."""
+"""Number of the most plausible guesses at the faulty servers that are tried in turn while nothing new is seen."""
 _ROUNDS_WEIGHED: Final = 4
-"""Number of recent rounds whose acceptances are used to rank the explanations."""
+"""Number of recent rounds whose acceptances are used to rank the guesses at which servers are faulty."""
 _UNEXPLAINED_MAX: Final = 3
-"""Consecutive unexplained silences after which all disputes are dropped.  Fewer may be packet loss or load."""
+"""Consecutive silences that fit no guess at the faulty servers, after which all bad-MAC reports are dropped.
+
+Fewer may be packet loss or load.
+"""
 _PARDONED_FOR: Final = 16
-"""Operations that must pass before a server's second pardon.  The interval doubles with each further pardon."""
+"""Operations that must pass before the bad-MAC reports against a reconnected server are cleared a second time.
+
+The interval doubles with each further such *pardon*.
+"""
 
 
 class Preference(NamedTuple):
@@ -70,27 +80,27 @@ class Trust:
         self._reporters: dict[int, int] = {}
         """Map from server to the bitmap of the servers that reported its MACs as bad."""
         self._disputes: dict[int, int] = {}
-        """Like ``_reporters``, but cleared when no explanation fits.  One server of each such pair is lying."""
+        """Like ``_reporters``, but cleared if no tolerated set of faults explains it.  One of each pair is lying."""
         self._refusing = 0
         """Bitmap of the servers that refused a request without a reason that their replies or histories support."""
         self._silent_last = self._silent_ever = 0
-        """Bitmaps of the servers that did not reply to the last request, and to any request.
+        """Bitmaps of the servers that did not reply to the last request, and to at least one recent request.
 
         They are faulty, or busy fetching a version.
         """
         self._agreed: list[int] = []
         """Bitmaps of the agreeing servers in the recent rounds in which at least one correct server agreed."""
         self._unexplained = 0
-        """Number of consecutive times that servers were silent which every explanation needs."""
+        """Number of consecutive silences of servers that every guess at the faulty ones takes to be correct."""
         self._has_new_facts = False
-        """True if there are new observations since the explanations were computed."""
+        """True if there are new observations since the guesses at the faulty servers were computed."""
         self._explanations: list[tuple[int, ...]] = [()]
-        """Sets of servers that may be the faulty ones, the most plausible first."""
+        """Guesses at the set of faulty servers (*explanations*), the most plausible first."""
         self._futile = 0
         self._attempts: dict[tuple[int, ...], int] = {}
-        """Map from explanation to its share of the failed attempts that ``_futile`` counts."""
+        """Map from each guess at the faulty servers to its share of the failed attempts that ``_futile`` counts."""
         self._doubted: tuple[int, ...] = ()
-        """The explanation being tested, whose servers are excluded.  It always leaves a quorum."""
+        """The servers that are currently presumed faulty, and excluded to test that guess.  A quorum always remains."""
         self.suspicion: dict[int, int] = {}
         self.met_late = False
         """True if, since the last failed attempt, a history had a timestamp too far ahead for some correct clocks."""
@@ -98,9 +108,9 @@ class Trust:
         self._future: dict[int, int] = {}
         """Map from server to its latest timestamp that was too far ahead for any correct clock."""
         self.returned = 0
-        """Bitmap of the servers that have reconnected since they were last pardoned."""
+        """Bitmap of the servers that have reconnected since the bad-MAC reports against them were last cleared."""
         self._pardons: dict[int, tuple[int, int]] = {}
-        """Map from server to its number of pardons, and the operation count at which it may get the next."""
+        """Map from server to how often reports against it were cleared, and the operation count for the next time."""
         self._reachable: frozenset[int] = frozenset()
         self._preferences: dict[int, Preference] = {}
         self._period = quorums.n * lcm(*[max(1, len(self._around(first)[1])) for first in range(quorums.n)])
@@ -172,7 +182,7 @@ class Trust:
         self._reporters[issuer] = before | 1 << reporter
         exceeds = self._quorums.exceeds_malevolent
         if exceeds(self._reporters[issuer]) and not exceeds(before):
-            self.returned &= ~(1 << issuer)  # A reconnection from before this report earns no pardon.
+            self.returned &= ~(1 << issuer)  # Only a later reconnection clears these reports.
         disputed = self._disputes.get(issuer, 0)
         if not disputed >> reporter & 1:
             self._disputes[issuer] = disputed | 1 << reporter
@@ -227,8 +237,8 @@ class Trust:
     def missed(self, servers: int) -> None:
         """Record that ``servers`` were silent although they had nothing to fetch.
 
-        If this repeatedly fits no explanation, drop all disputes as outdated.  Servers that once lied may be honest
-        now, and may be needed because others are down.
+        If this repeatedly fits no guess at the faulty servers, drop all bad-MAC reports as outdated.  Servers that once
+        lied may be honest now, and may be needed because others are down.
         """
         is_explained = not servers or next(self._trusted_without(servers), 0) != 0
         self._unexplained = 0 if is_explained else self._unexplained + 1
@@ -262,20 +272,20 @@ class Trust:
     def left_out(self, server: int) -> bool:
         """Return whether a server's histories are excluded from requests.
 
-        A server is excluded if it is in the explanation being tested, or if more servers found its MACs bad than can
-        lie, which proves it malevolent (paper section 3.5).
+        A server is excluded while it is presumed faulty to test a guess, or if more servers found its MACs bad than can
+        lie, which proves it malevolent (Q/U paper section 3.5).
         """
         return server in self._doubted or self._quorums.exceeds_malevolent(self._reporters.get(server, 0))
 
     def reconsider(self, in_vain: bool = True) -> None:
         """Choose again which servers to exclude, after an attempt that a lying server may have foiled.
 
-        Pass ``in_vain=False`` if the failure, such as one caused by other clients, is no evidence against the current
-        explanation.
+        Each choice is a guess at the faulty servers.  Pass ``in_vain=False`` if the failure, such as one caused by
+        other clients, is no evidence against the current guess.
 
-        If exactly the lying servers are excluded, all correct servers accept, so that explanation succeeds unless
-        another client contends.  Any other explanation that fails reveals a new fact about a liar: a dispute over MACs
-        that involves it, or that it refuses regardless.  There are few such facts (docs/internals/protocol.md).
+        If exactly the lying servers are excluded, all correct servers accept, so that guess succeeds unless another
+        client contends.  Any other guess that fails reveals a new fact about a liar: a dispute over MACs that involves
+        it, or that it refuses regardless.  There are few such facts (docs/internals/protocol.md).
         """
         if self._has_new_facts:
             self._has_new_facts = False
@@ -292,9 +302,9 @@ class Trust:
         self.met_late = False
 
     def _next_explanation(self) -> tuple[int, ...]:
-        """Return the most plausible explanation that has not used up its attempts.
+        """Return the most plausible guess at the faulty servers that has not used up its attempts.
 
-        Attempts are counted per explanation and not per rank, because lying servers can change the ranking.
+        Attempts are counted per guess and not per rank, because lying servers can change the ranking.
         """
         return min(self._explanations, key=lambda servers: self._attempts.get(servers, 0) // _ATTEMPTS_PER_EXPLANATION)
 
@@ -302,17 +312,17 @@ class Trust:
         return min(_EXPLANATIONS_TRIED, len(self._explanations))
 
     def _go_by(self, explanations: list[tuple[int, ...]]) -> None:
-        """Adopt new explanations, and reset the count of failed attempts only if the set of them has changed.
+        """Adopt new guesses at the faulty servers, and reset the failure count only if the set of guesses changed.
 
         Otherwise a lying server could reset the count forever.  The whole sets are compared, because lying servers can
-        influence which explanations rank first.
+        influence which guesses rank first.
         """
         if set(explanations) != set(self._explanations):
             self._futile = 0
         self._explanations = explanations
 
     def _drop_doubts(self) -> None:
-        """Forget all disputes and refusals, because no explanation has helped.
+        """Forget all bad-MAC reports and refusals, because excluding servers on their basis has not helped.
 
         Exclusions may leave no reachable quorum, for example when former liars are honest now and other servers are
         down.  A malevolent server is soon accused again.
@@ -333,7 +343,7 @@ class Trust:
         return _undisputed(disputes, everyone & ~servers & ~self._convicted(), self._quorums)
 
     def _convicted(self) -> int:
-        """Return the bitmap of the servers whose MACs b+1 servers found bad.  Every explanation excludes them."""
+        """Return the bitmap of the servers whose MACs b+1 servers found bad, which proves them faulty."""
         return mask_of([s for s, reporters in self._reporters.items() if self._quorums.exceeds_malevolent(reporters)])
 
     def _explain(self) -> list[tuple[int, ...]]:
@@ -345,14 +355,14 @@ class Trust:
             trusted = islice(self._trusted_without(refusing), _EXPLANATIONS_MAX)
             found = sorted({tuple(servers_of(everyone & ~each)) for each in trusted}, key=self._plausibility)
             if found:
-                self._refusing &= refusing  # If no explanation covers all refusals, another client caused some.
+                self._refusing &= refusing  # If faults cannot explain all refusals, another client caused some.
                 self._silent_ever &= refusing
                 return found
         self._disputes.clear()  # Either more servers are faulty than tolerated, or keys have changed.
         return [()]
 
     def stretch(self) -> int:
-        """Return the factor by which to lengthen the pause after a repair was refused for late timestamps."""
+        """Return the backoff factor for a repair that was refused because its timestamps were too far ahead."""
         return self._late.stretch()
 
     # ---- times
@@ -447,7 +457,7 @@ class Trust:
         self._preferences.clear()
 
     def _plausibility(self, servers: tuple[int, ...]) -> tuple[int, int, tuple[int, ...]]:
-        """Return an explanation's sort key, lowest for the most plausible.
+        """Return the sort key of a guess at the faulty servers, lowest for the most plausible.
 
         Small sets of servers that seldom agreed recently come first.  Ties favour blaming the issuers of bad MACs over
         their reporters.
@@ -474,7 +484,7 @@ class _LateTimestampPolicy:
         self._cycles = self._tries = self._last_ns = 0
 
     def failed(self, patience: int, met: bool, wall_ns: int) -> None:
-        """Count a failed attempt.  ``met`` is true if late timestamps may have caused it."""
+        """Count a failed attempt.  ``met`` is true if timestamps that are too far ahead may have caused it."""
         if self._has_expired(wall_ns):
             self._cycles = self._tries = 0
             self.dropped = self._most
@@ -487,9 +497,9 @@ class _LateTimestampPolicy:
             self._drop_fewer()
 
     def _has_expired(self, wall_ns: int) -> bool:
-        """Return whether no late timestamp has caused a failure for so long that the cycles start over.
+        """Return whether no far-future timestamp has caused a failure for so long that the retry state is reset.
 
-        Only time resets them.  If failures on other objects did, no cycle would ever get longer.
+        Only time resets it.  If failures on other objects did, no cycle of retries would ever get longer.
         """
         return wall_ns - self._last_ns > _LATE_FOR_NS
 
@@ -504,12 +514,12 @@ class _LateTimestampPolicy:
             self._cycles += 1
 
     def stretch(self) -> int:
-        """Return the factor by which pauses are lengthened in this cycle."""
+        """Return the backoff factor, which doubles with each cycle of retries up to a limit."""
         return 1 << min(self._cycles, _STRETCHES_MAX)
 
 
 def _next_pardon(operations: int, pardons: int) -> int:
-    """Return the operation count at which a server may be pardoned again.  The interval doubles with each pardon."""
+    """Return the operation count at which reports against a server may be cleared again.  The interval doubles."""
     return operations + (_PARDONED_FOR << min(pardons, _DOUBLINGS_MAX))
 
 

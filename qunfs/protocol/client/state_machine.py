@@ -140,7 +140,7 @@ class Client:
         """Credentials for which the replicas have run an update since they last refused an operation."""
         self.completions: list[Completion] = []
 
-    # ---- interface for the driver
+    # ---- interface for the I/O layer
 
     def submit_query(self, calls: Sequence[Call], now: float) -> int:
         """Start queries and return a ticket.  The completion's result is a list with an Answer for each call."""
@@ -337,6 +337,7 @@ class Client:
     # ---- running operations
 
     def _pardon(self) -> None:
+        """Clear the bad-MAC reports and cached histories of excluded servers that have reconnected, where due."""
         for server in self._trust.pardon(self.counters["operations"]):
             self._context.cache.forget_all(server)
             self.counters["pardons"] += 1
@@ -447,7 +448,7 @@ class Client:
     # ---- groups
 
     def _start_with_followers(self, first: _RunningOperation) -> None:
-        """Resume an operation that is now first in its queues, batched with any updates behind it that can join it."""
+        """Resume an operation that no longer waits behind others, batched with any queued updates that can join it."""
         call = first.call
         if call is None or len(self._queues[call.home]) == 1:
             self._advance(first, None)
@@ -473,7 +474,7 @@ class Client:
         self._begin(together)
 
     def _is_next(self, work: _RunningOperation, members: list[_RunningOperation]) -> bool:
-        """Return whether an operation is first, or directly behind one of ``members``, in each of its queues."""
+        """Return whether an operation is first, or directly behind one of ``members``, in each object's queue."""
         for obj in work.queued:
             queue = self._queues[obj]
             place = queue.index(work)

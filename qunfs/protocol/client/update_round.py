@@ -30,7 +30,7 @@ class Outcome(NamedTuple):
 
 _NOT_DONE: Final = Outcome(False)
 TURN_MAX_S: Final = 1.0
-"""Maximum wait for this client's turn before it retries, since lying servers can influence the wait."""
+"""Maximum wait for this client's time slice on a contended object, since lying servers can influence the wait."""
 _WAIT_DIGITS: Final = 9
 """Maximum digits parsed of the microseconds in a BUSY reply.  A lying server may send any number of them."""
 _USUAL_EFFORT: Final = 3
@@ -85,7 +85,7 @@ class UpdateRound(Phase):
         self.denied = 0
         """Bitmap of the servers that claim to have accepted the candidate but sent histories without it."""
         self.contended = False
-        """True if more servers than can lie report another client's update or turn."""
+        """True if more servers than can lie report another client's update or time slice."""
         self.too_late = False
         """True if a server refused a history in the request because its timestamp is too far ahead."""
 
@@ -121,18 +121,18 @@ class UpdateRound(Phase):
         return outcome
 
     def _hears_the_rest(self, outcome: Outcome) -> bool:
-        """Return whether a careful round keeps waiting for the remaining servers although it has an outcome.
+        """Return whether a round that was sent to all servers keeps waiting for the rest although it has an outcome.
 
         Lying servers that reply first could otherwise end each round before their victims complain about their MACs.
         """
         return not self.ends_update(outcome.done) and not self.meets_others()
 
     def ends_update(self, done: bool) -> bool:
-        """Return whether this round is a METHOD that has completed."""
+        """Return whether this round has completed the update itself, as opposed to a repair step."""
         return done and self._answer_needed
 
     def patience_s(self) -> float:
-        """Return the minimum wait for silent servers, which is 0 except in a careful round without contention.
+        """Return the minimum wait for silent servers, which is 0 unless servers keep foiling requests on the object.
 
         It doubles with each request while the outcome depends on servers that may be fetching a version, since a new
         request would not help.
@@ -161,10 +161,10 @@ class UpdateRound(Phase):
         return ()
 
     def excused(self) -> int:
-        """Return the bitmap of the servers that may be ahead, and that sent authenticated histories of all the objects.
+        """Return the bitmap of the servers that may hold a later record, and sent histories with MACs of all objects.
 
-        If partial histories were enough, a lying server could stay ahead on one object forever and remain in another's
-        view.
+        They are not blamed for refusing.  If partial histories were enough, a lying server could stay ahead on one
+        object forever and still be counted in the quorum for another.
         """
         servers = 0
         for reply, mask in self.update_replies():
@@ -174,7 +174,7 @@ class UpdateRound(Phase):
         return servers & (self.later | self.unknown) & (self._with_status(Status.FAIL) | self.agreed & ~self.outvoted())
 
     def outvoted(self) -> int:
-        """Return the bitmap of the minority that replied ANSWERED where a correct server accepted, or the reverse."""
+        """Return the bitmap of the minority that contradicts a correct server on whether the update had an effect."""
         answered = self._with_status(Status.ANSWERED)
         few = [side for side in (answered, self.agreed & ~answered) if not self._quorums.exceeds_malevolent(side)]
         return few[0] if len(few) == 1 else 0
@@ -221,7 +221,7 @@ class UpdateRound(Phase):
         return wrong if self._answer_needed else 0
 
     def turn(self) -> float:
-        """Return the seconds to wait for this client's turn, at most what some correct server asks for, or 0."""
+        """Return the seconds until this client's time slice, at most what some correct server asks for, or 0."""
         waits: list[tuple[float, int]] = []
         for reply, servers in self.update_replies():
             if reply.status is Status.BUSY and reply.answer.isdigit():
@@ -229,7 +229,7 @@ class UpdateRound(Phase):
         return _credible_wait(self._quorums, waits)
 
     def meets_others(self) -> bool:
-        """Return whether more servers than can lie report another client's update or another client's turn."""
+        """Return whether more servers than can lie report another client's update or time slice on the objects."""
         met = 0
         for reply, servers in self.update_replies():
             if reply.status is Status.FAIL or (reply.status is Status.BUSY and reply.answer.isdigit()):
@@ -237,7 +237,7 @@ class UpdateRound(Phase):
         return self._quorums.exceeds_malevolent(met & ~self.later)
 
     def leaves_doubt(self) -> bool:
-        """Return whether a repair could still complete the candidate.
+        """Return whether this failed update could still take effect, because a later repair may complete it.
 
         It cannot if a whole quorum was never sent the request or did not accept it.  A server that was sent the request
         twice does not count, since it may have accepted the first copy.
@@ -262,7 +262,7 @@ class _RequestRound(UpdateRound):
     def __init__(self, context: ClientContext, prepared: Prepared, home: int, everyone: bool) -> None:
         request, candidate, conditioned = prepared.request, prepared.made.candidate, prepared.made.conditioned
         expected: tuple[ReplicaHistory, ...] = ()
-        if request.kind is Kind.METHOD:  # Predict the new histories: the conditioned-on record becomes the base.
+        if request.kind is Kind.METHOD:  # Predict the new histories: the record built on, then the new one.
             expected = tuple([ReplicaHistory((record, candidate)) for record in conditioned])
         super().__init__(_NAMES[request.kind], context, candidate, home, everyone, expected)
         self._request = request
@@ -289,7 +289,7 @@ class _RequestRound(UpdateRound):
 
 
 class _InlineRepairRound(UpdateRound):
-    """A round of inline repair (section 3.5), which tells servers that lack a candidate which peers have it."""
+    """A round that tells servers that lack a record which peers have it (Q/U paper section 3.5, inline repair)."""
 
     __slots__ = ("_adopt",)
 
@@ -310,7 +310,7 @@ def send(context: ClientContext, prepared: Prepared, home: int, everyone: bool) 
 
 
 def adopt(context: ClientContext, plan: Inline, home: int, everyone: bool) -> Sending:
-    """Ask the servers that lack a candidate to adopt it (section 3.5, "inline repair")."""
+    """Ask the servers that lack a record to get it from their peers (Q/U paper section 3.5, "inline repair")."""
     return _run(context, _InlineRepairRound(context, plan, home, everyone))
 
 
@@ -415,7 +415,7 @@ def _bad_macs(trust: Trust, reply: UpdateReply) -> set[tuple[int, int]]:
 def _has_run_method(status: Status, answer: bytes) -> bool:
     """Return whether a reply comes from a replica that ran the method.
 
-    A replica that got the version by object sync accepts without running the method, and has no answer.
+    A replica that fetched the resulting version from its peers accepts without running the method, and has no answer.
     """
     return status is Status.ANSWERED or (status is Status.ACCEPTED and answer != b"")
 
@@ -431,7 +431,7 @@ def _credible_wait(quorums: QuorumSystem, waits: list[tuple[float, int]]) -> flo
 
 
 def _later(context: ClientContext, candidate: Candidate) -> int:
-    """Return the bitmap of the servers whose cached history has a later record than the candidate follows."""
+    """Return the bitmap of the servers whose cached history is too far advanced for them to accept the record."""
     servers = 0
     for obj, current in zip(candidate.objects, candidate.cur, strict=True):
         for held in context.cache.of(obj):

@@ -35,11 +35,14 @@ from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.quorum import QuorumSystem
 
 OUTLINE: Final = struct.Struct(f">B{SESSION_BYTES}sIHH")
-"""Header of a request: kind, session, operation length, and the counts of SHOWN entries for views and evidence."""
+"""Header of a request: kind, session id, operation length, and the number of history descriptors (SHOWN).
+
+There are two counts: one for the histories that the request builds on (views), and one for additional evidence.
+"""
 SHOWN: Final = struct.Struct(">QQI")
 """Descriptor of one history in a request: object id, bitmap of the servers that have the history, and its length.
 
-An empty view has one entry, with no servers.
+An object that has never been updated has one entry, with no servers.
 """
 _CLIENT_BYTES: Final = 4
 _pack_shown: Final = SHOWN.pack
@@ -70,7 +73,7 @@ class Request:
         self.session: Final = session
         self.operation: Final = operation
         self.views: Final = views
-        """One view per object, by ascending id.  Each has exactly a quorum, or is empty for an object still at ⟨0⟩."""
+        """For each object, by ascending id, the histories of exactly a quorum, or none if it was never updated."""
         self.evidence: Final = evidence
         """Additional sets of histories, used only to prove that records are established."""
         self._outline = received
@@ -116,10 +119,10 @@ _UNTOUCHED: Final = Classification(Kind.METHOD, ZERO, None, ZERO_TIMESTAMP)
 
 
 class Setup:
-    """The record (candidate) that a request creates, with the records that it builds on.
+    """The history record (the paper's *candidate*) that a request creates, with the records that it builds on.
 
-    For each object, ``conditioned`` has the record that the candidate is conditioned on, and ``follows`` has the record
-    whose timestamp is the candidate's ``cur``.  For a METHOD these are the same; a COPY follows its barrier.
+    For each object, ``conditioned`` has the record of the version that the request is based on, and ``follows`` has the
+    new record's direct predecessor (its ``cur``).  For a METHOD these are the same; a COPY follows its barrier.
     """
 
     __slots__ = ("candidate", "conditioned", "follows")
@@ -177,9 +180,10 @@ def _proven_by_quorum(quorums: QuorumSystem, histories: ObjectHistorySet) -> lis
 
 
 def _proven_by_bases(quorums: QuorumSystem, histories: ObjectHistorySet) -> list[Segment]:
-    """Return the versions that are the base of the history at more servers than can be Byzantine.
+    """Return the versions that more servers than can be Byzantine list as established, first in their history.
 
-    This proves no particular record, because a replica's base may be a renewal that no other replica has accepted.
+    This proves the version but no particular record of it: one version can have several records, because a repair
+    copies it under a new timestamp, and only one replica may hold such a copy.
     """
     bases: dict[Segment, int] = {}
     for history, mask in histories.groups:
@@ -189,9 +193,9 @@ def _proven_by_bases(quorums: QuorumSystem, histories: ObjectHistorySet) -> list
 
 
 def unanimous(quorums: QuorumSystem, view: ObjectHistorySet) -> Classification | None:
-    """Classify a view quickly if it is empty, or if a quorum has the same history and that does not end in a barrier.
+    """Classify one object's histories quickly if there are none, or a quorum has the same one and no final barrier.
 
-    Nearly all views are like that and need no counting.  Return None for any other view.
+    Nearly all requests are like that and need no counting.  Return None in any other case.
     """
     if not view.groups:
         return _UNTOUCHED
@@ -203,7 +207,10 @@ def unanimous(quorums: QuorumSystem, view: ObjectHistorySet) -> Classification |
 
 
 def classify(quorums: QuorumSystem, view: ObjectHistorySet, proof: Proof) -> Classification:
-    """Return the next step that an object's view allows, given the proven records (Figure 3, lines 700-712)."""
+    """Return the next step (update, barrier or copy) that a quorum's histories of one object allow.
+
+    ``proof`` has the records that are known to be established.  See the Q/U paper, Figure 3, lines 700-712.
+    """
     if not view.groups:
         return _UNTOUCHED
     orders = view.orders()
@@ -226,12 +233,12 @@ def _barrier_candidate(quorums: QuorumSystem, orders: dict[Candidate, int]) -> C
 
 
 def _allows_method(record: Candidate, latest: LogicalTimestamp, proof: Proof) -> bool:
-    """Return whether a METHOD may build on ``record``: it must be proven, and the latest record in the view."""
+    """Return whether an update may build on ``record``: it must be established, and the quorum's latest record."""
     return record.lt == latest and record in proof
 
 
 def _allows_copy(quorums: QuorumSystem, bar_cand: Candidate, holders: int, latest: LogicalTimestamp) -> bool:
-    """Return whether a COPY may follow a barrier: a quorum must have it, and it must be the latest in the view."""
+    """Return whether a COPY may follow a barrier: a whole quorum must have it, and no later record."""
     return bar_cand.lt == latest and quorums.contains_quorum(holders)
 
 
@@ -255,7 +262,7 @@ def _may_be_established(quorums: QuorumSystem, holders: int, builders: int) -> b
 
 
 def _by_version(record: Candidate) -> LogicalTimestamp:
-    """Return the sort key that orders records by version, so that renewing a version does not make it newer."""
+    """Return the sort key that orders records by version, so that a later COPY does not make a version newer."""
     return record.src
 
 
@@ -264,13 +271,16 @@ def _by_time(record: Candidate) -> LogicalTimestamp:
 
 
 def setup(quorums: QuorumSystem, request: Request) -> Setup:
-    """Compute a request's record (Figure 3, ``s_setup``).  Raises RequestRefused if the views do not allow it."""
+    """Compute the history record that a request creates (Q/U paper, Figure 3, ``s_setup``).
+
+    Raises RequestRefused if the histories in the request do not allow it.
+    """
     made = setup_unanimous(quorums, request) if request.kind is _METHOD else None
     return made or setup_classified(quorums, request)
 
 
 def setup_unanimous(quorums: QuorumSystem, request: Request) -> Setup | None:
-    """Compute the record of a METHOD whose views are all :func:`unanimous`, or return None if they are not.
+    """Compute the record of an update if, for each object, a quorum has the same history; otherwise return None.
 
     This is the fast path of :func:`setup_classified`.
     """
@@ -304,7 +314,7 @@ def setup_unanimous(quorums: QuorumSystem, request: Request) -> Setup | None:
 
 
 def setup_classified(quorums: QuorumSystem, request: Request) -> Setup:
-    """Compute the record of any request, classifying each view with the proofs from all views and the evidence."""
+    """Compute the record of any request, classifying each object with the proofs from all histories in it."""
     for view in request.views:
         _check_view(quorums, view, request.kind)
     proof = proven(quorums, (*request.views, *request.evidence))
@@ -326,16 +336,16 @@ def setup_classified(quorums: QuorumSystem, request: Request) -> Setup:
 
 
 def _check_view(quorums: QuorumSystem, view: ObjectHistorySet, kind: Kind) -> None:
-    """Raise RequestRefused unless the view has exactly a quorum of histories.
+    """Raise RequestRefused unless ``view`` has the histories of exactly a quorum of servers.
 
-    Only a METHOD may have an empty view, for an object that is still at ⟨0⟩.
+    Only an update (METHOD) may have none, for an object that has never been updated.
     """
     if not (quorums.is_view(view.mask) or (view.mask == 0 and kind is _METHOD)):
         raise RequestRefused("a view must show exactly a quorum of histories")
 
 
 def _timestamp(request: Request, classes: list[Classification]) -> LogicalTimestamp:
-    """Return the single timestamp for all objects of a request, which is later than every record in its views."""
+    """Return the single timestamp for all objects of a request, later than every record that it is based on."""
     time = 1 + max(c.latest.time for c in classes)
     digest = _digest(request, [c.obj_cand.packed_lt for c in classes])
     return LogicalTimestamp(time, int(request.kind is _BARRIER), request.client, digest)

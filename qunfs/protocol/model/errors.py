@@ -16,7 +16,7 @@ class JournalUnwritable(LocalError):
 
 
 class BytesLost(LocalError):
-    """A file cannot be renamed or linked, because replicas refused the queued commit of its data."""
+    """A file cannot be renamed or linked, because replicas refused the write-back update that stored its data."""
 
 
 class PeerError(QunfsError):
@@ -69,7 +69,7 @@ class NotThoughtOf(QunfsError):
 
 
 class Moved(LocalError):
-    """A resize has finished, so the client must now use a different set of servers."""
+    """A resize of the cluster has finished, so the client must now use a different set of servers."""
 
     def __init__(self, was_sent: bool = False) -> None:
         super().__init__("the cluster has moved to other servers; run this again, with the newest cluster.toml")
@@ -102,7 +102,7 @@ _ADMITTED_S = DEFAULT_LIMITS.client_time_window_ns / 1e9
 
 
 class WrongClock(OperationRefused):
-    """The client's clock is too far from the replicas' clocks, or a commit came too long after its blocks."""
+    """The client's clock is too far from the replicas', or a file's blocks were written too long before its commit."""
 
     def __init__(self, ahead_s: float) -> None:
         wrong = f"this machine's clock is {ahead_or_behind(ahead_s)} those of the replicas: set it"

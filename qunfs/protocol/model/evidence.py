@@ -21,7 +21,7 @@ class Ground(Enum):
     """The reason why a server is suspected."""
 
     WRONG_ANSWER = "wrong-answer"
-    """The server's answer differed from that of more than b servers, for the same candidate or version.
+    """The server's answer differed from that of more than b servers, for the same update or object version.
 
     Methods are deterministic, and a server that has not run the method says so.
     """
@@ -88,7 +88,7 @@ class Evidence:
     def __init__(self, quorums: QuorumSystem) -> None:
         self._quorums = quorums
         self._entries: dict[tuple[int, Ground, int], _Entry] = {}
-        """Map from (server, reason, other party) to observations.  Outside MAC disputes, both are the same."""
+        """Map from (server, reason, other party) to observations.  The other party is the server, except for MACs."""
         self._opponents: dict[int, int] = {}
         """Map from server to the bitmap of servers that it has MAC disputes with.  One of each pair is faulty."""
         self._proven = 0

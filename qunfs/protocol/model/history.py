@@ -97,11 +97,14 @@ class Kind(IntEnum):
 _BARRIER: Final = Kind.BARRIER
 _METHOD: Final = Kind.METHOD
 _COPY_CONTINUES: Final = 4
-"""Wire code of a COPY that renews a version.  It carries ``src`` and ``bot``, which other copies do not need."""
+"""Wire code of a COPY that gives an existing version a later timestamp (*renews* it).
+
+It also carries that version (``src``) and its parents (``bot``), which other copies do not need.
+"""
 _METHOD_ON_RENEWED: Final = 5
-"""Wire code of a METHOD that builds on a renewed version, so that ``cur`` is later than ``lt_co``."""
+"""Wire code of an update whose parent version a repair has copied, so that ``cur`` is later than ``lt_co``."""
 _COPY_ALONE: Final = 6
-"""Wire code of a COPY that renews a multi-object version on just one of its objects."""
+"""Wire code of a COPY that repeats a multi-object update's version on just one of its objects."""
 
 
 _METHOD_HEADS: Final = [_HEAD.pack(Kind.METHOD, count) for count in range(256)]
@@ -123,7 +126,10 @@ _SIZES: Final = (
 
 
 Segment = tuple["LogicalTimestamp", tuple[int, ...], tuple["LogicalTimestamp", ...]]
-"""The fields that identify a version, and that all its records share: ``src``, ``whole`` and ``bot``."""
+"""The fields that identify a version, and that all its records share.
+
+They are its timestamp (``src``), its objects (``whole``) and their parent versions (``bot``).
+"""
 
 
 class Candidate:
@@ -208,7 +214,7 @@ class Candidate:
 
     @property
     def starts_segment(self) -> bool:
-        """True if this record created its version, and False if it renews an earlier one."""
+        """True if this record created its version, and False if it is a repair's COPY of an earlier one."""
         return self.src is self.lt or self.src == self.lt
 
     @property
@@ -240,10 +246,10 @@ def method(
     wire: bytes | None = None,
     cur: Timestamps | None = None,
 ) -> Candidate:
-    """Create the record of a METHOD.
+    """Create the history record of an update (a METHOD).
 
-    ``src`` is ``lt``, and ``bot`` is ``lt_co``.  ``cur`` is ``lt_co`` too, unless the METHOD builds on a renewed
-    version.  ``wire`` is the serialized record, if the caller already has it.
+    ``src`` is ``lt``, and ``bot`` is ``lt_co``.  ``cur`` is ``lt_co`` too, unless the update builds on a version that a
+    repair has copied.  ``wire`` is the serialized record, if the caller already has it.
     """
     return Candidate(_METHOD, lt, objects, lt_co, lt_co, lt, lt_co if cur is None else cur, wire)
 
@@ -258,7 +264,7 @@ def method_wire(lt: bytes, objects: tuple[int, ...], lt_co: list[bytes]) -> byte
 
 
 def barrier(lt: LogicalTimestamp, objects: tuple[int, ...], lt_co: Timestamps) -> Candidate:
-    """Create the record of a BARRIER.  Its ``cur`` is its own timestamp."""
+    """Create the record of a BARRIER, which stops older updates.  A replica accepts it unless it has a later one."""
     return Candidate(Kind.BARRIER, lt, objects, lt_co, lt_co, lt, (lt,) * len(objects))
 
 
@@ -269,7 +275,7 @@ def copy(
     cur: Timestamps,
     continues: Candidate | None = None,
 ) -> Candidate:
-    """Create the record of a COPY that renews the version of ``continues``, or starts a new version if that is None."""
+    """Create the record of a COPY that repeats the version of ``continues``, or starts a new one if that is None."""
     if continues is None:
         return Candidate(Kind.COPY, lt, objects, lt_co, lt_co, lt, cur)
     return Candidate(Kind.COPY, lt, objects, lt_co, continues.bot, continues.src, cur, whole=continues.whole)
@@ -328,7 +334,7 @@ class ReplicaHistory:
         return None
 
     def holds(self, version: LogicalTimestamp) -> bool:
-        """Return whether the base or the head stands for this object version."""
+        """Return whether the history's established record (``base``) or newest update (``head``) is this version."""
         return self.head.src == version or self.base.src == version
 
     def floor(self, obj: int) -> LogicalTimestamp:

@@ -27,11 +27,14 @@ THROUGH_S: Final = 0.1
 
 LEASE_BYTES: Final = 16
 PASSES_MAX: Final = 16
-"""Maximum number of passes in one update: one for each of its objects, and as many again that were recently useful."""
+"""Maximum number of other clients' leases that one update may tell the replicas to ignore (its *passes*).
+
+That is one for each of its objects, and as many again that were recently useful.
+"""
 
 MARK_KEY: Final = b"\x00l"
 DISTURBED: Final = b"!"
-"""Suffix of the lease in an object's mark once a client other than the holder has changed the object."""
+"""Suffix of the lease stored in a delegated object, once a client other than the holder has changed the object."""
 REPORT: Final = b"\xc1r"
 """Prefix of an answer that also reports the changed rows to the lease holder.
 
@@ -58,9 +61,9 @@ _LEASE: Final = struct.Struct(">BI3sQ")
 _FIRST_BYTE: Final = 0x80
 """First byte of every lease object's id.  No file or directory has such an id."""
 BELL_TAG: Final = b"\xff\xff\xff"
-"""Tag of the lease object that is also its client's mailbox for lock recalls (:mod:`qunfs.objects.locks`)."""
+"""Id tag of the lease object through which a client's file locks are recalled (:mod:`qunfs.objects.locks`)."""
 _CHAINS_BIT: Final = 1 << 55
-"""Id bit that marks the session objects of write-back chains.
+"""Id bit that marks the objects that hold the duplicate-request caches for batches of write-back updates.
 
 It is the highest bit of the client number, which is set for no real client.
 """
@@ -137,7 +140,7 @@ def next_serial(serial: int, is_to_write_back: bool) -> int:
 
 
 def writes_back(lease: bytes) -> bool:
-    """Return whether a lease or mark is for write-back, so that its holder may have updates that the replicas lack."""
+    """Return whether a lease is for write-back, so that its holder may have updates that the replicas lack."""
     return lease[LEASE_BYTES - 1] % 2 == 0
 
 
@@ -168,9 +171,9 @@ def object_of(lease: bytes) -> int:
 
 
 def home_of_chains(lease: bytes, beside: int, n: int) -> int:
-    """Return the id of the session object for a mount's write-back chains to the preferred quorum of ``beside``.
+    """Return the id of the object that holds the duplicate-request cache for a mount's write-back batches.
 
-    That object holds the duplicate-request cache for these chains, and is never removed.
+    The id is chosen to have the same preferred quorum as the object ``beside``.  That object is never removed.
     """
     first = object_of(lease) | _CHAINS_BIT
     return first + (beside - first) % n
@@ -179,7 +182,8 @@ def home_of_chains(lease: bytes, beside: int, n: int) -> int:
 def is_lease_object(obj: int) -> bool:
     """Return whether an id is in the range of lease objects.
 
-    The range also has the recall mailboxes, the revocation lists, and the session objects of write-back chains.
+    The range also has the objects that record recalled and revoked file locks, and those that hold the
+    duplicate-request caches for write-back batches.
     """
     return obj >> 8 * (_ID_END - 1) == _FIRST_BYTE
 
@@ -205,14 +209,14 @@ def belongs_to(lease: bytes, client: int) -> bool:
 
 
 def pass_for_all(lease: bytes) -> bytes:
-    """Return a pass that covers every lease of the client that holds ``lease``."""
+    """Return a wildcard that tells replicas to ignore every lease of the client that holds ``lease``."""
     return lease[:_HOLDER_END] + _ANY
 
 
 def covers(passes: bytes, lease: bytes) -> bool:
-    """Return whether any of the concatenated ``passes`` covers a lease.
+    """Return whether a lease is among those that an update tells the replicas to ignore (``passes``).
 
-    A pass does if it names that lease, a later lease of the same mount, or all leases of the same client.
+    An entry covers the lease if it names that lease, a later lease of the same mount, or all leases of the same client.
     """
     for at in range(0, len(passes), LEASE_BYTES):
         shown = passes[at : at + LEASE_BYTES]

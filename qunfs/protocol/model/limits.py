@@ -15,11 +15,12 @@ class Limits:
     objects_per_operation_max: int = 9
     """Maximum number of objects in one operation.
 
-    RENAME needs five.  The members of a group may have eight in total, and a chain adds its session object.
+    RENAME needs five.  The updates in a batch may have eight in total, and a write-back batch adds the object that
+    holds its duplicate-request cache.
     """
 
     records_per_history_max: int = 3
-    """Maximum number of records in a history: the established base, the last one accepted on it, and a barrier."""
+    """Maximum number of records in a history: an established one, the last one accepted on top, and a barrier."""
 
     records_before_refusal_max: int = 3
     """Unused.  Kept for programs that set it when histories could still grow."""
@@ -39,7 +40,7 @@ class Limits:
     frame_bytes_max: int = 4 * 1024 * 1024
     """Maximum size of a network frame.
 
-    A request with views of 26 histories under contention stays below 1 MiB, and a sync chunk below 512 KiB.
+    A request with 26 different histories per object stays below 1 MiB, and a chunk of state transfer below 512 KiB.
     """
 
     reply_bytes_max: int = 2 * 1024 * 1024
@@ -49,7 +50,10 @@ class Limits:
     """
 
     evidence_sets_max: int = 16
-    """Maximum number of history sets sent as evidence: one per object of the operation, and for their siblings."""
+    """Maximum number of objects whose histories a request adds as proof that earlier updates are established.
+
+    That allows for the operation's own objects, and for others that the same earlier updates changed.
+    """
 
     queries_per_message_max: int = 256
     """Maximum number of queries in one message.  A READDIRPLUS page requests this many attributes at once."""
@@ -82,7 +86,10 @@ class Limits:
     """Maximum difference between correct clocks.  It is generous, since clients' clocks only supply mtime and ctime."""
 
     commit_within_s: float = 43200.0
-    """Maximum age of the blocks that a commit refers to.  It is half the grace period of garbage collection."""
+    """Maximum age of the data blocks that a file's new contents refer to when they are committed.
+
+    It is half the grace period of garbage collection.
+    """
 
     sessions_per_client: int = 16
     """Number of a client's recent entries that an object's duplicate-request cache keeps regardless of their size.
@@ -91,7 +98,7 @@ class Limits:
     """
 
     waiting_requests_max: int = 4096
-    """Maximum number of requests that wait at a replica for object syncs.  Further requests get BUSY.
+    """Maximum number of requests that wait while a replica fetches versions from peers.  Further ones get BUSY.
 
     One client may occupy no more slots than remain free.
     """
@@ -103,7 +110,7 @@ class Limits:
     """Memory budget for object syncs.  A sync that needs more than it would leave free spills into the store."""
 
     views_tried_max: int = 128
-    """Maximum number of views that a client tries per round.
+    """Maximum number of quorums, among the servers that replied, that a client examines to validate an answer.
 
     This covers all of C(6,5)=6 and C(11,9)=55, and a bounded part in larger clusters.
     """
@@ -118,7 +125,7 @@ class Limits:
     """Maximum total size of the requests that wait for object syncs.  A single request can be as large as a frame."""
 
     adoptions_per_second: float = 200.0
-    """Maximum rate at which one client may ask a replica to adopt records.  Each request makes it query its peers."""
+    """Maximum rate at which one client may ask a replica to get a missing record from its peers (inline repair)."""
 
     unused_ids_per_second: float = 1000.0
     """Maximum rate at which a replica computes MACs for one client's queries of objects that have no history.

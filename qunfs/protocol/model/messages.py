@@ -91,13 +91,13 @@ class Status(IntEnum):
     ANSWERED = 1
     """The update created no version.  It was answered like a query on the versions that it is conditioned on."""
     FAIL = 2
-    """The request's views are outdated (Figure 3, line 1008).  The reply has the current histories."""
+    """The replica has a later record than the request builds on (Figure 3, line 1008).  The reply has its histories."""
     CULLED = 3
     """The replica could not validate some histories in the request.  The reply lists them."""
     TIME = 4
     """The client's clock is too far from the replica's."""
     REFUSED = 5
-    """The request is not allowed, or its views do not justify it.  The answer is an error text."""
+    """The request is not allowed, or the histories in it do not justify it.  The answer is an error text."""
     BUSY = 6
     """A limit was exceeded, so retry later.  With ``Code.GONE``: one of the objects is a tombstone at this replica."""
 
@@ -137,7 +137,7 @@ class Update:
 
 
 class Adopt(NamedTuple):
-    """A request that a replica adopt a record for which the servers in ``hosts`` can vouch (inline repair)."""
+    """A request that a replica accept a record that it missed, once the servers in ``hosts`` confirm it."""
 
     record: Candidate
     hosts: int
@@ -205,7 +205,7 @@ class AskNews(NamedTuple):
 
 
 class Hold(NamedTuple):
-    """A request to start or end a hold, during which the replica defers new updates.
+    """A request to start or end a short pause of updates at a replica, in which a mirror can catch up.
 
     The reply is a StatusReply that has the key ``holding``.
     """
@@ -217,9 +217,10 @@ class Hold(NamedTuple):
 
 
 class AskTurns(NamedTuple):
-    """A request that a replica make clients take turns on contended objects.
+    """A request about time slices on contended objects.  There is no reply.
 
-    With ``begin``, the sender starts its own turn.  There is no reply.
+    With ``begin``, the replica starts to time-slice the objects among the clients.  In either case, the sender claims
+    the objects if the current slice is its own.
     """
 
     objects: tuple[int, ...]
@@ -230,16 +231,17 @@ class AskTurns(NamedTuple):
 
 
 class ClockQuestion(NamedTuple):
-    """A replica's request for a peer's reading of the common clock, which schedules clients' turns."""
+    """A replica's request for a peer's synchronized clock, by which contending clients get their time slices."""
 
     def pack(self, number: int) -> bytes:
         return _pack(Type.CLOCK, number, ())
 
 
 class Begin(NamedTuple):
-    """A starting server's request for its peers' records of its incarnation (``life``) and its latest start.
+    """A starting server's request for what its peers know of its incarnation (``life``) and start number.
 
-    If ``settled`` is true, the peers should also record the incarnation and start that this message gives.
+    A server increments its start number periodically, so that peers can detect an old copy of its data.  If ``settled``
+    is true, the peers should also record the two numbers that this message gives.
     """
 
     life: int
@@ -476,7 +478,7 @@ class NewsReply(NamedTuple):
 
 
 class ClockReply(NamedTuple):
-    """A replica's reading of the common clock, in microseconds."""
+    """A replica's reading of the clock that the replicas keep synchronized, in microseconds."""
 
     time_us: int
 
@@ -485,7 +487,7 @@ class ClockReply(NamedTuple):
 
 
 class BeginReply(NamedTuple):
-    """The reply to a Begin: each server's incarnation and latest start, as the sender has recorded them.
+    """The reply to a starting server: each server's incarnation and start number, as the sender knows them.
 
     ``is_older`` means that the sender has data from before incarnations were recorded.  ``has_objects`` means that it
     has accepted at least one record.
@@ -513,7 +515,7 @@ class RecallReply(NamedTuple):
     histories: tuple[tuple[int, bytes], ...] = ()
     more: bool = False
     closed: tuple[int, ...] = ()
-    """The listed objects that the server has *closed*: their removal is established, and they may be reaped."""
+    """The listed objects whose removal is established and old enough for a tombstone to replace them."""
     lives: tuple[int, ...] = ()
     """Each server's incarnation number, as the sender has recorded it."""
 

@@ -16,7 +16,7 @@ ROWS_MAX: Final = 512
 CHANGES_MAX: Final = 500_000
 """Capacity of the ring buffer of changes.  A reader that falls further behind gets a full listing."""
 HOLD_S: Final = 0.8
-"""Maximum duration of a hold, in which a replica defers updates.  The hold ends at the first tick after this time."""
+"""Maximum time for which a replica pauses updates so that a mirror can catch up.  The next tick ends the pause."""
 
 _CURSOR: Final = struct.Struct(">qq?15x32s")
 """Layout of a reader's position in the feed.

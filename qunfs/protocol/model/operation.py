@@ -43,7 +43,7 @@ class Code(IntEnum):
     FAILED = 1
     """The method refused, for example with EEXIST.  The answer is the method's own."""
     STALE = 2
-    """A later operation of the same session has already taken effect on the session object."""
+    """A later operation of the same client session is already in the duplicate-request cache."""
     WRONG_TYPE = 3
     """An object's type differs from the type that the operation expects."""
     BAD_ARGUMENT = 4
@@ -51,7 +51,7 @@ class Code(IntEnum):
     NO_VERSION = 5
     """The replica does not hold the specific version that was requested (queries only)."""
     LATER = 6
-    """The reply was full before this query was run, so the client must resend it (queries only)."""
+    """The reply hit its size limit before this query was run, so the client must resend it (queries only)."""
     DELEGATED = 7
     """Some objects are delegated to the leases listed in the answer.
 
@@ -62,7 +62,7 @@ class Code(IntEnum):
     FORGOTTEN = 9
     """The duplicate-request cache has dropped entries, possibly including the one for this update.
 
-    The answer is the earliest ``since`` that the session object would accept, as 8 bytes.
+    The answer is the earliest time of a first attempt (``since``) that the cache would accept, as 8 bytes.
     """
 
 
@@ -159,19 +159,22 @@ class Method:
     grows: bool = False
     """True for an update that needs space, and is therefore refused when disks are full."""
     alone: bool = False
-    """True for an update that may not be a member of a group, because replicas may lack it or differ on it.
+    """True for an update that may not be batched with others, because replicas may lack it or differ on it.
 
-    They would all accept the group regardless, and so diverge.
+    They would all accept the batch regardless, and so diverge.
     """
     any_id: bool = False
-    """True for the superuser's restore and repair updates, which may use an unused private id without its nonce."""
-    raw: bool = False
-    """True for a method that only a resize may call.
+    """True for the superuser's restore and repair updates, which may create an object under any client's id.
 
-    Type checks, lease marks, the duplicate-request cache and the limit on abandoned records do not apply to it.
+    Other updates need the nonce from which such an id is derived (:mod:`private_ids`).
+    """
+    raw: bool = False
+    """True for a method that only a resize of the cluster may call.
+
+    Type checks, delegations, the duplicate-request cache and the limit on records for unused ids do not apply to it.
     """
     for_admins: bool = False
-    """True for a raw query that is also open to every client that may act as root."""
+    """True for a resize-only (``raw``) query that is also open to every client that may act as root."""
 
 
 NO_ARGUMENT: Final = b"\xc0"
@@ -207,17 +210,17 @@ class Registry:
         self.sweepers: Final[list[Callable[[ObjectView, int], None]]] = []
         """Callbacks that drop other expired rows whenever an update sweeps the duplicate-request cache.
 
-        Each receives the session object's state and the update's time.
+        Each receives the state of the object that holds that cache, and the update's time.
         """
         self.places: Final[dict[bytes, tuple[int, int]]] = {}
         """Map from the key of a row that any client may write on any object to the range of ids meant for it.
 
-        An object created with that row outside the range counts as an abandoned record.
+        An object created with that row outside the range counts against the client's limit on wasted ids.
         """
         self.naming_rows: Final[set[bytes]] = set()
         """The first bytes of the keys of rows that name objects, such as directory entries.
 
-        An update that writes such a row is not charged for abandoned records: its client could fill the disks anyway.
+        An update that writes such a row is exempt from the limit on wasted ids: its client could fill the disks anyway.
         """
         self.mirrored: Final[set[bytes]] = set()
         """The object types whose rows a client may read directly if it may act as root."""
@@ -631,11 +634,11 @@ class Call:
     The attempt waits a few seconds for it to become true, and otherwise fails with OutcomeUnknown.
     """
     guard: Callable[[], bytes] | None = None
-    """For updates that may be queued: a function that returns the lock claims that must stay valid until they run."""
+    """For write-back updates: a function that returns the file locks that must stay held until the update runs."""
     for_update: bool = False
     """For queries in a batch: True if an update will follow, so that histories need MACs, as for a single query."""
     nonce: bytes = b""
-    """For an update that creates an object with a private id: the nonce that proves that the id is the caller's."""
+    """For an update that creates an object: the nonce that hashes to its id, proving that the id is the caller's."""
 
     def under(self, lease: bytes) -> "Call":
         """Return this update as sent by the holder of ``lease``, or unchanged if ``lease`` is empty."""

@@ -77,7 +77,7 @@ _EVIDENCE_MAX: Final = DEFAULT_LIMITS.evidence_sets_max
 _CULLED_MAX: Final = 4_096
 """Maximum number of rejected histories in a reply.
 
-It exceeds what a request can contain: one history per server for each view and each set of evidence.
+It exceeds what a request can contain: one history per server for each updated object and each object added as evidence.
 """
 _HISTORIES_CACHED: Final = 4_096
 _OBJECT_END: Final = 1 << 64
@@ -101,7 +101,7 @@ _STATUSES: Final = tuple(Status)
 _parse_history_untrusted = lru_cache(maxsize=_HISTORIES_CACHED)(parse_history_untrusted)
 """The history parser with a cache.
 
-Histories are short, and the same bytes arrive from every server and come back in the next view.
+Histories are short, and the same bytes arrive from every server and come back in the client's next request.
 """
 
 
@@ -213,9 +213,9 @@ def _update_untrusted(payload: bytes, client: int, known: Known | None) -> tuple
 
 
 def _fit(operation: Operation, objects: tuple[int, ...], session: bytes) -> bool:
-    """Return whether a request's session and the objects of its views match its operation.
+    """Return whether a request's session id, and the objects that it has histories for, match its operation.
 
-    The request may omit removed objects, but not the session object.
+    The request may omit removed objects, but not ``home``, which holds the duplicate-request cache.
     """
     if session != operation.session:
         return False
@@ -277,7 +277,7 @@ def _history_untrusted(wire: bytes, obj: int, known: Known | None) -> ReplicaHis
         return _parse_history_untrusted(wire, obj)
     try:
         mine = known(obj)
-    except ObjectDamaged:  # Other servers' histories of it may still prove records on its sibling objects.
+    except ObjectDamaged:  # Others' histories of it may still prove an update that also changed other objects.
         return _parse_history_untrusted(wire, obj)
     return mine if mine.wire == wire else parse_history_untrusted(wire, obj, (ZERO, mine.base, mine.latest))
 

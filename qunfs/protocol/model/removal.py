@@ -8,11 +8,15 @@ from qunfs.protocol.model.operation import FINAL_KEY, TYPE_KEY, ObjectView
 
 _WORD: Final = struct.Struct(">Q")
 LONG_AGO: Final = bytes(8)
-"""The removal time that a resize stores when it copies a tombstone, as a final version with no other row."""
-HOME_IS_BURIED: Final = bytes(8)
-"""The ``Code.GONE`` answer for an update whose session object is a copied tombstone, which remembers no answers.
+"""The removal time that marks a tombstone which a cluster resize has copied to the new servers.
 
-It cannot be mistaken for a list of ids, because no object has id 0.
+The copy is an object version that has no other row.
+"""
+HOME_IS_BURIED: Final = bytes(8)
+"""The ``Code.GONE`` answer for an update whose duplicate-request cache was on an object that is now a tombstone.
+
+It is used for tombstones that a resize has copied.  It cannot be mistaken for a list of ids, because no object has id
+0.
 """
 
 
@@ -22,7 +26,7 @@ def make_final(view: ObjectView, now_ns: int) -> None:
 
 
 def removed_at(view: ObjectView) -> int | None:
-    """Return the time in ns at which the object was removed, or None if this version is not final."""
+    """Return the time in ns at which the object was removed, or None if this version does not remove it."""
     row = view.get(FINAL_KEY)
     return None if row is None else int.from_bytes(row[: _WORD.size], "big")
 

@@ -45,20 +45,23 @@ def is_current(record: Candidate, own: list[ReplicaHistory]) -> bool:
 
 
 def _is_overtaken(record: Candidate, place: int, history: ReplicaHistory) -> bool:
-    """Return whether the history of the object at ``place`` is later than its LT_current (Figure 3, line 1007)."""
+    """Return whether the object at index ``place`` already has a later record than ``record`` may follow.
+
+    The bound is the Q/U paper's LT_current (Figure 3, line 1007).
+    """
     return history.latest.lt > record.cur[place]
 
 
 def _goes_back(record: Candidate, place: int, history: ReplicaHistory) -> bool:
-    """Return whether a record builds on a version older than the base, which is known to be established."""
+    """Return whether a record builds on a version older than one that the history shows to be established."""
     return record.kind is not _BARRIER and history.base.src > record.lt_co[place]
 
 
 def may_adopt(record: Candidate, own: list[ReplicaHistory]) -> bool:
-    """Return whether this replica may adopt a record that its peers have accepted.
+    """Return whether this replica may accept a record that it missed and that its peers have accepted.
 
-    An adopted record arrives without its predecessors, so they must already be the latest records here.  A barrier
-    needs no predecessor.
+    Such a record arrives without its predecessors, so they must already be the latest records here.  A barrier, which
+    only blocks older updates and creates no version, needs no predecessor.
     """
     if not is_current(record, own):
         return False
@@ -107,7 +110,7 @@ def accept(
 
 
 def _with_method(history: ReplicaHistory, method: Candidate, built_on: Candidate) -> ReplicaHistory:
-    """Return the history after a METHOD.  The record it builds on becomes the base, even if this replica missed it."""
+    """Return the history after an update: the record that it builds on, even if missed here, and its own."""
     latest = history.latest
     return ReplicaHistory((latest if latest == built_on else built_on, method))
 
@@ -118,47 +121,51 @@ def _with_barrier(history: ReplicaHistory, barrier: Candidate) -> ReplicaHistory
 
 
 def _with_copy(history: ReplicaHistory, copy: Candidate, barrier: Candidate, obj: int) -> ReplicaHistory:
-    """Return the history after a COPY, which replaces the head.
+    """Return the history after a COPY, which replaces the last update or copy that was accepted.
 
-    The barrier is kept, so that it still blocks older requests if the copy is skipped later.
+    The barrier is kept, so that it still blocks older requests if the copy is discarded later.
     """
     return ReplicaHistory((_base(history, copy, obj), barrier, copy))
 
 
 def _base(history: ReplicaHistory, copy: Candidate, obj: int) -> Candidate:
-    """Return the base after a COPY: the old head if the copy proves its version (proof rule), else the old base."""
+    """Return the established record that starts the history after a COPY.
+
+    That is the last update or copy accepted (``head``) if the COPY proves its version, and otherwise stays the same.
+    """
     return history.head if _proves(copy, history.head.src, obj) else history.base
 
 
 def _proves(copy: Candidate, version: LogicalTimestamp, obj: int) -> bool:
     """Return whether a COPY proves that ``version`` of an object is established.
 
-    It proves its ``bot``.  It also proves the copied version if it covers just one of that version's several objects.
+    It proves the parent of the copied version.  It also proves the copied version if it covers just one of that
+    version's several objects.
     """
     return version == copy.bottom(obj) or (copy.whole != copy.objects and version == copy.src)
 
 
 def prove_elsewhere(store: StoreView, objects: tuple[int, ...], proof: Candidate) -> None:
-    """Apply the proof rule to siblings: ``proof``, the new base of ``objects``, is established on its other objects."""
+    """Mark the record ``proof``, known to be established on ``objects``, as established on its other objects."""
     for sibling in proof.whole:
         if sibling not in objects:
             _prove_on(store, sibling, proof)
 
 
 def _prove_on(store: StoreView, sibling: int, proof: Candidate) -> None:
-    """Make a sibling's head its base if the head has the proven version, even through a different record."""
+    """Mark the newest version of the object ``sibling`` as established, if it is the version of ``proof``."""
     history = history_of_sibling(store, sibling)
     if history.head.src == proof.src and history.base is not history.head:
         _set(store, sibling, based_on_head(history))
 
 
 def based_on_head(history: ReplicaHistory) -> ReplicaHistory:
-    """Return the history with its head, now known to be established, as the base.  A later barrier is kept."""
+    """Return the history from its newest version on, which marks that as established.  A later barrier is kept."""
     return ReplicaHistory([r for r in history.records if r.lt >= history.head.lt])
 
 
 def _skip_elsewhere(store: StoreView, accepted: Candidate, history: ReplicaHistory, obj: int, base: Candidate) -> None:
-    """Apply the skip rule: if the head that a COPY replaced can never be established, remove it from its siblings."""
+    """Remove the record that a COPY has displaced from its other objects too, if it can never be established."""
     dead = history.head
     if dead is base or not _is_unproven_head(dead, history) or not _began_after_bot(dead, accepted, obj):
         return
@@ -170,7 +177,7 @@ def _skip_elsewhere(store: StoreView, accepted: Candidate, history: ReplicaHisto
 
 
 def _is_unproven_head(record: Candidate, history: ReplicaHistory) -> bool:
-    """Return whether a record is the head but not the base.  A base is established, so it is never skipped."""
+    """Return whether a record is the history's newest update or copy, and not yet known to be established."""
     return history.head == record and history.base != record
 
 
@@ -183,7 +190,7 @@ def _began_after_bot(record: Candidate, copy: Candidate, obj: int) -> bool:
 
 
 def history_of_sibling(store: StoreView, obj: int) -> ReplicaHistory:
-    """Return a sibling object's history, or the empty history if the object is damaged and therefore out of use."""
+    """Return an object's history, or the empty history if the object is damaged and therefore out of use."""
     try:
         return store.history(obj)
     except ObjectDamaged:

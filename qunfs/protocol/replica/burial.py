@@ -70,14 +70,18 @@ class Burial:
         self._replies: dict[int, RecallReply] = {}
         self._late = 0
         self._is_counted = False
-        """True while the current scans have yet to be counted in ``passes``."""
+        """True while the running scans for objects to reap have yet to be counted in ``passes``."""
         self.passes = 0
-        """Number of completed scans of the removed objects.
+        """Number of completed scans over the objects that this replica knows to be removed.
 
-        After :meth:`hurry`, a scan counts only once the scan of all objects has ended too.
+        :meth:`hurry` also starts a second scan, over all objects, to find missed removals.  The count then increases
+        only once both have ended.
         """
         self.promises = 0
-        """Number of times an object was closed or reaped here.  Peers rely on each as they do on an accepted record."""
+        """Number of times that this replica has marked a removal as established, or written a tombstone.
+
+        Peers rely on each of these as they do on an accepted record.
+        """
         self.outgoing: list[tuple[int, bytes]] = []
 
     @property
@@ -86,7 +90,7 @@ class Burial:
         return len(self._page) > 0 or self._removed.is_on or self._all.is_on or self._is_counted
 
     def hurry(self) -> None:
-        """Start both scans now and run them without pauses."""
+        """Start the scan of the removed objects and the scan of all objects now, and run them without pauses."""
         # A single server cannot have missed a removal.
         for one in (self._removed, self._all) if self._others else (self._removed,):
             one.begin()
@@ -153,7 +157,7 @@ class Burial:
     # ---- evaluating replies
 
     def _judge(self, before_ns: int) -> None:
-        """Close and reap the objects of the current page, as far as the replies allow.
+        """Mark the current page's removals as established and write tombstones, as far as the replies allow.
 
         A reply counts only if its sender has confirmed the same incarnations as this server.  That excludes replies
         from an earlier incarnation, and replies sent before the peer knew of a new one.
@@ -172,7 +176,10 @@ class Burial:
                 self.promises += 1
 
     def _close(self, obj: int, shown: Mapping[int, Mapping[int, bytes]], before_ns: int) -> None:
-        """Make an object's removal its base record, here and on its siblings, if the peers prove it established."""
+        """Mark an object's removal as established, if the peers' histories prove it.
+
+        The same is done on the other objects that the removing update changed.
+        """
         own = self._store.history(obj)
         if own.base.src == own.head.src or not is_due(self._store, obj, own, before_ns):
             return

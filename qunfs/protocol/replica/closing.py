@@ -18,7 +18,7 @@ from qunfs.protocol.store.interface import StoreView
 
 
 def due_before(limits: Limits, wall_ns: int) -> int:
-    """Return the cutoff time in nanoseconds: objects removed before it may be closed."""
+    """Return the cutoff time in nanoseconds: objects removed before it are old enough for a tombstone."""
     return wall_ns - int(limits.bury_after_s * 1e9)
 
 
@@ -38,10 +38,10 @@ def is_closed(store: StoreView, obj: int, before_ns: int) -> bool:
 
 
 def take_missed_removals(store: StoreView, made: Setup, own: list[ReplicaHistory]) -> int:
-    """Record the removals that this replica missed, as revealed by a current METHOD that had no effect.
+    """Record the removals that this replica missed, as revealed by an up-to-date update that had no effect.
 
-    Each final version that the METHOD ran on becomes its object's base, as if the METHOD had built on it.  No later
-    update would bring that version here.  Return the number of objects updated.
+    Where the update ran on a version that removes its object, that version is stored as established, as if the update
+    had built on it.  No later update would bring that version here.  Return the number of objects updated.
     """
     taken = 0
     for place, obj in enumerate(made.candidate.objects):
@@ -54,7 +54,7 @@ def take_missed_removals(store: StoreView, made: Setup, own: list[ReplicaHistory
 
 
 class Witnesses:
-    """A tally, per object, of the servers that report having closed it and those that report having reaped it."""
+    """A tally, per object, of the servers that are ready to replace it by a tombstone, and those that have."""
 
     def __init__(self, quorums: QuorumSystem, replies: Mapping[int, RecallReply]) -> None:
         self._quorums = quorums
@@ -68,15 +68,15 @@ class Witnesses:
                     self._buried[obj] = self._buried.get(obj, 0) | 1 << server
 
     def add_closed(self, obj: int, server: int) -> None:
-        """Record that ``server`` has closed an object."""
+        """Record that ``server`` has *closed* an object: it knows the removal to be established and old enough."""
         self._closed[obj] = self._closed.get(obj, 0) | 1 << server
 
     def closed(self, obj: int) -> int:
-        """Return the bit mask of the servers that have closed an object."""
+        """Return the bit mask of the servers that know an object's removal to be established and old enough."""
         return self._closed.get(obj, 0)
 
     def allow_burial(self, obj: int) -> bool:
-        """Return whether to reap an object: a quorum has closed or reaped it, or a correct server has reaped it."""
+        """Return whether to write a tombstone: a quorum has one or is ready to, or a correct server has one."""
         return self._quorums.contains_quorum(self.closed(obj) | self._buried.get(obj, 0)) or self.show_burial(obj)
 
     def show_burial(self, obj: int) -> bool:

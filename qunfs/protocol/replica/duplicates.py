@@ -18,11 +18,14 @@ from typing import Final
 from qunfs.protocol.model.operation import SESSION_BYTES, Code, ObjectView, Operation
 
 KEPT_US: Final = 3600 * 1_000_000
-"""Lifetime of an ordinary entry.  It is far longer than the 20 minutes by which two admitted clocks can differ."""
+"""Lifetime of an ordinary entry in the duplicate-request cache.
+
+It is far longer than the 20 minutes by which the clocks of two admitted clients can differ.
+"""
 LASTING_US: Final = 30 * 24 * KEPT_US
 """Lifetime of a lasting entry, which covers write-back updates that are resent from a killed mount's journal."""
 SWEEP_US: Final = 600 * 1_000_000
-"""Interval at which a session scans its session object for expired entries."""
+"""Interval at which a client's updates also evict expired entries from the duplicate-request cache they use."""
 CLIENT_BYTES_MAX: Final = 64 * 1024
 """Size limit of one client's entries of each kind (ordinary or lasting).
 
@@ -108,8 +111,8 @@ def _stamp_of(entry: bytes) -> int:
 def _is_lasting(entry: bytes) -> bool:
     """Return whether an entry has the long lifetime.
 
-    An old-format entry has no flag for this.  It is lasting if its answer looks like that of a write-back chain: a
-    small count and a 16-byte digest.
+    An old-format entry has no flag for this.  It is lasting if its answer looks like that of a batch of write-back
+    updates: a small count and a 16-byte digest.
     """
     word: int = _head_of(entry)[1]
     if word < 0:
@@ -132,7 +135,7 @@ def _horizon(home: ObjectView, horizon_key: bytes) -> int:
 
 
 def _drop(home: ObjectView, key: bytes, entry: bytes) -> None:
-    """Evict an entry and raise its client's horizon to the entry's timestamp."""
+    """Evict an entry, and raise its client's *horizon*: the latest timestamp of any evicted entry."""
     horizon_key = _horizon_key(key, _is_lasting(entry))
     home.put(horizon_key, _STAMP.pack(max(_stamp_of(entry), _horizon(home, horizon_key))))
     home.delete(key)

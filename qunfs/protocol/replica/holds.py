@@ -6,9 +6,9 @@ from typing import Final
 from qunfs.protocol.model.news import HOLD_S
 
 SHARE: Final = 0.02
-"""Long-term fraction of the time during which updates may be held, for all clients together."""
+"""Long-term fraction of the time during which updates may be paused for mirrors, for all clients together."""
 BURST_S: Final = 5.0
-"""Maximum hold time, in seconds, that the budget can accumulate."""
+"""Maximum time for pausing updates, in seconds, that the budget can accumulate."""
 
 
 class Holds:
@@ -22,7 +22,7 @@ class Holds:
         """Budget in seconds when the last hold began.  The hold's duration is subtracted when it ends."""
 
     def begin(self, link: int, now: float) -> None:
-        """Begin a hold if the limits allow it.  A hold is never extended."""
+        """Pause updates for the connection ``link``, if the limits allow it.  A pause is never extended."""
         budget_s = min(BURST_S, self._budget_s + (now - self._began) * SHARE)
         if self.link is None and now >= self._next and budget_s > 0:
             self.link, self._began, self._budget_s = link, now, budget_s

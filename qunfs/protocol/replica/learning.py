@@ -44,11 +44,11 @@ WHOLE: Final = -1
 _AFTER_UNSETTLED_S: Final = 0.5
 _TIMEOUT_S_MAX: Final = 8.0
 _ESTABLISHED_KEPT: Final = 65_536
-"""Maximum size of ``Learning._established_at``.  Losing an entry only means that siblings are requested twice."""
+"""Maximum size of ``Learning._established_at``.  Losing an entry only means that objects are requested twice."""
 _TOGETHER_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
 
 _UNSETTLED_REPORTED_MAX: Final = 65_536
-"""Maximum number of unsettled objects with which a rebuilding server still serves its peers' rebuilds."""
+"""Maximum number of objects still awaiting a retry with which a rebuilding server serves its peers' rebuilds."""
 
 Group = dict[int, Found]
 """Map from object to the history chosen for it, for objects that must be rebuilt together."""
@@ -108,7 +108,7 @@ class Learning:
     ) -> None:
         self._quorums, self._store, self._fetch = quorums, store, fetch
         self.learnt_to = learnt_to
-        """Object id up to which the scan has examined every object."""
+        """Object id up to which the rebuild's scan over the peers' objects has examined every object."""
         self.unsettled: dict[int, LogicalTimestamp] = dict.fromkeys(unsettled, ZERO.lt)
         """Map from each object that could not be rebuilt yet to the minimum timestamp that its history must reach."""
         self.learnt = learnt
@@ -133,7 +133,7 @@ class Learning:
         self._established_at: dict[int, LogicalTimestamp] = {}
         """Map from object to the start time of its newest version known to be established before this request."""
         self._at_once: dict[int, None] = {}
-        """Objects in ``_together`` that have not yet been requested along with their siblings."""
+        """Objects in ``_together`` that have not yet been requested along with the objects listed there."""
         self._plans: deque[Group] = deque()
         self._fetching: dict[tuple[int, LogicalTimestamp], Group] = {}
         self._end = 0
@@ -166,7 +166,7 @@ class Learning:
     def lacking(self, among: tuple[int, ...] = ()) -> Collection[int] | None:
         """Return the objects in ``among`` (default: all) that are not rebuilt yet.
 
-        Return None if the scan is incomplete or too many objects are unsettled.
+        Return None if the scan over the peers' objects is incomplete, or too many objects await a retry.
         """
         if self.learnt_to < _END or len(self.unsettled) > _UNSETTLED_REPORTED_MAX:
             return None
@@ -177,9 +177,10 @@ class Learning:
         return self.learnt_to, self.learnt, len(self.unsettled)
 
     def is_worth_noting(self) -> bool:
-        """Return whether the progress should be persisted now.  The more objects are unsettled, the less often it is.
+        """Return whether the rebuild's progress should be persisted now.
 
-        Restarting from older progress only means that some objects are requested twice.
+        The more objects await a retry, the less often it is.  Restarting from older progress only means that some
+        objects are requested twice.
         """
         if self._worth_noting() == self._noted:
             return False
@@ -246,10 +247,10 @@ class Learning:
         self._inquiry.forget(server)
 
     def _choose(self, now: float) -> None:
-        """Choose the objects of the next request.
+        """Choose the objects whose histories the rebuild requests next.
 
-        Every other request is for objects that clients need.  Otherwise it is for unsettled objects that are due for a
-        retry or, failing that, for the next page of the scan.
+        Every other request is for objects that clients need.  Otherwise it is for objects that could not be rebuilt
+        earlier and are due for a retry or, failing that, for the next page of the scan over all objects.
         """
         self._is_for_clients = not self._is_for_clients  # Alternate, or client requests could starve the scan.
         wanted: list[int] = []
@@ -315,7 +316,7 @@ class Learning:
         return self._quorums.exceeds_malevolent(mask_of(ahead))
 
     def _with_siblings(self, objects: Iterable[int]) -> tuple[int, ...]:
-        """Return as many of ``objects`` as fit in one request, each with the siblings that must be rebuilt with it."""
+        """Return as many of ``objects`` as fit in one request, each with the objects that must be rebuilt with it."""
         ids: dict[int, None] = {}
         for obj in objects:
             ids.update(dict.fromkeys(self._together.get(obj, (obj,))))
@@ -363,8 +364,8 @@ class Learning:
         """
         least, found = self.unsettled.get(obj, ZERO.lt), None
         if self._quorums.contains_quorum(mask_of(list(histories))):
-            # Keep the earliest bound.  The record behind a later one may have lost since, and then no history might
-            # ever reach that time again.
+            # Keep the earliest lower bound on the timestamp.  A later bound may come from an update that has since been
+            # discarded, and then no history might ever reach that time again.
             now_least = least_time(self._quorums, histories)
             least = now_least if least == ZERO.lt else min(least, now_least)
             found = found_in(self._quorums, histories, least)
@@ -373,10 +374,10 @@ class Learning:
         return found
 
     def _plan(self, obj: int, found: Mapping[int, Found]) -> None:
-        """Queue an object for rebuilding, or defer it until its siblings can be rebuilt too.
+        """Queue an object for rebuilding, or defer it until the other objects of its newest update can be rebuilt.
 
-        A head that is not yet established is applied to all its objects at once.  This server must not hold it on one
-        object and refuse it on another.
+        An update that is not yet established is applied to all its objects at once.  This server must not hold it on
+        one object and refuse it on another.
         """
         self.unsettled.setdefault(obj, ZERO.lt)
         group, head = {obj: found[obj]}, found[obj].history.head
@@ -394,7 +395,7 @@ class Learning:
         """Return whether a record is established, according to the peers or to local data on any of its objects.
 
         It also counts as established if one of its objects had a later established version before the peers were asked.
-        Had the record lost on that object, no repairable set would have shown it on another.
+        Had the record been discarded on that object, too few peers would have shown it on another.
         """
         for obj in head.objects:
             shown = found.get(obj)
@@ -465,7 +466,7 @@ class Learning:
             self._together.pop(obj, None)
 
     def _accept(self, group: Group) -> bool:
-        """Accept the group's head record on all its objects by the normal rules.  Return False if they forbid it."""
+        """Accept the update that a group's objects share on all of them.  Return False if the rules forbid it."""
         head = next(iter(group.values())).history.head
         shown = [group[obj].history for obj in head.objects]
         own = [self._before(obj, head, shown[place]) for place, obj in enumerate(head.objects)]
@@ -485,7 +486,7 @@ class Learning:
         return ReplicaHistory([record for record in shown.records if record != head])
 
     def _proven_by_siblings(self, history: ReplicaHistory) -> ReplicaHistory:
-        """Return the history with its head as the base, if a local sibling shows that the head is established."""
+        """Return the history with its newest update marked as established, if another local object shows that."""
         head = history.head
         for sibling in head.whole:
             if self.knows(sibling) and history_of_sibling(self._store, sibling).base.src == head.src:

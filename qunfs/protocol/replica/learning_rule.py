@@ -30,9 +30,9 @@ class Found(NamedTuple):
 
     history: ReplicaHistory
     holders: int
-    """Bit mask of the servers that hold the history's head record."""
+    """Bit mask of the servers that hold the history's newest update or copy (its ``head``)."""
     is_proven: bool
-    """True if the head record is known to be established."""
+    """True if that newest record is known to be established."""
 
 
 def history_in(listed: Mapping[int, bytes], obj: int) -> ReplicaHistory | None:
@@ -69,15 +69,15 @@ def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], lea
             continue
         if latest is not head:
             holders = _holders_as_head(histories, head)
-            if quorums.contains_quorum(holders):  # The head is established, and any later version has lost.
+            if quorums.contains_quorum(holders):  # The record is established, so no later version can be.
                 return Found(ReplicaHistory((head, latest)), holders, True)
             continue
         holders = _holders(histories, head)
-        if quorums.contains_quorum(holders):  # The head is established, so its base does not matter.
+        if quorums.contains_quorum(holders):  # The record is established, so its predecessor does not matter.
             return Found(ReplicaHistory((head,)), holders, True)
         if _is_credible(quorums, shown_by[history]):
             bases = mask_of([s for s, other in histories.items() if other.base.segment == head.segment])
-            if quorums.exceeds_malevolent(bases):  # This server may also have had the head as its base.
+            if quorums.exceeds_malevolent(bases):  # This server too may have known it to be established.
                 return Found(based_on_head(history), holders, True)
             return Found(history, holders, False)
     return None
@@ -86,7 +86,11 @@ def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], lea
 def found_closed(
     quorums: QuorumSystem, obj: int, histories: Mapping[int, ReplicaHistory], closers: int
 ) -> Found | None:
-    """Return a history with the object's final version if b+1 servers have closed it.  Others may have reaped it."""
+    """Return a history with the version that removed the object, or None unless b+1 ``closers`` show it.
+
+    ``closers`` is the bit mask of the servers that report the removal as established.  Others may have only a
+    tombstone.
+    """
     holders: dict[Segment, int] = {}
     for server, history in histories.items():
         if closers >> server & 1:
@@ -111,7 +115,10 @@ def _renewal(obj: int, shown: Candidate) -> Candidate:
 
 
 def newest_established(found: Found) -> LogicalTimestamp:
-    """Return the start time of the newest version known to be established.  A later copy of it may still lose."""
+    """Return the timestamp of the newest version known to be established.
+
+    That is the time of the update that created it, since a later COPY of it may still be discarded.
+    """
     return found.history.head.src if found.is_proven else found.history.base.src
 
 
@@ -125,10 +132,10 @@ def _holders(histories: Mapping[int, ReplicaHistory], record: Candidate) -> int:
 
 
 def _holders_as_head(histories: Mapping[int, ReplicaHistory], record: Candidate) -> int:
-    """Return the bit mask of the servers whose head is this record, which have accepted no later version."""
+    """Return the bit mask of the servers that hold this record and have accepted no later version."""
     return mask_of([server for server, history in histories.items() if history.head == record])
 
 
 def _is_credible(quorums: QuorumSystem, shown_by: int) -> bool:
-    """Return whether b+1 servers show an identical history, which is required to trust its base."""
+    """Return whether b+1 servers show an identical history, as needed to trust that its first record is established."""
     return quorums.exceeds_malevolent(shown_by)

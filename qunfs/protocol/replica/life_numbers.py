@@ -6,10 +6,10 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 
 
 class Life(NamedTuple):
-    """A server's incarnation number and its latest start in that incarnation.  The first incarnation is 0.
+    """A server's incarnation number and its latest start number in that incarnation.  The first incarnation is 0.
 
-    The upper half of ``start`` counts the starts.  The lower half is a tag that distinguishes two copies of the disk
-    with the same count.
+    The start number rises at startup and periodically while serving, so that peers can detect an old copy of the disk.
+    Its upper half is the count.  Its lower half is a tag that distinguishes two copies of the disk with the same count.
     """
 
     number: int
@@ -50,5 +50,5 @@ def count_of(start: int) -> int:
 
 
 def is_told_apart(start: int) -> bool:
-    """Return whether a start number includes its tag, and not just the count."""
+    """Return whether a start number has the tag that tells copies of a disk apart, and not just the count."""
     return start & _MARK != 0

@@ -21,7 +21,7 @@ from qunfs.protocol.store.interface import Overlay, StoreView
 ALLOWANCE: Final = 1000
 _EVERY_MS: Final = 1000
 _FORGIVEN_MS: Final = 86_400
-"""Time after which one abandoned id stops counting towards a warning.  This tolerates a thousand ids a day."""
+"""Time after which one id that a client left empty stops counting towards a warning: a thousand ids a day."""
 _WARNING_MS: Final = ALLOWANCE // 2 * _FORGIVEN_MS
 _WARNING_MS_MAX: Final = 4 * _WARNING_MS
 _OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
@@ -36,7 +36,10 @@ _REFUNDABLE: Final = 4096
 
 
 class _Account(NamedTuple):
-    """One client's count of abandoned ids.  Times are wall-clock milliseconds, so they stay valid across a restart."""
+    """One client's count of object ids that it used but left empty.
+
+    Times are wall-clock milliseconds, so they stay valid across a restart.
+    """
 
     objects: int
     paid_at: int
@@ -51,7 +54,7 @@ class LitterLimit:
         self._quorums, self._registry, self._store = quorums, registry, store
         self._accounts: dict[int, _Account] = _noted(store)
         self._charged: dict[int, int] = {}
-        """Map from a recent id to the client charged for it, to refund a creation that lost a race and is retried."""
+        """Map from a recent empty id to the client charged for it, to refund a creation that succeeds on a retry."""
         self._unsaved = 0
 
     def admits(
@@ -83,7 +86,7 @@ class LitterLimit:
         return True
 
     def told(self) -> list[tuple[int, int, int]]:
-        """Return (client, number of abandoned ids, time in ns until which to warn about it) for each client."""
+        """Return (client, number of ids that it left empty, time in ns until which to warn) for each client."""
         accounts = sorted(self._accounts.items())
         return [(client, one.objects, (one.forgiven_at - _WARNING_MS) * 1_000_000) for client, one in accounts]
 

@@ -73,7 +73,7 @@ class Lives:
             self._go_by(server, life)
 
     def _go_by(self, server: int, life: Life) -> None:
-        """Persist a server's confirmed incarnation and start, and broadcast the incarnation if it is new here."""
+        """Persist a server's confirmed incarnation and start number, and broadcast the incarnation if it is new."""
         before = self._known[server]
         self._known[server] = life
         self._store.set_note(_name(server), _LIFE.pack(*life), can_wait=_can_wait(before, life))
@@ -213,8 +213,8 @@ class Lives:
             if number <= self._known[server].number:
                 return
             if self._quorums.contains_repairable(self._who_heard(server, number) & ~(1 << server)):
-                # Drop a peer's start number, which may come from its predecessor.  The peer will announce its own start
-                # again.
+                # Drop a peer's start number, which may come from its previous incarnation.  The peer will announce its
+                # own again.
                 self.note(server, heard if server == self._server and heard.number == number else Life(number, 0))
                 return
 
@@ -235,7 +235,7 @@ class Lives:
 
 
 def _can_wait(before: Life, life: Life) -> bool:
-    """Return whether persisting this change may be deferred.  A first start or a new incarnation may not."""
+    """Return whether persisting this change may be deferred: not for a server's first start or a new incarnation."""
     return life.number <= before.number and before != UNKNOWN
 
 

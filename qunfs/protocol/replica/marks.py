@@ -15,7 +15,7 @@ Earlier = dict[int, Writes]
 
 
 def in_the_way(operation: Operation, views: dict[int, Overlay]) -> bytes:
-    """Return the concatenated leases that block an update: those of other holders for which it presents no pass."""
+    """Return the concatenated leases that block an update: other holders' that it does not say to ignore."""
     leases = b""
     for view in views.values():
         mark = view.get(MARK_KEY)
@@ -40,9 +40,10 @@ def is_in_conflict(operation: Operation, views: dict[int, Overlay]) -> bool:
 
 
 def note_disturbance(lease: bytes, views: dict[int, Overlay], earlier: Earlier) -> None:
-    """Flag other holders' leases as disturbed on the objects that an update changed.  Lock claims are not changes.
+    """Flag other holders' leases as disturbed on the objects that an update changed.  Taking a lock is no change.
 
-    The leases stay on the objects, because a pass can be forged and correct clients must keep recalling them.
+    The leases stay on the objects, because any client can claim that it need not wait for a lease, and correct clients
+    must keep recalling them.
     """
     for obj, view in views.items():
         mark = view.get(MARK_KEY)

@@ -41,7 +41,7 @@ _LARGE_STATE_DIVISOR: Final = 4
 """A state is large if it exceeds ``staged_bytes_max`` divided by this."""
 
 _UNKNOWN: Final = b""
-"""Vote of a peer that lacks the target version or the base version.  It decides nothing, as others may have them."""
+"""Vote of a peer that lacks one of the two versions to compare.  It decides nothing, as others may have them."""
 _NOT_VOUCHED: Final = b"-"
 """Vote of a peer that does not hold the record to be vouched for."""
 _VOUCHED: Final = b"+"
@@ -165,7 +165,10 @@ class Finished:
 
 
 JobKey = tuple[int, LogicalTimestamp, Candidate | None]
-"""Object, timestamp and record to vouch for.  The record is included because anyone can forge another with its time."""
+"""Key of a fetch: object, timestamp, and the record that peers should confirm, if any.
+
+The record is included because anyone can forge another with its timestamp.
+"""
 
 
 class Synchroniser:
@@ -211,7 +214,7 @@ class Synchroniser:
         return self._begin(key, job, now)
 
     def _bases(self, obj: int) -> list[LogicalTimestamp]:
-        """Return the versions to request a difference from, in order: the head, the base, and the initial version."""
+        """Return the local versions to request a difference from, in order: newest, last established, initial."""
         head, base = self._store.kept(obj)[0], self._store.history(obj).base.src
         own = [head] if head == base else [head, base]
         return [lt for lt in own if lt != ZERO_TIMESTAMP] + [ZERO_TIMESTAMP]
@@ -407,9 +410,9 @@ class Synchroniser:
         job.chunks.clear()
 
     def _next_base(self, key: JobKey, job: Job, now: float) -> Finished | None:
-        """Restart the job from the next base version, or fail it if none is left.
+        """Restart the job as a difference from the next older local version, or fail it if none is left.
 
-        The last base is the initial version, which every peer has.
+        The last choice is the initial version, which every peer has.
         """
         job.bases.pop(0)
         if not job.bases:
@@ -428,7 +431,7 @@ class Synchroniser:
             if not self._store.has_room(job.size + size):
                 return self._finish(key, job, success=False)
             if not self._claim_large(key, job):
-                # The parked requests will rerun and wait for the other job.
+                # The requests that wait for this job will rerun and wait for the other one.
                 return self._finish(key, job, success=True)
         self.bytes += size
         if job.building is not None:

@@ -37,14 +37,18 @@ from qunfs.protocol.replica.lives import Lives
 from qunfs.protocol.store.interface import StoreView
 
 HAS_PAST: Final = b"has past"
-"""Key of the flag that the service sets in a store that replaces an earlier one.
+"""Key of the flag that the server sets in a store that replaces an earlier one.
 
-The peers may not know of the predecessor, because a Byzantine server may never have announced a start.
+The peers may not know of the predecessor, because a Byzantine server may never have announced itself to them.
 """
 _OWN: Final = b"beginning"
 _STARTS: Final = b"starts"
 _STARTS_KEPT: Final = 4
-"""Number of recent starts to persist.  A few suffice, since each start waits for b+1 peers to acknowledge the last."""
+"""Number of this server's recent start numbers to persist.
+
+Peers use these numbers to detect an old copy of the data.  A few suffice, since a new one is taken only after b+1 peers
+have acknowledged the last.
+"""
 _AHEAD_MAX: Final = 1 << 5
 """Limit on how far a peer's claimed start count may exceed the local one, so that it cannot exhaust the numbers."""
 _DAMAGED: Final = "this server's startup state is damaged: rebuild it from the others"
@@ -67,7 +71,7 @@ class Stage(IntEnum):
 
 
 class Outdated(StorageError):
-    """The stored data is an older copy: the others know of a later start."""
+    """The stored data is an older copy: the peers know of a later start number of this server."""
 
 
 class Beginning:
@@ -92,11 +96,11 @@ class Beginning:
         self._is_mine, self._has_served, self._starts = _read_starts(store, server, self._life.start)
         self._now = 0.0
         self.is_unnoted = False
-        """True while the latest start has not been acknowledged by a quorum."""
+        """True while a quorum has not acknowledged this server's latest start number, which dates its data."""
         self._is_overdue = False
         """True if ``is_unnoted`` was set at the last :meth:`mark_time` and has been ever since."""
         self._is_ahead = False
-        """True if anything was accepted since the latest start."""
+        """True if any record was accepted since this server last incremented its start number."""
         self.learning = Learning(quorums, store, fetch, learnt_to, unsettled, learnt)
         self._is_empty = is_unused(store)
         self._hosts = 0
@@ -116,7 +120,7 @@ class Beginning:
         return self.learning.lacking(among) if self.stage is Stage.LEARNING else None
 
     def is_overdue(self) -> bool:
-        """Return whether a quorum has failed to acknowledge the latest start in time.
+        """Return whether a quorum has failed to acknowledge this server's latest start number in time.
 
         The replica keeps serving, but an older copy of its data could go undetected.
         """
@@ -238,7 +242,7 @@ class Beginning:
             self._announce(0)
 
     def _require_latest_start(self) -> None:
-        """Raise Outdated if b+1 peers know of a later start.  They may have been too slow for the first round."""
+        """Raise Outdated if b+1 peers, perhaps too slow for the first round, know that this server has newer data."""
         number, count = self._life.number, count_of(self._life.start)
         later = [s for s in self._begins if self._said(s).number == number and count_of(self._said(s).start) > count]
         if self._quorums.exceeds_malevolent(mask_of(later)):
@@ -262,9 +266,9 @@ class Beginning:
         return _reported_life(self._server, self._begins[teller])
 
     def _is_news(self, known: Life) -> bool:
-        """Return whether a reported incarnation or start shows that the local data is outdated.
+        """Return whether a peer's record of this server's incarnation and start number shows the data to be outdated.
 
-        It does if it is later than the local one, or is a recent start that this copy of the data never made.
+        It does if it is later than the local one, or is a recent start number that this copy of the data never used.
         """
         if known.number != self._life.number:
             return known.number > self._life.number
@@ -282,7 +286,7 @@ class Beginning:
         latest = known[teller]
         if self._quorums.exceeds_malevolent(mask_of([s for s, life in known.items() if life == latest])):
             return latest
-        # Keep only the count, because the tag may come from a Byzantine peer.
+        # Keep only the start number's count.  Its lower half, a tag, may come from a Byzantine peer.
         return Life(latest.number, count_of(latest.start) << MARK_BITS)
 
     def _begin_life(self, wall_ns: int) -> None:
@@ -301,7 +305,7 @@ class Beginning:
         self._have_noted()
 
     def _start_in(self, number: int) -> None:
-        """Create the next start in an incarnation, above both the local count and the counts that peers report.
+        """Choose this server's next start number, above both the local count and the counts that peers report.
 
         The peers' counts may come from another copy of this server's disk.
         """
@@ -323,7 +327,7 @@ class Beginning:
         self._see_noted()
 
     def _noted(self) -> int:
-        """Return the bit mask of the peers that have acknowledged this start, or know of a later incarnation."""
+        """Return the bit mask of the peers that have recorded this server's start number, or a later incarnation."""
         number = self._life.number
         return mask_of([s for s in self._begins if self._said(s) == self._life or self._said(s).number > number])
 
@@ -347,7 +351,7 @@ class Beginning:
     # ---- while serving
 
     def mark_time(self, has_accepted: bool, now: float) -> None:
-        """Announce a new start if anything was accepted since the last, so that peers can detect older data.
+        """Announce a new start number if anything was accepted since the last, so that peers can detect older data.
 
         A server that cannot reach a quorum keeps serving.  Otherwise a broken link would count as a fault of this
         server.

@@ -119,13 +119,16 @@ _KEPT_ANSWER_BYTES_MAX: Final = 8 * 1024
 The duplicate-request cache answers late retries of longer ones.
 """
 _FORGED_COST: Final = 100.0
-"""Rate-limit cost, in adoptions, of a forged record.  It is high because every peer was asked to vouch for it."""
+"""Rate-limit tokens charged to a client that asks the replica to accept a forged record from its peers.
+
+The cost is high because every peer was asked to confirm the record.
+"""
 _DEBT_S: Final = 60.0
-"""Maximum time for which a client's adoptions are refused after it has sent forged records."""
+"""Maximum time for which a client's inline repairs are refused after it has sent forged records."""
 _NO_SERVER: Final = -1
 """Value of ``Send.server`` for a reply, which goes back to its origin."""
 _HOLD: Final[JobKey] = (0, ZERO_TIMESTAMP, None)
-"""Dummy sync job on which updates are parked during a hold.  No real object has the id 0."""
+"""Dummy sync job that updates wait for while they are paused for a mirror.  No real object has the id 0."""
 _COUNTED: Final = [kind.name.lower() for kind in Kind]
 _UPDATE: Final = MethodClass.UPDATE
 _ACCEPTED: Final = Status.ACCEPTED
@@ -204,7 +207,7 @@ class Replica:
         self._beginning: Beginning | None = None
         """The startup state while this replica is starting or rebuilding, else None."""
         self._life: Beginning | None = None
-        """The same object as ``_beginning``, but kept after startup to announce further starts."""
+        """The same object as ``_beginning``, but kept after startup to announce further start numbers."""
         self.room = Room.ENOUGH
         """Level of free disk space, set by the driver."""
         self.on_chore: Callable[[Chore], None] | None = None
@@ -372,7 +375,10 @@ class Replica:
 
     @property
     def is_unnoted(self) -> bool:
-        """True while a start has lacked a quorum's acknowledgment since before the last :meth:`mark_time`."""
+        """True while the start number that dates this server's data lacks a quorum's acknowledgment for too long.
+
+        That is, since before the last :meth:`mark_time`.
+        """
         return self._life is not None and self._life.is_overdue()
 
     def unreachable(self, server: int, now: float) -> list[Send]:
@@ -478,7 +484,7 @@ class Replica:
     # ---- updates, barriers and copies (Figure 3, lines 1000-1030)
 
     def _update(self, origin: Origin, message: Update, payload: bytes, now: float, wall_ns: int) -> UpdateReply | None:
-        """Check a METHOD, BARRIER or COPY and accept it if valid.  Return the reply, or None if parked or ignored."""
+        """Check an update or repair request and accept it if valid.  Return None if it must wait or is ignored."""
         request = message.request
         refused = self._admit(origin, request, now, wall_ns)
         if refused is not None:
@@ -550,7 +556,7 @@ class Replica:
         if answer is None and is_in_all(candidate, own):
             answer = b""
             if candidate.kind is not Kind.BARRIER:
-                # Only the session object stores the answer.  The other objects store b"".
+                # Only the object ``home`` stores the update's answer.  The other objects store b"".
                 answer = max([self.store.answer(obj, candidate.lt) or b"" for obj in candidate.objects])
         if answer is None:
             return None
@@ -699,9 +705,9 @@ class Replica:
         return None
 
     def _is_vouched(self, record: Candidate, now: float) -> bool:
-        """Return whether peers have recently vouched for a record.
+        """Return whether enough peers have recently confirmed that they hold a record.
 
-        Vouchers are valid for one fetch only, because the record may be abandoned later.
+        Their confirmation is valid for one fetch only, because the record may be abandoned later.
         """
         known = self._vouched.get(record.lt)
         return known is not None and known[0] == record and now < known[1]

@@ -12,9 +12,9 @@ from hashlib import blake2b
 from typing import Final
 
 SLOT_S: Final = 0.08
-"""Length of a slot: several round trips within a site, or one or two between sites."""
+"""Length of the shortest time slice on a contended object: several round trips in a site, or 1-2 between sites."""
 _PLACES: Final = 16
-"""Number of slots in a round.  With up to this many contenders, each has top priority at least once per round."""
+"""Number of time slots in a round.  With up to this many contending clients, each is first once per round."""
 _DURATION_S: Final = 10.0
 """Time for which an object stays time-sliced after a client requests it."""
 _IDLE_S: Final = 0.15

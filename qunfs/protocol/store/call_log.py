@@ -13,7 +13,7 @@ from qunfs.protocol.model.history import LT_BYTES
 from qunfs.protocol.store.layout import BURIED
 
 KEPT: Final = struct.Struct(">I")
-"""Header of a log record: the maximum number of versions kept per object outside its history."""
+"""Header of a log record: the limit on old versions per object that applied to the logged calls."""
 LENGTH: Final = struct.Struct(">I")
 _OBJECT: Final = struct.Struct(">cQ")
 

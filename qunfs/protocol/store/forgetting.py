@@ -54,7 +54,7 @@ from qunfs.protocol.store.version_tree import (
 
 NO_CHANGES: Final[FlatChanges] = []
 BYTES_PER_KEPT: Final = 32 * 1024
-"""Byte budget for versions older than the base, per version that may be kept.  Log replay depends on this value."""
+"""Byte budget for an object's superseded versions, per version that may be kept.  Log replay depends on it."""
 _OLD_BYTES_WHEN_IDLE: Final = 64 * 1024
 """Bytes of old versions that a large idle object keeps, so that a slightly lagging replica need not fetch all of it."""
 _REMOVED_AT_ONCE: Final = 64
@@ -78,7 +78,7 @@ class Forgetting(Holdings):
     # ---- Pruning surplus versions
 
     def _collect(self, known: HeldObject, spared: Version | None = None) -> None:
-        """Drop the oldest versions outside the history until the limit is met.  ``spared`` was just added and stays."""
+        """Drop the oldest versions that the history does not need until the limit is met.  ``spared`` stays."""
         held = known.tree.held
         safe = _NONE if spared is None else _needed_soon(spared, known.history)
         excess = len(held) - known.recorded - len(safe) - self._kept_max
@@ -90,13 +90,13 @@ class Forgetting(Holdings):
         needed = _needed_by(known.history) | safe
         versions = known.tree.versions
         spare = [versions[lt] for lt in held if lt not in needed]
-        if known.apart:  # Versions in other areas are dropped only with their whole area.
+        if known.apart:  # A separately fetched large state is dropped only as a whole.
             spare = [version for version in spare if version.top() is known.tree.root]
         for version in spare[:excess]:
             self._drop(known, version)
 
     def _drop(self, known: HeldObject, version: Version) -> None:
-        """Remove a version other than the head from the tree.
+        """Remove a version from the object's version tree.  It must not be the current one (the head).
 
         Its children are attached to its parent.  If it is the root, the child that leads to the head becomes the root,
         and adopts the other children.
@@ -133,7 +133,7 @@ class Forgetting(Holdings):
             self._waiting += known.record(root, root.wire, answer, NO_CHANGES) + len(answer) // UNLOGGED_BYTES
 
     def _collect_old(self, known: HeldObject, size: int) -> None:
-        """Drop the oldest versions before the base until those outside the history take at most ``size`` bytes."""
+        """Drop the oldest superseded versions until those outside the history take at most ``size`` bytes."""
         tree, base = known.tree, known.history.base.src
         needed = {known.head, tree.versions[base]}
         for lt in tree.held[: bisect_left(tree.held, base)]:
@@ -144,12 +144,12 @@ class Forgetting(Holdings):
                 self._drop(known, version)
 
     def _is_needed(self, known: HeldObject, ground: Ground) -> bool:
-        """Return whether the base or the head of the object's history descends from the state in this area."""
+        """Return whether a version in the object's history descends from the full state stored in ``ground``."""
         versions = known.tree.versions
         return any(versions[record.src].top() is ground.root for record in (known.history.base, known.history.head))
 
     def _leave(self, known: HeldObject, ground: Ground) -> None:
-        """Drop one of the object's additional state areas, with all versions that are based on it."""
+        """Drop one of the object's additional full states (``ground``), with all versions that are based on it."""
         tree = known.tree
         gone = [version for version in tree.versions.values() if version.top() is ground.root]
         for version in gone:
@@ -200,7 +200,7 @@ class Forgetting(Holdings):
         return state, size
 
     def _trim(self, known: HeldObject, size: int) -> None:
-        """Drop all versions outside the history, except up to ``size`` bytes of the newest ones before its base."""
+        """Drop the versions outside the history, except up to ``size`` bytes of the latest superseded ones."""
         tree, needed, base = known.tree, _needed_by(known.history), known.history.base.src
         for version in [tree.versions[lt] for lt in tree.held if lt not in needed and (lt > base or not size)]:
             if not known.apart or version.top() is tree.root:

@@ -68,11 +68,14 @@ class HeldObject:
         self.ballast = 0
         """Extra weight in the cache, counted in versions, for the data that was loaded from a compressed row."""
         self.apart: tuple[Ground, ...] = ()
-        """The object's state areas other than the one that its head uses.  Almost always empty."""
+        """The object's full states other than the one that its current version uses.
+
+        They come from fetching a large version from peers, so this is almost always empty.
+        """
         self.moved = False
-        """True if the object has, or needs, a row that lists its state areas."""
+        """True if the object has, or needs, a row that lists the key ranges that hold its full states."""
         self.rows: dict[bytes, bytes | None] = {}
-        """Unwritten changes to the head's stored rows.  A value of None deletes the row."""
+        """Unwritten changes to the stored rows of the current version (the head).  None deletes a row."""
         self.keys: list[bytes] = []
         """Sorted cache of some keys of ``rows``; see :class:`~qunfs.protocol.store.interface.Overlay`."""
         self.memo: dict[bytes, bytes | None] | None = None
@@ -108,14 +111,15 @@ class HeldObject:
         return version
 
     def ground_of(self, version: Version) -> Ground | None:
-        """Return the state area that a version is based on, or None if that is the object's current area."""
+        """Return the additional full state that a version is based on, or None if it uses the object's current one."""
         top = version.top()
         return next((ground for ground in self.apart if ground.root is top), None)
 
     def stand_below(self, version: Version, old: Version) -> Version:
-        """Make the state area of ``version`` the object's current one, and return the version stored in that area.
+        """Switch the object to the key range (*area*) with the full state that ``version`` is based on.
 
-        ``old`` is the version stored in the area that was current so far, and is returned if the area stays the same.
+        Return the version stored in that area.  ``old`` is the version stored in the area that was current so far, and
+        is returned if the area stays the same.
         """
         ground = self.ground_of(version)
         if ground is None:
@@ -176,7 +180,7 @@ class HeldObject:
         self.stored, self.dirty, self.lies = True, False, AWAKE
 
     def _take_grounds(self, headers: list[Row], states: list[Row]) -> None:
-        """Append the row that lists the object's state areas, and the unwritten rows of its other areas."""
+        """Append the row that lists the key ranges of the object's full states, and the others' unwritten rows."""
         self.moved = len(self.apart) > 0 or self.prefix != b"r" + self.header_key[1:]
         headers.append((grounds_key(self.obj), pack_grounds(self.prefix, self.apart) if self.moved else None))
         for ground in self.apart:

@@ -197,7 +197,7 @@ class Holdings:
         return version
 
     def _way(self, known: HeldObject, start: Version, end: Version) -> dict[bytes, bytes | None]:
-        """Return the row changes that move the head from ``start`` to ``end``, and count them as unlogged data."""
+        """Return the row changes that turn version ``start`` into ``end``, and count them towards a checkpoint."""
         changes = self._changes(known, start, end)
         self._waiting += size_of(changes) // UNLOGGED_BYTES
         return {key: after for key, (_, after) in changes.items()}

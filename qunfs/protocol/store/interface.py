@@ -124,7 +124,8 @@ _MEMO_ROWS: Final = 8
 _MEMO_ROW_BYTES: Final = 128
 """Maximum size of a row in an overlay's read cache.
 
-It is enough for the rows that every update reads and few change: an object's type and lease mark.
+It is enough for the rows that every update reads and few change: an object's type and the lease that it is delegated
+to.
 """
 
 
@@ -332,7 +333,7 @@ class StoreView(Protocol):
         """Return whether the store holds a version.  It always holds ZERO_TIMESTAMP."""
 
     def kept(self, obj: int) -> list[LogicalTimestamp]:
-        """Return the stored versions: the head first, then the others from the newest down to ZERO_TIMESTAMP."""
+        """Return the stored versions: the current one first, then the others from the newest down to ZERO_TIMESTAMP."""
 
     def open(self, obj: int, lt: LogicalTimestamp) -> Overlay:
         """Return a writable overlay on a version's state.  Raises VersionMissing."""
@@ -348,7 +349,7 @@ class StoreView(Protocol):
         """
 
     def outgrows(self, obj: int, size: int) -> bool:
-        """Return whether the state of the object's head is larger than ``size`` bytes."""
+        """Return whether the state of the object's current version is larger than ``size`` bytes."""
 
     def has_room(self, size: int) -> bool:
         """Return whether there is space for another ``size`` bytes of a version that is being built."""
@@ -366,7 +367,7 @@ class StoreView(Protocol):
         """Add a completely built state as version ``lt``, or discard it if that version already exists."""
 
     def set_history(self, obj: int, history: ReplicaHistory) -> None:
-        """Replace the object's history, make its head the object's head, and prune surplus versions.
+        """Replace the object's history, make its newest version the current one, and prune surplus versions.
 
         Raises VersionMissing if the store does not hold the version of one of its records.
         """

@@ -36,11 +36,11 @@ _GROUND_BYTES: Final = AREA_BYTES + 2 * LT_BYTES
 _PENDING_BYTES: Final = 4 << 20
 """Number of buffered bytes of states under construction that forces a checkpoint."""
 _CLEARED_ROWS: Final = 2_048
-"""Rows of abandoned areas that each checkpoint deletes, or twice the number of rows that it writes if that is more."""
+"""Rows of abandoned large states that each checkpoint deletes, or twice the rows that it writes if that is more."""
 
 
 class Ground:
-    """One of an object's state areas other than the one that its head uses.
+    """A key range (*area*) that holds a full state of an object, besides the one that its current version uses.
 
     The rows under ``prefix``, overlaid with the unwritten ``rows``, are the state of version ``at``.  ``root`` is the
     root of the tree of versions that are based on this area.
@@ -55,7 +55,7 @@ class Ground:
 
 
 class Areas:
-    """The bookkeeping for state areas that are under construction or await deletion."""
+    """The bookkeeping for the key ranges (*areas*) of large states that are being fetched or await deletion."""
 
     def __init__(self, rows: Rows) -> None:
         self._building: dict[bytes, Building] = {}
@@ -138,7 +138,7 @@ class Areas:
 
 
 def grounds_key(obj: int) -> bytes:
-    """Return the key of the row that lists an object's state areas, if it uses any besides its default one."""
+    """Return the key of the row that lists the key ranges of an object's full states, if any is not the default."""
     return _AREA.pack(_GROUNDS, obj)
 
 

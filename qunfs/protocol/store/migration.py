@@ -79,7 +79,7 @@ class ReleasedRows:
 
 
 def _needs_no_conversion(header: bytes) -> bool:
-    """Return whether a header's history is just one METHOD on top of its base, and so needs no conversion.
+    """Return whether a header's history is just one update on top of another, and so needs no conversion.
 
     Nearly all histories are like that.
     """
@@ -106,7 +106,10 @@ def _converted_record(record: bytes) -> bytes:
 
 
 def _shortened(wire: bytes) -> ReplicaHistory:
-    """Parse a history of any length, and keep only base, head and barrier.  Raises MalformedMessage or struct.error."""
+    """Parse a history of any length, and keep only its first and last version and its newest barrier.
+
+    Raises MalformedMessage or struct.error.
+    """
     at = _COUNT.size
     base, head, barrier = None, None, None
     for _ in range(_COUNT.unpack_from(wire)[0]):
@@ -128,7 +131,10 @@ def _by_time(record: Candidate) -> tuple[int, int, int, bytes]:
 
 
 def _stand_ins(history: ReplicaHistory) -> Iterator[tuple[bytes, bytes]]:
-    """Yield (``src`` timestamp, version record) for each renewal in a history, aliasing the COPY's own version."""
+    """Yield (timestamp, version record) for each version that a COPY in the history repeats.
+
+    The old format stored that state under the COPY's timestamp, so the record is an unchanged child of that version.
+    """
     for record in {history.base: None, history.head: None}:
         if not record.starts_segment:
             yield record.packed_src, pack_record(record.packed_lt, b"", [])

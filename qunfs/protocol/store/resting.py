@@ -46,9 +46,9 @@ class Resting(NamedTuple):
     history: bytes
     state: dict[bytes, bytes]
     back: dict[bytes, bytes | None]
-    """The changes from the head's state back to the base's.  Empty if the base is the initial version."""
+    """The changes from the newest version's state back to the established one's.  Empty if that is the initial one."""
     answers: list[bytes]
-    """The answers of the updates that created the head and the base, in this order."""
+    """The answers of the updates that created the newest and the established version, in this order."""
 
 
 def pack_resting(resting: Resting) -> bytes | None:

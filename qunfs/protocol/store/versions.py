@@ -219,7 +219,7 @@ class VersionStore(Forgetting):
         else:
             known.used = True  # Setting it here is enough, because every request opens its objects.
         head = known.head
-        # Usual case: the head, unless it is the root, which may be the initial version.
+        # Usual case: the current version, unless it is the tree's root, which may be the initial version.
         if lt == head.lt and head.parent is not None:
             if not known.stored:
                 return Overlay(NO_ROWS, known.prefix, known.rows, head, known.keys)
@@ -370,7 +370,7 @@ class VersionStore(Forgetting):
             self._collect_old(known, self._kept_max * self._bytes_per_kept)
 
     def _follow_head(self, known: HeldObject, old: Version) -> None:
-        """Change the object's rows from the state of the old head to that of the new one."""
+        """Change the object's rows from the state of version ``old`` to that of its new current version."""
         head = known.head
         if known.apart:
             old = known.stand_below(head, old)
@@ -421,7 +421,7 @@ class VersionStore(Forgetting):
         self._kept_max = limits.versions_kept_for_others if self._fetched else limits.versions_kept_per_object
 
     def _are_apart(self, known: HeldObject, one: LogicalTimestamp, other: LogicalTimestamp) -> bool:
-        """Return whether two versions are based on different state areas, so that no path in the tree joins them."""
+        """Return whether two versions are based on different full states, so that no path in the tree joins them."""
         return self._find(known, one).top() is not self._find(known, other).top()
 
     def take_over(self, obj: int, history: ReplicaHistory) -> None:
@@ -502,7 +502,7 @@ class VersionStore(Forgetting):
             self._rested[obj] = self._rest(known)
         except ObjectDamaged:
             return
-        if has_grounds:  # Dropping state areas cannot be undone, so this compaction must not be cancelled.
+        if has_grounds:  # Dropping extra full states cannot be undone, so this compaction must not be cancelled.
             self.checkpoint()
 
     def about_to_rest(self) -> int:
