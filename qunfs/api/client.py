@@ -78,7 +78,7 @@ class Client:
         arguments = packed([list(args), kwargs], "the list of arguments")
         if self._registry.find(method.trial, method.of._version) is None:
             register(self._registry, method)
-        # Serialize this client's updates of an object, or each would invalidate the others' trials.
+        # Serialize this client's updates of an object, or each would invalidate the others' dry runs.
         if method.is_update:
             async with self._locks.setdefault(id_of(method.of.name, name), trio.Lock()):
                 outcome = await self._outcome(method, name, arguments)
@@ -90,7 +90,7 @@ class Client:
         return result
 
     async def _outcome(self, method: OwnMethod[..., Any], name: str, arguments: bytes) -> CallOutcome:
-        """Run a method's trial (dry run), then send commits until one finds the state that it expects.
+        """Dry-run a method as a query, then send updates that apply its changes until one finds the expected state.
 
         If the returned outcome has an error, the call has changed nothing.
         """
@@ -135,12 +135,12 @@ class Client:
     async def _commit(self, method: OwnMethod[..., Any], commit: Call) -> CallOutcome:
         try:
             return CallOutcome(*unpacked(await self._core.update(commit)))
-        except OutcomeUnknown as unknown:  # Resending is safe: the object detects duplicates by their token.
+        except OutcomeUnknown as unknown:  # Resending is safe: the object detects duplicates by their random id.
             with suppress(OperationRefused):
                 return await self._commit(method, commit)
             raise unknown from None
         except OperationRefused as error:
-            # The trial passed, but a commit needs more replicas to know the method.
+            # The dry run passed, but an update needs more replicas to know the method.
             if str(error).endswith(method.commit):
                 raise _unknown(method) from error
             raise
@@ -157,7 +157,7 @@ class Client:
                     waiting.check_at = trio.current_time() + waiting.pause_s
 
     async def _disagree(self, trial: Call) -> bool:
-        """Return whether more replicas disagree about a trial on the same version than could be Byzantine."""
+        """Return whether more replicas disagree about a dry run on one object version than may be Byzantine."""
         cluster, objects = self._core.cluster, (trial.home,)
         wire = Operation(objects, (OWN_TYPE,), trial.method, trial.version, trial.argument, trial.credentials).wire
         versions: defaultdict[object, defaultdict[bytes, int]] = defaultdict(lambda: defaultdict(int))

@@ -24,12 +24,12 @@ _UPDATE: Final = 0
 _SENDING: Final = 1
 _DONE: Final = 2
 _FOLDED: Final = 3
-"""Journal record of a merged update, which replaces the last entry for its file."""
+"""Journal record type of two updates merged into one, which replaces the last queued entry for its file."""
 _BARRED: Final = 6
 _COMMIT: Final = 7
-"""Journal record of a commit, together with its new blocks."""
+"""Journal record type of a commit of a file's contents, together with its new blocks."""
 _REPEATED: Final = 8
-"""Journal record of a redone append, which replaces the first entry."""
+"""Journal record type of an append that is redone after losing a race.  It replaces the first queued entry."""
 _JOURNAL_BYTES: Final = 1024 * 1024
 """Bytes appended, beyond an allowance for queued blocks, after which the journal is compacted."""
 
@@ -45,9 +45,10 @@ class Journal(Protocol):
 
 
 class _ChainInFlight(NamedTuple):
-    """The chain that is being sent, and so may have taken effect.
+    """The batch of queued updates (the chain) that is being sent, and so may have taken effect.
 
-    If ``home`` or ``since`` is 0, it is taken from the first member.  Journal formats 1 and 2 have no ``home``.
+    ``home`` is the object that holds its duplicate-request cache, and ``since`` is its start time.  If either is 0, it
+    is taken from the first update.  Journal formats 1 and 2 have no ``home``.
     """
 
     session: bytes
@@ -58,7 +59,7 @@ class _ChainInFlight(NamedTuple):
 
 
 class Entry:
-    """A queued update.  ``answer`` is the answer that its caller was given, or empty if that is unknown."""
+    """An update in the write-back queue.  ``answer`` is what its caller was given, or empty if that is unknown."""
 
     __slots__ = (
         "answer",
@@ -79,19 +80,19 @@ class Entry:
     def __init__(self, member: Operation, fresh: frozenset[int], answer: bytes, since: float, load: int = 0) -> None:
         self.member, self.fresh, self.answer, self.since = member, fresh, answer, since
         self.load = load
-        """Estimated number of chains that this entry adds: 1 if it probably starts a chain, else 0."""
+        """Estimated number of batches (chains) that this entry adds: 1 if it probably starts a new one, else 0."""
         self.before: bytes | None = None
-        """For a SETATTR or CREATE that this mount queued, the previous attribute row of its ``home`` object."""
+        """For a SETATTR or CREATE that this mount queued, the earlier attributes of the file or parent directory."""
         self.guard = b""
-        """The lock claims under which the update was made.  It must not run if they have been revoked."""
+        """The lock claims under which the update was made, packed.  It must not run if they have been revoked."""
         self.is_barred = False
         """True if the entry is to be dropped, instead of sent, when it reaches the front of the queue."""
         self.mtime: int | None = None
         """For an update that reports writes to a file, the file's mtime before the update."""
         self.blocks: dict[bytes, bytes] | None = None
-        """For a commit, its new encrypted blocks by name."""
+        """For a commit of a file's contents, its new encrypted blocks by name."""
         self.is_held = False
-        """True while the entry must not be sent, because its blocks have yet to be stored."""
+        """True while the entry must not be sent, because the block servers do not have its blocks yet."""
         self.appended = b""
         """For a commit that only appends, the appended bytes, encrypted."""
         self.is_overtaken = False
@@ -99,11 +100,11 @@ class Entry:
 
     @property
     def sent(self) -> Operation:
-        """The operation as it is sent in a chain, including its lock guard."""
+        """The operation as it is sent to the replicas, with the condition that its locks have not been revoked."""
         return unless_revoked(self.guard, self.member)
 
     def carry(self, blocks: dict[bytes, bytes], appended: bytes) -> None:
-        """Attach a commit's new blocks, and hold the commit until they are stored."""
+        """Attach the new blocks to a commit of file contents, and hold the commit until block servers have them."""
         self.appended = appended
         self.member, self.blocks, self.is_held = stamped(self.member, NEVER), blocks, True
 
@@ -120,9 +121,9 @@ class Backlog:
         self.entries: Final[deque[Entry]] = deque()
         self.added = self.done = 0
         self.load = 0
-        """Estimated number of chains needed to send the entries that this mount has queued."""
+        """Estimated number of batches (chains) needed to send the entries that this mount has queued."""
         self._tail = Group()
-        """The last of those estimated chains, which new entries join while they fit."""
+        """The last of those estimated batches, which new entries join while they fit."""
         self.carried = 0
         """Total size in bytes of the queued blocks."""
         self.last_of: Final[dict[int, int]] = {}
@@ -201,15 +202,15 @@ class Backlog:
             self.last_of[obj] = self.added
 
     def is_held(self) -> bool:
-        """Return whether the next chain must wait for blocks to be stored."""
+        """Return whether the next batch of updates must wait until block servers have stored its blocks."""
         if self._sending is None:
             return self.entries[0].is_held
         return True in [self.entries[place].is_held for place in range(self._sending.length)]
 
     def chain(self, session: bytes, n: int) -> Call | None:
-        """Return the next chain for a cluster of ``n`` servers, or the same chain again if it is unfinished.
+        """Return the next batch of queued updates (a chain), or the same batch again if it is unfinished.
 
-        Return None if the journal can neither record the chain nor be emptied.
+        ``n`` is the number of servers.  Return None if the journal can neither record the batch nor be emptied.
         """
         if self._sending is not None:
             return self._same_chain(self._sending)
@@ -237,7 +238,10 @@ class Backlog:
         return _call_of(group, sending, False)
 
     def backdate(self, since: int) -> None:
-        """Lower the current chain's ``since`` time, if that can be journalled.  Replicas refuse times in the future."""
+        """Lower the start time (``since``) of the batch being sent, if that can be journalled.
+
+        Replicas refuse times in the future.
+        """
         if self._sending is not None and self._record(pack((_SENDING, *self._sending[:-1], since))):
             self._sending = self._sending._replace(since=since)
 
@@ -249,7 +253,7 @@ class Backlog:
         return self._journal is not None and self._journal.rewrite([])
 
     def is_barred(self) -> bool:
-        """Return whether the first entry is to be dropped now."""
+        """Return whether the first queued update is to be dropped now, because it depends on one that was lost."""
         return self._sending is None and bool(self.entries) and self.entries[0].is_barred
 
     def bar(self, places: list[int]) -> None:
@@ -263,7 +267,11 @@ class Backlog:
             self.entries[place].is_barred = True
 
     def finish(self, count: int, instead: Operation | None = None) -> None:
-        """End the current chain and remove ``count`` entries.  ``instead``, if given, replaces the next update."""
+        """End the batch of updates that is being sent, and remove the first ``count`` entries from the queue.
+
+        ``instead``, if given, replaces the update that is then first, as when a refused update is retried in another
+        form.
+        """
         self._record(pack((_DONE, count, b"" if instead is None else instead.wire)))
         self._leave(count, instead)
 
@@ -318,7 +326,7 @@ def _entry_of(fields: list[Any]) -> Entry:
         entry.carry(fields[4], fields[5] if len(fields) > 5 else b"")
     elif len(fields) > 4:
         entry.guard = fields[4]
-    # Journal formats 1 and 2 lack the conflict check (the stake), so add it.  A redone append needs none.
+    # Journal formats 1 and 2 do not name the object to check for conflicts, so add it.  A redone append needs none.
     if entry.mtime is not None or not entry.appended:
         entry.member = with_stake(entry.member)
     return entry
@@ -336,8 +344,8 @@ def _record_of(entry: Entry) -> bytes:
 
 
 def _can_share_chain(first: Operation, other: Operation, n: int) -> bool:
-    """Return whether two updates can share a chain: they have the same credentials and preferred quorum.
+    """Return whether two updates can be sent in one batch: they have the same credentials and preferred quorum.
 
-    Replicas refuse a whole chain for one user's credentials, and would have to fetch another quorum's objects.
+    Replicas refuse a whole batch for one user's credentials, and would have to fetch another quorum's objects.
     """
     return first.credentials == other.credentials and first.home % n == other.home % n

@@ -36,7 +36,7 @@ from qunfs.protocol.replica.execution import Execution, run_method, run_query
 from qunfs.protocol.store.interface import Overlay
 
 BACKLOG_MAX: Final = 512
-"""Maximum number of queued updates.  After a recall they must reach the replicas well within the lease time."""
+"""Maximum number of queued updates.  If the lease is recalled, they must reach the replicas well before it expires."""
 
 
 class Mode(Enum):
@@ -66,24 +66,28 @@ class CachingClient(Client):
         self.backlog = Backlog()
         self.sender = Sender(self.backlog, b"", quorums.n, lambda _: None)
         self.deferred: Final[list[int]] = []
-        """Files open for writing.  Their updates are queued in any mode, and merged across other objects' entries."""
+        """Files open for writing.  Their updates are queued even in write-through mode.
+
+        They are also merged with each other when other objects' updates are queued in between.
+        """
         self._busy: dict[int, int] = {}
         """Map from object to its number of unfinished write-through updates.  Its copy may be behind the replicas."""
 
     def delegate(self, mode: Mode, tag: bytes, backlog: Backlog, session: bytes, tell: Callable[[str], None]) -> None:
         """Enable delegations.  Call this only once.
 
-        ``tag`` must be the same at each start of a mount.  ``session`` identifies its chains, and must be new each
-        time.
+        ``tag`` selects the mount's lease object, and must be the same at each start of a mount.  ``session`` identifies
+        its batches of queued updates for duplicate detection, and must be new each time.
         """
         self._mode, self.tenure, self.backlog = mode, Tenure(self._context, tag), backlog
         self.sender = Sender(backlog, session, self._quorums.n, tell)
         self._context.passes.own_object = object_of(new_lease(self._context.identity.client, tag, 0))
 
     def answer_here(self, calls: Sequence[Call], now: float) -> list[Answer] | None:
-        """Answer the queries from the local copies, or return None unless all of them can be answered.
+        """Answer the queries from the local copies of delegated objects, or return None unless all can be answered.
 
-        The answers have no ``followed`` part.  This never produces messages to send.
+        A LOOKUP's answer does not come with the child's attributes (``followed``).  This never produces messages to
+        send.
         """
         self._now = now
         answers = self._from_copies(calls)
@@ -97,7 +101,8 @@ class CachingClient(Client):
     ) -> bytes | None:
         """Try to queue an update for write-back.  Return its answer if it was queued or failed locally, else None.
 
-        A commit is queued only if its new ``blocks`` are given, which the caller then stores (commit_timestamps.py).
+        An update that commits a file's contents is queued only if the new data ``blocks`` are given.  The caller must
+        then store them on the block servers before the update can be sent.
         """
         self._now = now
         answer = self._gather(call, blocks, appended) if self._may_gather(call) else None
@@ -180,11 +185,11 @@ class CachingClient(Client):
         return has_space and not call.everyone and self._knows(call)
 
     def is_full(self) -> bool:
-        """Return whether the backlog can take no more updates until a chain completes."""
+        """Return whether the write-back queue can take no more updates until the replicas have accepted some."""
         return len(self.backlog.entries) >= BACKLOG_MAX or not self.sender.has_time(self.tenure.opening_s)
 
     def _gather(self, call: Call, blocks: dict[bytes, bytes] | None, appended: bytes) -> bytes | None:
-        """Run an update on the copies and queue it.  Return its answer, or None if it must go to the replicas."""
+        """Run an update on the local copies and queue it.  Return its answer, or None if it must go to the replicas."""
         copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
         member = as_member(call, self.wall_ns, self.tenure.lease, self._context.limits.protocol)
         if method is None or _needs_replicas(call) or (blocks is None and _names_blocks(call)):
@@ -210,7 +215,7 @@ class CachingClient(Client):
         return run.answer
 
     def _keep(self, entry: Entry, view: Overlay) -> bool:
-        """Add an update to the backlog, merged with an earlier entry if possible.  Return whether it was journalled."""
+        """Queue an update for write-back, merged with an earlier one if possible.  Return whether it was journalled."""
         obj, after, both = entry.member.home, view.get(ATTRIBUTES_ROW), None
         last = self.backlog.last_unsent(obj if obj in self.deferred else 0)
         if last is not None and after is not None and entry.member.method == SETATTR:
@@ -224,15 +229,16 @@ class CachingClient(Client):
 
 
 def _needs_replicas(call: Call) -> bool:
-    """Return whether a call cannot run on the copies.
+    """Return whether a call cannot run on the local copies of delegated objects.
 
-    Copies have no exactly-once receipts and no lock claims, and a note must be visible to other clients at once.
+    Copies lack the NFS reply cache and the lock state, and a file's data-loss or pause note must be visible to other
+    clients at once.
     """
     return call.method.startswith(ONCE) or call.method.startswith(LOCK) or call.method == NOTE
 
 
 def _names_blocks(call: Call) -> bool:
-    """Return whether a call refers to blocks.
+    """Return whether a call sets a file's root hash, and so refers to data blocks on the block servers.
 
     If it were replayed from a journal days later without them, they might have been deleted.
     """
@@ -240,9 +246,9 @@ def _names_blocks(call: Call) -> bool:
 
 
 def _may_wait(entry: Entry, call: Call) -> bool:
-    """Attach the user's lock guard to an entry, and return whether the update may be queued.
+    """Make an update conditional on its user's file locks, and return whether it may be queued for write-back.
 
-    It must fit into a chain, and must not be able to run after the user's locks are lost.
+    It must fit into one batch, and must not be able to run after the user's locks are lost.
     """
     if call.only_if is not None and not call.only_if():
         return False

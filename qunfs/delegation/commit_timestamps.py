@@ -1,4 +1,4 @@
-"""Timestamps of queued commits.  A commit is stamped with the time at which its new blocks were last stored.
+"""Timestamps of queued commits of file contents.  Each is stamped with the time when its new blocks were last stored.
 
 Replicas refuse a commit without a stamp.  So whatever goes wrong, no file's root hash names blocks that were never
 stored.
@@ -13,23 +13,26 @@ from qunfs.objects.contents import COMMIT
 from qunfs.protocol.model.operation import Operation
 
 NEVER: Final = 1 << 32
-"""Placeholder for a missing stamp.  It packs to the same length, so a resent chain holds the same members."""
+"""Stamp of a commit whose blocks are not stored yet.
+
+It packs to the length of a real stamp, so a batch that is rebuilt for resending holds the same updates.
+"""
 _STAMP_BYTES: Final = 8
 """Length of the stamp, which is at the end of a commit's argument."""
 
 
 def stamped(commit: Operation, stored_ns: int) -> Operation:
-    """Return a copy of a commit with its stamp set to ``stored_ns``."""
+    """Return a copy of a commit of file contents, with ``stored_ns`` as the time at which its blocks were stored."""
     stamp = max(stored_ns, NEVER).to_bytes(_STAMP_BYTES, "big")
     return with_packed_argument(commit, commit.argument[:-_STAMP_BYTES] + stamp)
 
 
 def oldest_stamp(members: Sequence[Operation]) -> int:
-    """Return the oldest stamp of the commits among ``members``, or 0 if none has a stamp."""
+    """Return the earliest time at which a commit among these updates had its blocks stored, or 0 if there is none."""
     stamps = [int.from_bytes(member.argument[-_STAMP_BYTES:], "big") for member in members if member.method == COMMIT]
     return min([stamp for stamp in stamps if stamp != NEVER], default=0)
 
 
 def has_lost_its_base(commit: Operation, refusal: bytes) -> bool:
-    """Return whether a commit was refused because the file's root hash changed, and not for a missing stamp."""
+    """Return whether a commit was refused because the file's root hash changed, and not for unstored blocks."""
     return status_of(refusal) is nfsstat3.RETRY and oldest_stamp([commit]) != 0

@@ -15,7 +15,10 @@ BYTES_MAX: Final = 48 * 1024 * 1024
 _ROW_BYTES: Final = 160
 """Python's memory overhead per row, in addition to its key and value."""
 TRUSTED_S: Final = 60.0
-"""How long a copy is used after the replicas last confirmed it.  Only a client that skips the recall can outdate it."""
+"""How long a cached copy is used after the replicas last confirmed it.
+
+It can become stale only if another client changes the object without first recalling the lease.
+"""
 _SCANNED_ROWS_MAX: Final = 2048
 """Maximum rows of a directory that is listed locally, since a copy sorts all its rows for each page."""
 
@@ -25,7 +28,7 @@ Changes = Iterable[tuple[bytes, bytes | None]]
 def split_report(value: bytes) -> tuple[bytes, dict[int, Changes] | None]:
     """Split an update's result into the method's answer and the changed rows of each delegated object.
 
-    The changes are None if the result has no report, as when the update had no effect.
+    The changes are None if the replicas did not report any, as when the update had no effect.
     """
     if not value.startswith(REPORT):
         return value, None
@@ -50,7 +53,7 @@ class Copies:
         self._bytes, self._bytes_max = 0, bytes_max
 
     def has(self, obj: int) -> bool:
-        """Return whether an object has a copy, however old."""
+        """Return whether a local copy of an object is cached, however old."""
         return obj in self._copies
 
     def is_trusted(self, obj: int, now: float) -> bool:
@@ -75,7 +78,10 @@ class Copies:
         return views
 
     def change(self, obj: int, changes: dict[bytes, bytes | None], now: float) -> None:
-        """Apply an update's changes to a copy.  Changes that include the lease mark are a complete new copy."""
+        """Apply an update's changed rows to a cached copy.
+
+        If they include the row that names the object's lease (``MARK_KEY``), they are a complete new copy.
+        """
         if MARK_KEY in changes:
             self.drop(obj)
             self._copies[obj] = _Copy(now)

@@ -46,12 +46,12 @@ class _Request:
     def __init__(self, ticket: int, calls: list[Call], is_update: bool, after: int, began: float) -> None:
         self.ticket, self.calls, self.is_update, self.began = ticket, calls, is_update, began
         self.after = after
-        """Number of the backlog entry that must be done before this request is sent."""
+        """Number of the write-back queue entry that the replicas must have before this request is sent."""
         self.may_follow = True
         self.is_spoilt = False
         """True if the changed rows that the replicas report for this update may be outdated when they arrive."""
         self.expected: list[tuple[int, Execution]] = []
-        """For each query on a copy that is no longer trusted, the call's index and the copy's answer, to compare."""
+        """For each query on a cached copy that is due for revalidation, the call's index and the copy's answer."""
 
 
 class Holder(CachingClient):
@@ -69,7 +69,7 @@ class Holder(CachingClient):
     ) -> None:
         super().__init__(identity, quorums, registry, uniform, limits, buffers, objects_kept)
         self.fresh_ns = FRESH_NS
-        """Maximum time between storing a queued commit's blocks and sending the commit."""
+        """Maximum time between storing a file's new blocks and sending the queued update that commits them."""
         self.on_awaited: Callable[[], None] | None = None
         """Called when a request starts to wait for the write-back queue."""
         self.has_lost_writes: Callable[[int], bool] | None = None
@@ -81,7 +81,10 @@ class Holder(CachingClient):
         self._own: dict[int, Callable[[Completion], None]] = {}
         """Map from ticket to completion callback, for operations that the holder started itself."""
         self._lease_ticket = self._step_ticket = self._heartbeat_ticket = self._return_ticket = 0
-        """Tickets of the running lease renewal loop, stage change, heartbeat and lease return, or 0."""
+        """Tickets of the running operations that renew the lease, change its stage, send a heartbeat and return it.
+
+        Each is 0 while that operation is not running.
+        """
         self._updates_of: dict[int, int] = {}
         self._made: deque[int] = deque(maxlen=_MADE_MAX)
         """The most recent directories that this mount created without a lease."""
@@ -105,7 +108,7 @@ class Holder(CachingClient):
         return self._write_through(call.under(self.tenure.lease)) if answer is None else self._answer(answer)
 
     def chain_due(self) -> float | None:
-        """Return the time from which :meth:`take_output` sends the next chain, or None."""
+        """Return the time from which :meth:`take_output` sends the next batch of queued updates, or None."""
         return self.sender.due(bool(self._held_back) or not self.tenure.lease or self.tenure.is_asked())
 
     def submit_flush(self, now: float, until: int | None = None) -> int:
@@ -120,7 +123,7 @@ class Holder(CachingClient):
     def submit_ahead(self, call: Call, now: float) -> int:
         """Submit a call that bypasses the write-back queue, for work that the queue itself waits for.
 
-        The call is an update if it has a ``home``, and otherwise a query.
+        The call is an update if it has a ``home`` (the object that detects duplicates of it), and otherwise a query.
         """
         return super().submit_update(call, now) if call.home else super().submit_query([call], now)
 
@@ -141,7 +144,7 @@ class Holder(CachingClient):
             action()
 
     def removed(self, obj: int) -> None:
-        if obj in self.backlog.last_of:  # Wait, since the replies to its queued updates will cache its histories again.
+        if obj in self.backlog.last_of:  # Wait, since replies to its queued updates would refill the history cache.
             self.afterwards(obj, lambda: self.removed(obj))
         else:
             super().removed(obj)
@@ -191,7 +194,7 @@ class Holder(CachingClient):
         return max([0, *[last_of.get(obj, 0) for call in calls for obj, _ in call.objects]]) if last_of else 0
 
     def _write_through(self, call: Call) -> int:
-        """Send an update after the whole backlog, so that the replicas never have it without its predecessors."""
+        """Send an update after the whole write-back queue, so that the replicas never have it without earlier ones."""
         if call.method == TAKE:
             call = replace(call, argument=pack(self._context.passes.returned))
         self._count_busy(call, 1)
@@ -225,7 +228,7 @@ class Holder(CachingClient):
     def _names_a_loss(self, call: Call) -> bool:
         """Return whether a call renames or links a file that has lost writes.
 
-        This is checked at send time, since the call may have waited behind that file's commit.
+        This is checked at send time, since the call may have waited behind the update that lost them.
         """
         has_lost_writes = self.has_lost_writes
         if has_lost_writes is None or not self.sender.spared:
@@ -233,7 +236,7 @@ class Holder(CachingClient):
         return True in [has_lost_writes(obj) for obj in named_by(as_member(call, self.wall_ns))]
 
     def _note_expected(self, request: _Request) -> None:
-        """Record the answers of untrusted copies, so that the replicas' answers can confirm or invalidate them."""
+        """Record what cached copies that are due for revalidation would answer, to compare with the replicas."""
         for place, call in enumerate(request.calls):
             obj = call.objects[0][0]
             if self.tenure.copies.has(obj) and not self.tenure.copies.is_trusted(obj, self._now):
@@ -264,7 +267,7 @@ class Holder(CachingClient):
         return completion if request.may_follow else _without_followed(completion)
 
     def _updated(self, request: _Request, completion: Completion) -> Completion:
-        """Apply an update's reported changes to the copies, and return its completion without the report."""
+        """Apply the row changes that came with an update's result to the cached copies, and return the bare result."""
         call, copies = request.calls[0], self.tenure.copies
         self._count_busy(call, -1)
         if completion.error is not None:
@@ -298,9 +301,10 @@ class Holder(CachingClient):
             self.tenure.copies.drop(obj)
 
     def _spoil_reports(self, home: int) -> None:
-        """Distrust the change reports of the updates in flight that share a cancelled update's ``home``.
+        """Ignore the row changes that will be reported for in-flight updates with a cancelled update's ``home`` object.
 
-        The cancelled update may still run in their group, after a member whose report would create a new copy.
+        The cancelled update may still run in the same batch, after an update whose reported rows would be cached as a
+        new, and then stale, copy.
         """
         for request in self._sent.values():
             if request.is_update and request.calls[0].home == home:
@@ -345,7 +349,7 @@ class Holder(CachingClient):
         self.tenure.pause(self._now)
 
     def _go_on(self) -> None:
-        """Start the work that is due: delegation requests, chains, heartbeats, stage changes and the lease return."""
+        """Start the work that is due: request delegations, send queued updates, and maintain or return the lease."""
         while self.tenure.lease and self._wanted:
             obj, credentials = self._wanted.popleft()
             self._take(((obj, type_of(obj)),), credentials)
@@ -367,9 +371,10 @@ class Holder(CachingClient):
             self._own[self._return_ticket] = self._given_back
 
     def _heartbeat_due(self) -> float | None:
-        """Return when to send the next heartbeat, or None.
+        """Return when to send the next heartbeat, which tells waiting clients that queued updates are still coming.
 
-        None is sent while the queue is stuck, since other clients should not wait for an operator to unblock it.
+        Return None if none is needed.  None is sent while the queue is stuck, since other clients should not wait for
+        an operator to unblock it.
         """
         if self._heartbeat_ticket or not self.backlog.entries or self.sender.obstacle is not None:
             return None
@@ -398,9 +403,10 @@ class Holder(CachingClient):
         self._own[ticket] = lambda completion: self._chain_ended(chain, completion, began)
 
     def _while_fresh(self, chain: Call) -> Call:
-        """Return the chain with a condition that stops its attempts once the blocks of its commits are too old.
+        """Return a batch of updates with a condition that stops retries once its file data was stored too long ago.
 
-        The replicas cannot check this: they use a commit's own time, which stays the same across retries.
+        Such blocks may have been garbage-collected.  The replicas cannot check this: they use a commit's own time,
+        which stays the same across retries.
         """
         stored = oldest_stamp(chain.members)
         return replace(chain, only_if=lambda: self.is_fresh(stored)) if stored else chain
@@ -424,7 +430,7 @@ class Holder(CachingClient):
         self._release(self.sender.obstacle)
 
     def _release(self, obstacle: QunfsError | None) -> None:
-        """Retry the requests that waited for the backlog, or fail them with ``obstacle`` if the backlog is stuck."""
+        """Retry the requests that waited for the write-back queue, or fail them with ``obstacle`` if it is stuck."""
         waiting, self._held_back = self._held_back, []
         for request in self._not_gathered_now(waiting) if waiting and self._mode is Mode.ASYNC else waiting:
             if obstacle is None:
@@ -434,9 +440,9 @@ class Holder(CachingClient):
                 self.completions.append(Completion(request.ticket, None, obstacle))
 
     def _not_gathered_now(self, waiting: list[_Request]) -> list[_Request]:
-        """Queue the waiting updates that now fit into the backlog, and return the requests that remain.
+        """Add the waiting updates that now fit to the write-back queue, and return the requests that remain.
 
-        So an update that found the backlog full need not wait until it is empty.
+        So an update that found the queue full need not wait until it is empty.
         """
         for request in waiting:
             if request.is_update:

@@ -37,7 +37,7 @@ from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocols import HEARTBEATS
 
 CHECK_S: Final = 0.2
-"""Interval at which the holder polls for a recall.  A recalling client waits about this long."""
+"""Interval at which the holder checks whether its lease was recalled.  A recalling client waits about this long."""
 HEARTBEAT_S: Final = 0.5
 """Interval between heartbeats while other clients may be waiting for the write-back queue."""
 IDLE_S: Final = 60.0
@@ -49,12 +49,12 @@ PAUSE_MAX_S: Final = 640.0
 """Cap on the time without a lease after a recall.  That time doubles per recall, as leases slow down sharing."""
 THROUGH_FIRST: Final = 16
 THROUGH_MAX: Final = 512
-"""Maximum number of updates written through after a reader's flush request.
+"""Maximum number of updates sent directly, without write-back, after another client has asked for a flush.
 
 The number starts at THROUGH_FIRST, and doubles each time that a reader asks again right away.
 """
 AT_ONCE_S: Final = 0.5
-"""Window in which a new flush request counts as asking again right away.
+"""Time after write-back resumes within which another flush request prolongs the next write-through phase.
 
 A distant reader needs several round trips to ask again.  A reader that polls every second stays outside the window.
 """
@@ -72,7 +72,7 @@ class Tenure:
         self._overtaken_serial = 0
         self._heartbeat_sent = -inf
         self._backoff_until = -inf
-        """Time before which nothing is queued, so that other clients' wait budgets refill after a slow flush."""
+        """Time before which nothing is queued after a slow flush, as other clients limit how much they wait for us."""
         self.lease = b""
         self.owed = b""
         """The lease that has yet to be returned.  Unlike ``lease``, it stays set after :meth:`end`."""
@@ -103,7 +103,7 @@ class Tenure:
         return now >= self.queues_from and now >= self._backoff_until
 
     def wants_lease(self, now: float, writes_back: bool = False) -> bool:
-        """Count an update, and return whether it is time to open a lease."""
+        """Count one more update sent by this mount, and return whether it is now worth opening a lease."""
         self._updates += 1
         return (writes_back or self._updates >= UPDATES_BEFORE) and now >= self._not_before and not self.owed
 
@@ -129,8 +129,8 @@ class Tenure:
         row = self._row = LeaseRow(serial_of(lease), int(LeaseState.OPEN), 0)
         self.queues_from, self._through = asked, THROUGH_FIRST
         while self.lease and not self._is_idle():
-            # Do not renew while a flush is requested, since the reader times its wait for a dead holder from its
-            # request.
+            # Do not renew the lease while a reader waits for a flush.  The reader assumes a dead holder once a lease
+            # period has passed since its request.
             if row.stage is not Stage.ASKED:
                 self._renew(asked, asked_ns)
             yield Pause(CHECK_S)
@@ -147,8 +147,8 @@ class Tenure:
     def heartbeat_due(self) -> float | None:
         """Return when a holder with queued updates sends its next heartbeat, or None if the protocol has none.
 
-        Each renewal postpones the heartbeat, and renewals stop only when another client waits.  So a holder that is
-        near the replicas and has no contention sends none.
+        Each renewal of the lease postpones the heartbeat, and renewals stop only when another client waits.  So a
+        holder that is near the replicas and has no contention sends none.
         """
         if self._context.limits.protocol < HEARTBEATS:
             return None
@@ -186,8 +186,9 @@ class Tenure:
     def wants_step(self, is_flushed: bool) -> bool:
         """Return whether the holder should move its lease to the next stage (see ``Stage``).
 
-        While disks are full it moves to write-through by itself: nothing is queued anyway, and readers may soon be
-        unable to request a flush.
+        The stages are a cycle: queuing updates, flushing for a reader, and writing through.  While disks are full the
+        holder moves to write-through by itself: nothing is queued anyway, and readers may soon be unable to request a
+        flush.
         """
         if not self.lease or not writes_back(self.lease):
             return False
@@ -197,7 +198,7 @@ class Tenure:
         return is_flushed if stage is Stage.ASKED else is_short
 
     def step(self) -> Running:
-        """Move the lease to its next stage.  If that fails, the lease ends."""
+        """Move the lease one stage on in the cycle of queuing, flushing and write-through.  If that fails, it ends."""
         lease, row = self.lease, self._row
         try:
             row = yield from self._update(self._call(STEP, lease, pack((row.serial, row.steps))))
@@ -209,7 +210,7 @@ class Tenure:
             self.end()
 
     def _follow(self, row: LeaseRow) -> None:
-        """Adopt the lease stage in ``row``, unless a newer reply has already been seen."""
+        """Adopt the lease stage (queuing, flushing or write-through) in ``row``, unless a newer one is known."""
         if row.steps <= self._row.steps:
             return
         self._row, now = row, self._context.now()
@@ -221,7 +222,7 @@ class Tenure:
         self.queues_from = now + 1.1 * THROUGH_S if row.stage is Stage.QUEUING else inf
 
     def _renew(self, asked: float, asked_ns: int) -> None:
-        """Extend the lease from the time at which the query was sent, since its answer may predate a recall."""
+        """Extend the lease from the time at which its check was sent, since the answer may predate a recall."""
         self._checked, self._checked_ns = asked, asked_ns
 
     def _is_idle(self) -> bool:
@@ -233,7 +234,7 @@ class Tenure:
         self.copies.clear()
 
     def pause(self, now: float) -> None:
-        """Decide when the next lease may be opened.  Called after :meth:`hold` has ended."""
+        """Set the backoff before the next lease may be opened.  Called when the current lease has ended."""
         self._updates = 0
         if self.owed and self._is_idle():
             return

@@ -96,10 +96,10 @@ def _changes_of(member: Operation) -> Changes:
 
 
 def _may_go_with_writes(changes: Changes) -> bool:
-    """Return whether these changes may be merged with an update that reports writes.
+    """Return whether these attribute changes may be merged with an update that records writes to the file.
 
-    After a conflict, the size and times of the writes are still applied, but a truncation or an explicit atime must be
-    dropped.
+    If another client has changed the file meanwhile, the size and times of the writes are still applied, but a
+    truncation or an explicit atime must be dropped.
     """
     return changes.wrote or not (changes.writes or changes.atime is not None)
 

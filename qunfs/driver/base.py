@@ -44,17 +44,17 @@ REDIAL_MAX_S: Final = 1.0
 WAIT_REPORT_S: Final = 3.0
 """How long operations may wait for servers before a warning is logged.  It repeats at every tenfold wait."""
 _RESIZE_POLL_S: Final = 0.2
-"""Interval at which a client checks, during a resize, whether to move to the new servers."""
+"""Interval at which a client checks, during a cluster resize, whether to move to the new set of servers."""
 _CONNECT_S: Final = 2.0
 """How long a starting client waits for servers that neither accept nor refuse its connection."""
 _PUMP_MAX_S: Final = 0.5
-"""Maximum sleep of the pump.  The reactor detects dead connections and retries connects only when polled."""
+"""Maximum sleep of the background I/O task.  Dead connections are detected and retried only when it polls."""
 _ALONE_MAX_S: Final = 0.02
-"""How long a lone task may block trio.  It is longer than an operation takes when servers share its cores."""
+"""How long the only busy task may block trio's loop.  An operation takes less, even if servers share its cores."""
 _AWAKE_S: Final = 0.0003
 """How long to busy-poll for a reply before sleeping, if a CPU is free.  Nearby replicas reply within this time."""
 _ALONE_TASKS: Final = 1
-"""Other runnable tasks allowed while a task blocks trio.  With FUSE, one is about to read the next request."""
+"""Other runnable tasks allowed while a task blocks trio's loop.  With FUSE, one is about to read the next request."""
 
 
 class _Waiter:
@@ -152,7 +152,7 @@ class Driver(ABC, Generic[M]):
         """
         pumping = trio.CancelScope(shield=outlasts_cancellation)
 
-        @trio.lowlevel.enable_ki_protection  # Ctrl-C must reach the caller's block, not the pump.
+        @trio.lowlevel.enable_ki_protection  # Ctrl-C must reach the caller's block, not this task.
         async def pump() -> None:
             with pumping:
                 await self.pump()
@@ -191,7 +191,7 @@ class Driver(ABC, Generic[M]):
     # ---- for services
 
     def yield_to(self, fd: int | None) -> None:
-        """Set the descriptor, such as /dev/fuse, whose input interrupts a task that blocks trio to wait for replies."""
+        """Set a descriptor, such as /dev/fuse, whose input ends a wait for replies that blocks trio's loop."""
         self._yield_fd = fd
         self._polls = {c: self._poll_of(c.fileno()) for c in self._connections.values()}
         self._polls[None] = self._poll_of(self._reactor.fileno())
@@ -267,7 +267,7 @@ class Driver(ABC, Generic[M]):
             connection.close(self._down[server])
 
     def _move(self, new: Cluster, principal: Principal) -> None:
-        """Switch to the new servers of a resize, or mark the client as left behind if it does not follow resizes."""
+        """Switch to the new set of servers after a cluster resize, or, unless ``follows``, prepare to raise Moved."""
         if new.server_set < self._cluster.server_set:
             raise LocalError("it names the servers from before a resize; restore the file")
         if not self.follows:
@@ -367,7 +367,7 @@ class Driver(ABC, Generic[M]):
     # ---- the pump
 
     async def _finish(self, ticket: int, is_short: bool = True) -> Any:
-        """Wait for an operation and return its result.  The wait may block trio only if ``is_short`` is true."""
+        """Wait for an operation and return its result.  Only if ``is_short`` may the wait block trio's loop."""
         if self._is_closed:
             raise OperationGivenUp("this client is closed: use it inside the block that has opened it")
         waiter = self._waiters[ticket] = _Waiter()
@@ -396,7 +396,7 @@ class Driver(ABC, Generic[M]):
         return completion.result
 
     def _wake_pump(self) -> None:
-        """Shorten the pump's sleep to the next timer.  If the pump is awake, it checks the timers before it sleeps."""
+        """Wake the background I/O task in time for the next timer.  If awake, it checks the timers before it sleeps."""
         if self._sleeps_until is not None:
             self._wake_pump_by(self._client.next_tick())
 
@@ -409,12 +409,12 @@ class Driver(ABC, Generic[M]):
     def _must_pass_by_trio(self) -> bool:
         """Return whether a locally answered operation must take the ordinary path, which yields to trio.
 
-        A loop of such operations must not keep the pump from renewing a lease.
+        A loop of such operations must not keep the background I/O task from renewing a lease.
         """
         return self._is_closed or time.monotonic() >= self._slice_ends
 
     async def _yield_to_trio(self) -> None:
-        """Yield to trio if the time slice is over, since a task can seem alone while others have yet to start."""
+        """Let other trio tasks run if they have not for ``_ALONE_MAX_S``, since some may be waiting unnoticed."""
         if time.monotonic() < self._slice_ends:
             await trio.lowlevel.checkpoint_if_cancelled()
             return
@@ -426,9 +426,9 @@ class Driver(ABC, Generic[M]):
         self._slice_ends = time.monotonic() + _ALONE_MAX_S
 
     def _wait_alone(self, waiter: _Waiter) -> None:
-        """Block trio and handle replies until the operation completes, other work arrives, or a timer is due.
+        """Block trio's loop and handle replies until the operation completes, other work arrives, or a timer is due.
 
-        Blocking lasts for one time slice at most.  Servers on this machine compete for its CPUs, so sleep until the
+        Blocking lasts for ``_ALONE_MAX_S`` at most.  Servers on this machine compete for its CPUs, so sleep until the
         server that was contacted last has replied.  Replies from other machines are parsed as they arrive, while the
         rest are in transit.
         """
@@ -543,7 +543,7 @@ class Driver(ABC, Generic[M]):
         raise Moved
 
     def _may_be_sealed_out(self) -> bool:
-        """Return whether a resize may have closed the old servers to this client.
+        """Return whether a cluster resize may have closed (sealed) the old servers to this client.
 
         Once a quorum of them is sealed, more servers are unreachable than can be faulty.
         """

@@ -59,7 +59,7 @@ class QuClient(Driver[Client]):
         """Called with the kind and duration of each operation sent to the replicas.  It costs less than an observer."""
         self._fastest_s, self._fastest_until = 0.0, 0.0
         self._greeted = [OLDEST] * cluster.n
-        """The protocol that each server announced when it last connected.  The client's cluster.toml may be newer."""
+        """The protocol version that each server announced when it last connected.  Our cluster.toml may be newer."""
         self._use_limits()
         client.report_overtaking_to(self._log_overtaking)
 
@@ -128,19 +128,19 @@ class QuClient(Driver[Client]):
         return answer
 
     def use_view(self, view: View) -> None:
-        """Choose whether queries wait for updates in other clients' write-back queues."""
+        """Choose whether queries first wait for the updates in other clients' write-back queues."""
         self._client.use_view(view)
 
     def is_waiting_for_holder(self) -> bool:
-        """Return whether an operation is waiting for another mount's queue, and not for the replicas."""
+        """Return whether an operation is waiting for another mount's write-back queue, and not for the replicas."""
         return self._client.is_waiting_for_holder(time.monotonic())
 
     def removed(self, obj: int) -> None:
-        """Record that an object was removed, so that its histories can be evicted."""
+        """Record that an object was removed, so that its version histories can be evicted from the cache."""
         self._client.removed(obj)
 
     def can_update(self, obj: int) -> bool:
-        """Return whether the cached histories of an object allow an update without a read first."""
+        """Return whether an object's cached version histories allow an update without a read first."""
         return self._client.can_update(obj)
 
     async def _observed(self, kind: str, calls: Sequence[Call]) -> Any:
@@ -201,7 +201,7 @@ class QuClient(Driver[Client]):
         return self._client.findings()
 
     def reconciled(self, server: int) -> None:
-        """Forget the MAC disputes that involve a server, because it had a different cluster.toml than the others."""
+        """Stop suspecting a server for MACs that failed to verify, because it only had a different cluster.toml."""
         self._client.reconciled(server)
 
     def take_over(self, new: Cluster) -> None:

@@ -21,7 +21,7 @@ __getattr__ = attributes_of(__name__)
 log = logging.getLogger("qunfs.client")
 
 HISTORIES_KEPT: Final = 16_384
-"""History cache size for mounts and NFS servers.
+"""Number of objects whose version histories a mount or an NFS server caches.
 
 They run for months, so objects that other clients have removed would eventually fill a cache of any size.
 """
@@ -43,7 +43,7 @@ class LeaseHoldingClient(QuClient):
         return cast(Holder, self._client)
 
     def delegate(self, mode: Mode, tag: bytes, backlog: Backlog) -> None:
-        """Enable delegations, and start sending any updates that an earlier mount left in the backlog."""
+        """Enable delegations, and start sending any updates that an earlier mount left in the write-back queue."""
         self.holder.delegate(mode, tag, backlog, os.urandom(SESSION_BYTES), lambda line: log.error("%s", line))
         self.holder.tenure.on_overtaken = lambda: log.warning(
             "another client has stopped waiting for this mount and may have missed its queued changes; "
@@ -78,7 +78,7 @@ class LeaseHoldingClient(QuClient):
         return answer
 
     def look_again(self) -> None:
-        """Run the holder's pending work, which returns an ended lease that is no longer needed."""
+        """Run the state machine's pending work, so that it gives back an ended lease that is no longer needed."""
         if not self._is_closed:
             self._after_activity()
             self._wake_pump()
@@ -99,7 +99,7 @@ class LeaseHoldingClient(QuClient):
         return not self.observers and holder.lacks(directory, name, credentials, time.monotonic())
 
     def attributes_here(self, obj: int, credentials: Credentials) -> bytes | None:
-        """Return an object's attribute row if its copy would answer a GETATTR.  Running that query costs far more."""
+        """Return a delegated object's packed attributes from the cache, or None.  A GETATTR query costs far more."""
         holder = self.holder
         holder.wall_ns = WALL.now()
         if self.observers or self._must_pass_by_trio():
@@ -113,7 +113,7 @@ class LeaseHoldingClient(QuClient):
         return None if self.observers else holder.contents_here(obj, credentials, time.monotonic())
 
     def gather_commit(self, call: Call, blocks: dict[bytes, bytes], appended: bytes) -> bytes | None:
-        """Queue a commit for write-back and return its answer, or None if it cannot be queued.
+        """Queue a commit of a file's contents for write-back, and return its answer, or None if it cannot be queued.
 
         The commit is not sent until the caller has stored its blocks.
         """
@@ -132,7 +132,7 @@ class LeaseHoldingClient(QuClient):
         self._wake_pump()
 
     def _wait_alone(self, waiter: Any) -> None:
-        """Block trio to wait for replies, unless queued commits wait for block servers, whose replies need trio."""
+        """Block trio's loop to wait for replies, unless queued writes need that loop to reach block servers."""
         if not any(entry.is_held for entry in self.holder.backlog.entries):
             super()._wait_alone(waiter)
 

@@ -23,9 +23,9 @@ _FLUSH_POLL_S: Final = 0.001
 
 
 class Registers(Driver[RegisterClient]):
-    """A client for the registers of one protocol variant.  Any number of tasks may use it concurrently.
+    """A client for registers: named, replicated values that can be read and written.  Tasks may share it.
 
-    Create one with :func:`open_registers`.
+    It uses one protocol variant.  Create one with :func:`open_registers`.
     """
 
     def __init__(self, cluster: Cluster, variant: Variant, name: str | None = None, buffers: int | None = None) -> None:
@@ -52,8 +52,9 @@ class Registers(Driver[RegisterClient]):
     async def write(self, name: str | bytes, value: bytes) -> None:
         """Set a register's value.  Waits while too few servers answer.
 
-        With a U- variant, a quorum has stored the value when this returns.  With the other variants it may still be in
-        transit: this client sees it at once, and all clients do after :meth:`flush`.
+        With a U- variant (``u_dissemination``, ``u_masking``), a quorum has stored the value when this returns.  With
+        the other variants it may still be in transit: this client sees it at once, and all clients do after
+        :meth:`flush`.
 
         Raises OperationRefused, and LocalError for a name or value that is too long.  A write that was cancelled or
         refused may still take effect.
@@ -112,9 +113,9 @@ async def open_registers(
 ) -> AsyncIterator[Registers]:
     """Connect to the registers on a cluster's first ``variant.n`` servers, and yield a ``Registers``.
 
-    The default variant is U-dissemination with the cluster's t as f.  ``client`` is one of the cluster's client names
-    (None for the first), and ``buffers`` is the paper's β.  However the block ends, pending writes get up to
-    :data:`FLUSH_S` more seconds to be delivered.
+    The default variant is U-dissemination, and tolerates as many faulty servers as the cluster (t).  ``client`` is one
+    of the cluster's client names (None for the first).  ``buffers`` (β) limits concurrency: each running operation uses
+    one per server.  However the block ends, pending writes get up to :data:`FLUSH_S` more seconds to be delivered.
 
     Raises LocalError if the cluster is too small, or lacks that client or its keys.
     """

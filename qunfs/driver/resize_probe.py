@@ -29,7 +29,7 @@ class ResizeProbe:
         self._admitting: list[int] = []
 
     def is_open(self) -> bool:
-        """Return whether more servers admit the client than can lie.  Blocks, and may raise LocalError."""
+        """Return whether more new servers admit the client than may be Byzantine.  Blocks, and may raise LocalError."""
         self._admitting = []
         with closing(Reactor(self, self.cluster.client_tls(self._name), self.cluster.peers)) as reactor:
             self._connect(reactor, {next(self._server_cycle)})

@@ -7,9 +7,10 @@ from typing import Final
 import trio
 
 runs_concurrently: Final = ContextVar("runs_concurrently", default=False)
-"""True in a task that must not block trio while it waits for servers, because other tasks work beside it.
+"""True in a task that must not block trio's loop while it waits for servers, because other tasks work beside it.
 
-The run queue does not show tasks that trio has already taken for its current batch, or that wait for another driver.
+The run queue does not show tasks that trio has already taken for its current batch, or that wait for another client's
+connections.
 """
 
 

@@ -8,7 +8,7 @@ _CLOCK_REALTIME_COARSE: Final = 5
 _TICK_NS: Final = 10_000_000
 """The longest Linux clock tick.  A time further ahead is from another client, or this clock was set back."""
 _STEPS_MAX_NS: Final = 100_000
-"""Maximum lead that ``catch_up`` follows.  Within a tick, each change of an object adds a nanosecond to its time."""
+"""Maximum amount by which ``catch_up`` advances the clock.  Within a tick, each change adds 1 ns to a ctime."""
 
 
 class WallClock:

@@ -1,4 +1,4 @@
-"""Track how long a holder can be sure that its claim has not been revoked (docs/internals/locks.md)."""
+"""Track how long a mount can be sure that its lock claim on a file has not been revoked (docs/internals/locks.md)."""
 
 from typing import NamedTuple
 
@@ -8,10 +8,10 @@ from qunfs.locks.recall_mailbox import RELY_S, RecallMailbox
 
 
 class ClaimObservation(NamedTuple):
-    """A record of one lock operation.
+    """A record of the recalls (other clients' requests for this mount's lock ranges) known at one lock operation.
 
-    It has the send time, the number of mailbox notifications received before, and the claim's recall count in the
-    reply.
+    ``sent`` is the time at which the operation was sent.  ``rings`` counts the notifications of a possible recall that
+    had arrived by then.  ``asked`` is the total number of recalls of the claim, according to the reply.
     """
 
     sent: ClockReading
@@ -20,10 +20,10 @@ class ClaimObservation(NamedTuple):
 
 
 class ClaimValidity:
-    """The period during which a claim is certain not to have been revoked.
+    """The period during which a lock claim (this mount's reserved ranges of a file) is certain not to be revoked.
 
-    The period restarts with each operation whose recalls have all been answered, and with each poll of the mailbox that
-    finds no recall.
+    A claim is revoked only if a recall, another client's request for it, goes unanswered.  So the period restarts with
+    each operation whose recalls have all been answered, and with each poll for recalls that finds none.
     """
 
     def __init__(self, bell: RecallMailbox, now: ClockReading) -> None:
@@ -36,16 +36,16 @@ class ClaimValidity:
         return self._since().is_within(RELY_S, now)
 
     def ring(self) -> None:
-        """Stop renewing the period from mailbox polls, because another locker may have recalled the claim."""
+        """Stop extending the claim's validity with each poll for recalls, because another client may have sent one."""
         self._confirmed = self._since()
         self.rings += 1
 
     def is_rung(self) -> bool:
-        """Return whether a mailbox notification about this claim has not been dealt with yet."""
+        """Return whether a notification that this claim may have been recalled has not been dealt with yet."""
         return self._rings_answered < self.rings
 
     def confirm(self, sight: ClaimObservation, claim: Claim | None) -> None:
-        """Renew the period if the recalls that an operation showed have been answered.
+        """Extend the claim's validity if all recalls that an operation showed have been answered.
 
         Only later recalls can then lead to a revocation.
         """
@@ -55,9 +55,9 @@ class ClaimValidity:
         self._sight = sight
 
     def end(self) -> None:
-        """Stop trusting a claim whose history is unknown.  The caller must have called :meth:`ring`."""
+        """Stop trusting a claim that may have old, unanswered recalls.  The caller must have called :meth:`ring`."""
         self._confirmed, self._sight = LONG_AGO, None
 
     def _since(self) -> ClockReading:
-        """Return the start of the current period.  Mailbox polls count only while no notification is pending."""
+        """Return when the claim was last known to be safe.  Polls for recalls count only while none is pending."""
         return self._confirmed if self.is_rung() else max(self._confirmed, self._bell.heard)

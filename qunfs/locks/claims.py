@@ -25,15 +25,15 @@ class Claim(NamedTuple):
     name: bytes
     asked: int = 0
     answered: int = 0
-    """``asked`` counts the recalls of this claim, and ``answered`` counts those that its holder has answered."""
+    """``asked`` counts other clients' requests to shrink this claim (recalls), and ``answered`` those dealt with."""
     is_exact: bool = True
-    """True if the locker's programs really held all the spans when the claim was published."""
+    """True if the holder's programs had really locked all the ``held`` ranges when the claim was last written."""
     label: str = ""
     held: tuple[Span, ...] = ()
     wanted: tuple[Span, ...] = ()
-    """Requested spans, which the replicas move to ``held`` as soon as they are free."""
+    """Requested byte ranges, which the replicas move to ``held`` as soon as they are free."""
     queued: tuple[Span, ...] = ()
-    """Spans that wait for other programs of the same locker.  They are published only for display."""
+    """Ranges that wait for other programs on the same mount or NFS server.  They are stored only for display."""
     access: bytes = b""
     """The file's owner, group and mode at the time when the replicas created the claim."""
     lingers: bool = False
@@ -61,7 +61,10 @@ class FileClaims(NamedTuple):
 
 
 class MailboxReply(NamedTuple):
-    """The result of polling a recall mailbox: the total number of notifications, and the newly notified files."""
+    """The result of polling a client's recall mailbox, the object where other clients ask for its claimed ranges.
+
+    It has the total number of notifications so far, and the files that the new ones are about.
+    """
 
     total: int
     revoked: int
@@ -94,9 +97,9 @@ class ClaimClient:
         *,
         keeps_all: bool = False,
     ) -> FileClaims:
-        """Create or replace a claim at the replicas.
+        """Create or replace this mount's lock claim on a file at the replicas.
 
-        ``keeps_all`` means that the claim gives up no span.  The update then bypasses the write-back queue, which may
+        ``keeps_all`` means that the claim gives up no range.  The update then bypasses the write-back queue, which may
         be slow.
         """
         label = claim.label.encode(errors="replace")[:LABEL_BYTES_MAX].decode(errors="ignore").encode()
@@ -105,7 +108,7 @@ class ClaimClient:
         return await self._update(PUBLISH, obj, argument, who, is_urgent=keeps_all)
 
     async def ask(self, obj: int, claim: Claim, who: Credentials) -> FileClaims:
-        """Recall another locker's claim: ask its holder to publish which ranges it really has locked."""
+        """Recall another mount's or NFS server's claim: ask it to report which ranges it really has locked."""
         return await self._update(ASK, obj, claim.name, who, (mailbox_of(claim.client),))
 
     async def revoke(self, obj: int, claim: Claim, who: Credentials, unless_answered: int = 0) -> FileClaims:
@@ -114,7 +117,7 @@ class ClaimClient:
         return await self._update(REVOKE, obj, (claim.name, unless_answered), who, beside)
 
     async def hear(self, total: int, who: Credentials) -> MailboxReply:
-        """Return the notifications in this client's recall mailbox after the first ``total``."""
+        """Return the notifications, after the first ``total``, that this client's claims were recalled or revoked."""
         call = Call(HEAR, ((mailbox_of(self._client), LEASE_TYPE),), pack(total), who, lease=badge_of(self._client))
         (answer,) = await self._core.query(call)
         return MailboxReply(*msgpack.unpackb(answer.value))

@@ -1,4 +1,4 @@
-"""Decide how other lockers' claims on a file affect the local lock requests."""
+"""Decide how the byte ranges that other mounts and NFS servers have claimed on a file affect local lock requests."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -18,7 +18,7 @@ _TOO_ROUGH: Final = (
 
 
 class CompetingClaims:
-    """The other lockers' claims on one file, as the replicas last reported them."""
+    """The byte ranges that other mounts and NFS servers have claimed on one file, as last reported."""
 
     def __init__(self, table: LockTable) -> None:
         self._table = table
@@ -31,7 +31,8 @@ class CompetingClaims:
         self.probes.saw(claims, now)
 
     def blocking(self, request: Request) -> list[Claim]:
-        if self.leave_no_room and not request.is_test:  # Any claim may be dead, and revoking it would free a slot.
+        # The file has too many claims.  Any holder may be dead, and revoking it would free a slot.
+        if self.leave_no_room and not request.is_test:
             return list(self.claims)
         return [claim for claim in self.claims if in_the_way(claim.held, request.lock.span)]
 
@@ -39,22 +40,25 @@ class CompetingClaims:
         return [span for claim in self.claims for span in claim.wanted]
 
     def is_unclear(self, request: Request) -> bool:
-        """Return whether only approximate (rough) spans block a request, so publishing its span can clarify them."""
+        """Return whether a request is blocked only by approximate ranges, which may include unlocked bytes.
+
+        Their holders give an exact answer once the request's range is listed as wanted at the replicas.
+        """
         blockers = [] if self.leave_no_room else self.blocking(request)
         return bool(blockers) and not any(lock_in_the_way(claim.held, request.lock.span) for claim in blockers)
 
     def ask_anew(self, spans: Sequence[Span]) -> None:
-        """Forget earlier recalls for the requests whose spans are about to be published as wanted.
+        """Recall the blocking claims afresh for the requests whose ranges are about to be listed as wanted.
 
-        The holders answered those recalls without knowing the spans, and their claims may have become approximate
-        (rough) since they were last seen.
+        The holders answered earlier recalls without knowing these ranges, and may since have merged their locks into
+        approximate (rough) ranges.
         """
         for request in self._table.requests:
             if request.lock.span in spans and not self.leave_no_room:
                 request.questions.clear()
 
     def judge(self, request: Request, own: Claim | None) -> None:
-        """Finish a request that the other claims rule out, or a lock test whose result is known."""
+        """Finish a lock request that other clients' locks rule out, or a lock test whose result is known."""
         blockers, span = self.blocking(request), request.lock.span
         confirmed = [claim for claim in blockers if is_confirmed(claim, request)]
         obstacle = lock_in_the_way((held for claim in confirmed for held in claim.held), span)
@@ -73,9 +77,10 @@ class CompetingClaims:
             self._table.end(request, error=LocksUnavailable(_TOO_MANY))
 
     def _may_become_clear(self, request: Request, own: Claim | None) -> bool:
-        """Return whether a request that only approximate (rough) spans block may still get an exact answer.
+        """Return whether a request that only approximate (merged) lock ranges block may still get an exact answer.
 
-        It may if its span has yet to be published as wanted, or if it can wait and a holder is too busy to answer.
+        It may if its range has yet to be listed as wanted at the replicas, or if it can wait and a holder is too busy
+        to answer.
         """
         wanted = () if own is None else own.wanted
         if request.lock.span not in wanted and len(wanted) < WANTED_MAX and not self.leave_no_room:

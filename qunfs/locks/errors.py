@@ -4,7 +4,7 @@ import errno
 
 
 class LocksUnavailable(OSError):
-    """Raised (ENOLCK) when this client cannot obtain a claim on the file, or a limit on locks is reached."""
+    """Raised (ENOLCK) when this client cannot reserve the byte range at the replicas, or a lock limit is reached."""
 
     def __init__(self, why: str) -> None:
         super().__init__(errno.ENOLCK, why)
@@ -18,7 +18,7 @@ class Deadlock(OSError):
 
 
 class LockLost(OSError):
-    """Raised (EIO) when a lock is lost because the claim that covered it has been revoked."""
+    """Raised (EIO) when a lock is lost, because another client has revoked this mount's claim to its range."""
 
     def __init__(self) -> None:
         super().__init__(errno.EIO, "a lock of this user is lost: end its program, or have it unlock")

@@ -76,10 +76,10 @@ class Fence:
                 raise LockLost
 
     def _held_back(self, flight: _PendingUpdate) -> Call:
-        """Return the call with lock conditions added.  This is for updates that do not name a claim.
+        """Return the call with conditions on its user's locks, for updates that name no lock claim themselves.
 
-        The client then does not retry the update while a lock is in doubt, and queues it only with a guard against
-        revoked claims.
+        The client then does not retry the update while a lock may have been revoked.  If it queues the update for
+        write-back, the replicas refuse it after a revocation.
         """
         locker, call, uid = self._locker, flight.call, flight.call.credentials.uid
 
@@ -98,7 +98,10 @@ class Fence:
             raise LockLost
 
     def _name_for(self, call: Call) -> bytes | None:
-        """Return the name of the claim that a call must carry, or None if it changes no claimed file's contents."""
+        """Return the name of the lock claim that must still exist for a call to run, or None.
+
+        Only calls that change the contents of a locked file need one.
+        """
         keeper = self._locker.keepers.get(call.home)
         return keeper.fence() if keeper is not None and _changes_contents(call) else None
 
@@ -106,7 +109,8 @@ class Fence:
 def _changes_contents(call: Call) -> bool:
     """Return whether a call changes a file's contents.
 
-    Committing local contents does not count, because the bytes are already in the contents folder.
+    Recording a write to a file in the mount's local contents folder does not count, because the bytes are already
+    there.
     """
     if call.method != SETATTR:
         return call.method in FENCED
@@ -115,5 +119,5 @@ def _changes_contents(call: Call) -> bool:
 
 
 def _under(name: bytes, call: Call) -> Call:
-    """Return the variant of a call that replicas refuse once the claim ``name`` no longer exists."""
+    """Return the variant of a call that replicas refuse once the lock claim ``name`` no longer exists."""
     return dataclasses.replace(call, method=UNDER + call.method, argument=pack((name, *msgpack.unpackb(call.argument))))

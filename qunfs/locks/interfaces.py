@@ -1,4 +1,4 @@
-"""The interfaces through which a locker reaches clocks, tasks and cached files.
+"""The interfaces through which the lock manager (``Locker``) reaches clocks, tasks and cached files.
 
 A mount implements them with trio and its open files, and the simulator has its own implementations.
 """
@@ -48,16 +48,16 @@ class Runtime(Protocol):
 
 
 class FileCache(Protocol):
-    """A front end's file cache, as locking needs it.  ``refresh`` and ``settle`` may raise any exception."""
+    """A mount's or NFS server's file cache, as locking needs it.  ``refresh`` and ``settle`` may raise anything."""
 
     async def refresh(self, obj: int) -> None:
-        """Invalidate cached data that other clients may have changed.  This is called when a claim has grown."""
+        """Invalidate cached data that other clients may have changed.  Called before new ranges are locked."""
 
     async def settle(self, obj: int, users: Collection[int]) -> None:
-        """Commit the file and everything that these users have written.  This is called before a claim shrinks."""
+        """Flush the file and all that these users have written.  Called before lock ranges pass to other clients."""
 
     async def discard(self, obj: int, users: Collection[int]) -> None:
-        """Discard the writes that ``settle`` would commit, because the commit has failed or the claim is lost.
+        """Discard the writes that ``settle`` would flush, because flushing has failed or the locks are lost.
 
         If ``obj`` is 0, discard only the users' writes.
         """

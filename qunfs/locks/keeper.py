@@ -1,9 +1,10 @@
-"""The task that keeps a locker's claim on one file in step with its local locks (docs/internals/locks.md).
+"""The task that keeps a mount's *claim* on one file (the byte ranges that it may lock) in step with its local locks.
 
-Only this task sends the file's lock operations to the replicas, one at a time.  A locker is *alone* while it has
-claimed the whole file and no other locker has recalled the claim.  It then grants whatever its lock table allows.
-Otherwise it needs the replicas for any range that its owners do not hold already.  So each published claim covers the
-lock table until the next one is published.
+Only this task sends the file's lock operations to the replicas, one at a time.  A *locker*, the lock manager of a mount
+or an NFS server, is *alone* while it has claimed the whole file and no other locker has recalled (asked for) the claim.
+It then grants whatever its lock table allows.  Otherwise it needs the replicas for any range that its owners do not
+hold already.  So each published claim covers the lock table until the next one is published.  See
+docs/internals/locks.md.
 """
 
 import contextlib
@@ -29,9 +30,9 @@ IDLE_S: Final = 60.0
 LINGER_S: Final = IDLE_S / 4
 """How long an empty claim keeps an unlinked file lockable, for programs that opened it just before its removal."""
 COMPANY_S: Final = 2.0
-"""How long after seeing another locker a keeper claims only the ranges that it needs, instead of the whole file."""
+"""How long after another client was seen locking a file only the needed ranges are claimed, not the whole file."""
 BUSY_S: Final = 2.0
-"""Interval at which a holder answers recalls while it is busy committing or refreshing the file."""
+"""Interval at which a mount answers other clients' requests for its locks while it flushes or refreshes the file."""
 POLL_FIRST_S: Final = 0.002
 POLL_MAX_S: Final = 0.1
 RETRY_S: Final = 1.0
@@ -45,17 +46,20 @@ _REFUSALS: Final = {
 
 
 class ClaimKeeper:
-    """The manager of one file's local locks and claim.  It exists while the file has a claim, a lock or a request."""
+    """The manager of one file's local locks, and of the claim that reserves their byte ranges at the replicas.
+
+    It exists while the file has a claim, a lock or a request.
+    """
 
     def __init__(self, obj: int, shared: LockerState, who: Credentials) -> None:
         self.obj: Final = obj
         self.table: Final = LockTable()
         self.claim: Claim | None = None
-        """The locker's own claim, as the replicas last reported it."""
+        """The byte ranges of the file that this mount has reserved, as the replicas last reported them."""
         self.users: set[int] = set()
-        """Uids that may have written under the claim since their writes were last committed for the next holder."""
+        """Uids that may have written under a lock since their writes were last flushed for the next lock holder."""
         self.unclosed: Final[dict[int, int]] = {}
-        """Map from each other file that was written under the claim, and is still open, to the uid of its writer."""
+        """Map from each other file that was written under these locks, and is still open, to its writer's uid."""
         self.losers: set[int] = set()
         """Uids whose writes are being discarded."""
         self._shared, self._runtime, self._who = shared, shared.runtime, who
@@ -65,7 +69,7 @@ class ClaimKeeper:
         self._rivals = CompetingClaims(self.table)
         self._inherited: tuple[Span, ...] = ()
         self._spent: tuple[Span, ...] = ()
-        """Spans of the claim that local owners have already had.  Once unlocked, they are not granted again."""
+        """Claimed ranges that were already granted locally.  Once unlocked, they must be claimed anew."""
         self._is_alone = self._is_greedy = False
         self._must_withdraw = self._spares_file = False
         self._discards = 0
@@ -122,7 +126,7 @@ class ClaimKeeper:
         self._wake.set()
 
     def ring(self) -> None:
-        """Make the task reread the claim, because another locker may have recalled it."""
+        """Make the task reread the claim from the replicas, because another client may have asked for its ranges."""
         self._reliance.ring()
         self._shared.troubled.add(self.obj)
         self.wake()
@@ -132,7 +136,7 @@ class ClaimKeeper:
         return self._reliance.holds(now)
 
     def is_troubled(self) -> bool:
-        """Return whether there is an unanswered recall, a lost lock, or a pending discard of writes."""
+        """Return whether another client's request is unanswered, a lock is lost, or writes are to be discarded."""
         return self._reliance.is_rung() or bool(self.table.lost) or self.is_discarding()
 
     def is_discarding(self) -> bool:
@@ -142,14 +146,14 @@ class ClaimKeeper:
         return any(lock.uid == uid for lock in self.table.held)
 
     def binds(self, uid: int) -> bool:
-        """Return whether a user's changes depend on this claim.
+        """Return whether a user's changes depend on this file's locks, and so must fail if those are revoked.
 
-        They can still do so after the unlock, because unlocking commits only the locked file.
+        They can still do so after the unlock, because unlocking flushes only the locked file.
         """
         return self.has_lock_of(uid) or uid in self.unclosed.values()
 
     def got_pages(self, uid: int, obj: int) -> None:
-        """Count the dirty pages of a mapped file as written under this claim, if their user has used the claim.
+        """Count another file's dirty mmap pages as written under this file's locks, if their user has held one.
 
         Pages do not record when they were written.
         """
@@ -167,7 +171,7 @@ class ClaimKeeper:
         return any(lock.uid == uid for lock in self.table.lost)
 
     def fence(self) -> bytes | None:
-        """Return the name of the claim that updates of the file's contents must carry, or None."""
+        """Return the name of the lock claim that replicas must check in updates of the file's contents, or None."""
         return self.claim.name if self.claim is not None and self.users else None
 
     def lose(self) -> None:
@@ -251,7 +255,7 @@ class ClaimKeeper:
         return self._shared.is_closing or not is_needed
 
     def _is_contended(self) -> bool:
-        """Return whether another locker was recently seen on this file."""
+        """Return whether another mount or NFS server was recently seen locking this file."""
         return self._runtime.now().monotonic < self._contended_at + COMPANY_S
 
     def _is_unused_for(self, seconds: float) -> bool:
@@ -307,10 +311,10 @@ class ClaimKeeper:
         return spans if len(spans) <= HELD_MAX else outline(spans, self.claim.held, self._rivals.wanted())
 
     def _to_want(self) -> tuple[Span, ...]:
-        """Return the spans to request from the replicas.  If there are too many, prefer those that no claim blocks.
+        """Return the byte ranges to request from the replicas.  If there are too many, prefer those that are free.
 
-        A lock test requests its span only to make the holder of an approximate (rough) span reveal whether that range
-        is locked.
+        A lock test requests its range only to make the holder of an approximate (merged) range reveal whether those
+        bytes are locked.
         """
         if self._must_withdraw or self._shared.is_closing:
             return ()
@@ -320,7 +324,7 @@ class ClaimKeeper:
         return distinct(one.lock.span for one in requests)[:WANTED_MAX]
 
     def _is_outdated(self) -> bool:
-        """Return whether the claim at the replicas needs to be published again."""
+        """Return whether the byte ranges claimed at the replicas need to be updated."""
         claim = self.claim
         if claim is None:
             return bool(self._to_want())
@@ -334,7 +338,7 @@ class ClaimKeeper:
         return not (self._must_withdraw or self._shared.is_closing or self._is_unused_for(LINGER_S))
 
     async def _publish(self) -> None:
-        """Publish the up-to-date claim, which also answers all recalls seen so far."""
+        """Send the ranges now held and wanted to the replicas.  This also answers all recalls seen so far."""
         self._is_alone = False
         old, held, shared = self.claim, self._to_hold(), self._shared
         if old is not None and self._must_settle(old, held) and not await self._settle(held):
@@ -356,7 +360,7 @@ class ClaimKeeper:
         return bool(self.users) and not self._must_withdraw and not all(covers(held, span) for span in old.held)
 
     async def _settle(self, held: Sequence[Span]) -> bool:
-        """Commit what was written under the claim, and return whether the claim may shrink.
+        """Flush what was written under the locks, and return whether claimed ranges may now pass to other clients.
 
         Writes that cannot be committed now are discarded.  Committed later, they would overwrite the next holder's
         data.
@@ -396,9 +400,9 @@ class ClaimKeeper:
         return error is None
 
     def _unspent(self, claim: Claim) -> list[Span]:
-        """Return the claimed spans that may be granted.
+        """Return the byte ranges, of those claimed at the replicas, that may be granted to local programs.
 
-        A span that its owner has unlocked must first be returned to the replicas, or other lockers could starve.
+        A range that its owner has unlocked must first be returned to the replicas, or other clients could starve.
         """
         return [*self._to_hold(), *(span for span in claim.held if span not in self._spent)]
 
@@ -406,7 +410,7 @@ class ClaimKeeper:
         return self._is_greedy and self.claim is not None and self.claim.held == (EVERYTHING,)
 
     async def _run_with_keepalive(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Exception | None:
-        """Run slow work in another task, and keep answering recalls meanwhile.
+        """Run slow work in another task, and meanwhile keep answering other clients, so that they revoke no lock.
 
         Return the exception that the work raised, or None.
         """
@@ -415,7 +419,7 @@ class ClaimKeeper:
         async def task() -> None:
             try:
                 await work()
-            except Exception as error:  # Whatever the error is, the keeper must keep answering recalls.
+            except Exception as error:  # Whatever the error is, this task must keep answering other clients.
                 errors.append(error)
             done.set()
 
@@ -426,7 +430,7 @@ class ClaimKeeper:
         return errors[0] if errors else None
 
     async def _show_life(self) -> None:
-        """Answer pending recalls without shrinking the claim, so that it is not revoked while this locker is busy."""
+        """Answer other clients' requests for claimed ranges with "busy", so that they do not revoke the claim."""
         await self._send_and_record(self._claims.look(self.obj, self._who))
         if self.claim is not None and self.claim.answered < self.claim.asked:
             claim = self.claim._replace(answered=self.claim.asked, is_exact=False)
@@ -440,7 +444,7 @@ class ClaimKeeper:
         """Run a lock operation, and grant or refuse requests according to its reply."""
         view = await self._send_and_record(operation, published)
         if view.status is nfsstat3.NFS3ERR_STALE and self._shared.has_removed(self.obj):
-            self._is_alone = await self._refresh(self._free_requests())  # No other locker can claim a removed file.
+            self._is_alone = await self._refresh(self._free_requests())  # No other client can lock a removed file.
             self._serve((), self._runtime.now())
         elif view.status in _REFUSALS:
             self._refuse(self._free_requests(), LocksUnavailable(_REFUSALS[view.status]))
@@ -450,9 +454,9 @@ class ClaimKeeper:
     async def _send_and_record(
         self, operation: Coroutine[Any, Any, FileClaims], published: Claim | None = None
     ) -> FileClaims:
-        """Run a lock operation, and record the claims in its reply.
+        """Run a lock operation, and record which ranges each client has claimed according to its reply.
 
-        If this locker's claim has disappeared without being released, its locks are lost.
+        If this mount's own claim has disappeared without being released, its locks are lost.
         """
         sent, rings, who = self._runtime.now(), self._reliance.rings, self._who
         view = await operation
@@ -471,7 +475,7 @@ class ClaimKeeper:
         return view
 
     def _inherit(self, view: FileClaims) -> None:
-        """Adopt the claim that this locker left before its restart, if any, so that its locks can be reclaimed."""
+        """Adopt the ranges that this server had claimed before its restart, if any, so that locks can be reclaimed."""
         self.claim = next(filter(self._shared.is_predecessor, view.claims), None)
         self._inherited = () if self.claim is None else self.claim.held
         if self.claim is not None:
@@ -487,9 +491,10 @@ class ClaimKeeper:
     # --- other lockers' claims ----------------------------------------------------------------------------------------
 
     async def _resolve_conflicts(self, requests: Sequence[Request]) -> bool:
-        """Check requests against the claims in the last reply, and recall or revoke a claim that blocks them.
+        """Check lock requests against other clients' claimed ranges, and recall or revoke a claim that blocks them.
 
-        The requests must have arrived before the last operation was sent.  Return whether another operation was sent.
+        The claims are those in the last reply, so the requests must have arrived before the last operation was sent.
+        Return whether another operation was sent.
         """
         for request in requests:
             if not request.reclaims:

@@ -19,9 +19,9 @@ from qunfs.protocol.model.operation import Credentials, QueryUpdate
 PLACE_BYTES: Final = 8
 RUN_BYTES: Final = 6
 _COUNT_BYTES: Final = 6
-"""A claim's name consists of the client's number, the front end's id (place), the run's id and a counter."""
+"""A claim's name consists of the client's number, the mount's stable id (place), the run's id and a counter."""
 KEPT_MAX: Final = 1024
-"""Number of files with claims above which a new claim covers only its locks, and is released together with them."""
+"""Maximum number of files that stay claimed whole to make relocking fast.  Beyond it, claims end with their locks."""
 _POLL_S: Final = 0.02
 
 
@@ -96,7 +96,7 @@ class Locker:
         return request
 
     def cancel(self, request: Request) -> None:
-        """Cancel a waiting request, or an offer that has not been accepted."""
+        """Cancel a waiting request, or a lock that is reserved (offered) but has not been accepted."""
         keeper = self.keepers.get(request.lock.obj)
         if keeper is None:
             return
@@ -171,7 +171,7 @@ class Locker:
     # --- fencing ------------------------------------------------------------------------------------------------------
 
     def admits(self, uid: int, obj: int) -> bool:
-        """Return whether a user may change an object now, which is false while one of the user's claims is in doubt.
+        """Return whether a user may change an object now: not while one of the user's locks may have been revoked.
 
         Raise LockLost if a lock is lost, so that waiting would not help.
         """
@@ -193,15 +193,15 @@ class Locker:
             await self._runtime.signal().wait(_POLL_S)
 
     def guard(self, uid: int) -> bytes:
-        """Return the guard for a user's queued update: the claims whose revocation must make the update fail."""
+        """Return the precondition for a user's write-back update: the lock claims whose revocation must fail it."""
         claims = [keeper.claim for keeper in self.keepers.values() if keeper.binds(uid)]
         return guard_of(self.bell.revoked, [claim.name + claim.access for claim in claims if claim is not None])
 
     def guards(self, uid: int, obj: int) -> bool:
-        """Return whether a user's commit of a file may depend on a lock, and so must go through the fence.
+        """Return whether a user's commit of a file may depend on a lock, and so must be checked by ``Fence``.
 
-        That is the case if the file has a claim, if any user has written it under a lock, or if this user's changes
-        depend on a claim.
+        That is the case if the file has a lock claim, if any user has written it under a lock, or if this user's
+        changes depend on a claim.
         """
         return obj in self.keepers or any(obj in one.unclosed or one.binds(uid) for one in self.keepers.values())
 
@@ -212,7 +212,7 @@ class Locker:
                 keeper.unclosed[obj] = uid
 
     def got_pages(self, uid: int, obj: int) -> None:
-        """Notify the keepers that dirty pages of a mapped file have arrived, before those pages are admitted."""
+        """Record that a user's dirty mmap pages of a file have arrived.  Call this before :meth:`admit` for them."""
         for keeper in self.keepers.values():
             keeper.got_pages(uid, obj)
 
@@ -239,7 +239,7 @@ class Locker:
     # --- startup and shutdown -----------------------------------------------------------------------------------------
 
     def begin_grace(self, who: Credentials) -> None:
-        """Start the grace period: answer recalls of claims from before the restart, so their locks can be reclaimed."""
+        """Start the grace period: keep the ranges claimed before the restart alive, so locks can be reclaimed."""
         self._shared.in_grace, self._grace_credentials = True, who
         self.bell.listen(who, self._must_listen)
 
@@ -276,7 +276,7 @@ class Locker:
         return bool(self.keepers) or (self._shared.in_grace and not self._shared.is_closing)
 
     def _rung(self, files: Sequence[int], is_all: bool) -> None:
-        """Pass mailbox notifications to the keepers of these files, or to all keepers if the list is incomplete."""
+        """Wake the per-file tasks of the files whose locks other clients want, or all if the list is incomplete."""
         if self._shared.in_grace and not self._shared.is_closing:
             for obj in files:
                 self._keeper(obj, self._grace_credentials)

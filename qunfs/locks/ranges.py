@@ -17,7 +17,7 @@ from qunfs.objects.locks import HELD_MAX, HOST_BYTES_MAX, excludes
 END: Final = locks.END
 """End offset of a range that extends to the end of the file, however far the file grows."""
 _ROUGH: Final = b"*"
-"""Value of the ``host`` field that marks a span as approximate (rough)."""
+"""Value of a range's ``host`` field that marks it as rough: it covers several locks and the gaps between them."""
 
 
 class Kind(IntEnum):
@@ -29,7 +29,7 @@ class Kind(IntEnum):
 
 
 class Span(NamedTuple):
-    """A byte range in a claim.  The replicas store its pid and host only so that other clients can display them."""
+    """A locked or requested byte range as the replicas store it.  Its pid and host are only for display."""
 
     kind: int
     start: int
@@ -61,11 +61,11 @@ class Lock(NamedTuple):
     kind: Kind = Kind.RECORD
     pid: int = 0
     note: Hashable = None
-    """Opaque data for the front end's own use."""
+    """Opaque data for the use of the mount or NFS server that took the lock."""
     host: bytes = b""
     """Name of the owner's machine, or empty for this machine."""
     stays_here: bool = False
-    """True if the lock may be shared only with owners of the same locker.  Other lockers see it as exclusive."""
+    """True if the lock may be shared only within this mount or NFS server.  Others see it as exclusive."""
     uid: int = 0
     """The user who requested the lock.  The locker fills this in."""
 
@@ -136,15 +136,16 @@ def in_the_way(spans: Iterable[Span], wanted: Span) -> Span | None:
 
 
 def lock_in_the_way(spans: Iterable[Span], wanted: Span) -> Span | None:
-    """Return the first exact (not rough) span that conflicts with ``wanted``, or None."""
+    """Return the first range that conflicts with ``wanted`` and is a real lock, not an approximation, or None."""
     return in_the_way((span for span in spans if not span.is_rough), wanted)
 
 
 def outline(locked: Sequence[Span], claimed: Sequence[Span], wanted: Sequence[Span]) -> tuple[Span, ...]:
-    """Merge the ``locked`` spans into few enough to fit a claim, without going beyond the ``claimed`` ranges.
+    """Merge the ``locked`` ranges into at most HELD_MAX, without going beyond the ranges already ``claimed``.
 
-    Each span in ``wanted``, which other lockers have requested, gets an exact answer: either it is left free, or a lock
-    that conflicts with it is listed.  If the result still does not fit, return the claimed spans, all marked as rough.
+    Each range in ``wanted``, which other clients have requested, gets an exact answer: either it is left free, or a
+    lock that conflicts with it is listed.  If the result still does not fit, return the claimed ranges, all marked as
+    approximate (rough).
     """
     obstacles = [in_the_way(locked, span) for span in wanted]
     free = [span for span, obstacle in zip(wanted, obstacles, strict=True) if obstacle is None]

@@ -1,6 +1,6 @@
-"""Poll the client's recall mailbox (*bell*), where other lockers announce that they have recalled one of its claims.
+"""Poll this client's recall mailbox (*bell*): the replicated object where others ask for lock ranges that it holds.
 
-One notification in the mailbox is called a *ring*.
+Such a request is a *recall*.  One notification in the mailbox is called a *ring*.
 """
 
 from collections.abc import Callable, Sequence
@@ -12,7 +12,7 @@ from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
 
 RELY_S: Final = 15.0
-"""How long a claim is trusted, counted from sending an operation that showed no unanswered recall."""
+"""How long locks are trusted, counted from sending an operation that showed no other client asking for them."""
 LISTEN_S: Final = 0.2
 EAGER_S: Final = 0.02
 EAGER_FOR_S: Final = 1.0
@@ -21,7 +21,7 @@ _NOTHING_HEARD: Final = -1
 
 
 class RecallMailbox:
-    """One locker's poller of its client's recall mailbox.
+    """The poller of the replicated object in which other clients ask for (recall) this client's lock claims.
 
     It calls ``rung`` with the files whose claims were recalled, and with whether that list is complete.  Only then does
     it advance :attr:`heard`.
@@ -39,7 +39,7 @@ class RecallMailbox:
         self._who = Credentials(0, 0)
 
     def listen(self, who: Credentials, is_needed: Callable[[], bool]) -> None:
-        """Start polling, before a claim is made.  Polling continues while ``is_needed`` says that a claim may exist."""
+        """Start polling for recalls, before a lock is taken.  It continues while ``is_needed`` returns True."""
         if not self._is_listening:
             self._is_listening, self._who = True, who
             self._runtime.spawn(lambda: self._listen(is_needed))
@@ -60,7 +60,7 @@ class RecallMailbox:
         self._is_listening = False
 
     async def catch_up(self) -> None:
-        """Poll the mailbox unless it was polled recently.
+        """Poll for recalled and revoked lock claims, unless that was done recently.
 
         With an outdated revocation count, replicas could refuse queued updates unnecessarily.
         """
@@ -68,7 +68,7 @@ class RecallMailbox:
             await self.hear()
 
     async def hear(self) -> None:
-        """Poll the mailbox once, and pass its notifications to ``rung``."""
+        """Poll once for the files whose locks other clients have asked for, and pass them to ``rung``."""
         sent = self._runtime.now()
         rings = await self._claims.hear(self._total, self._who)
         self._rung(rings.files, rings.is_all)

@@ -1,4 +1,7 @@
-"""Track recalls of other lockers' claims: when to send one, when to trust the answer, and when to revoke the claim."""
+"""Track *recalls*, which ask other clients to give up claimed byte ranges that they have not really locked.
+
+This module decides when to send one, when to trust the answer, and when to revoke the claim.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -32,7 +35,7 @@ class _RecallState:
 
 
 class RecallTracker:
-    """The state of this locker's recalls of other lockers' claims on one file."""
+    """The state of this mount's requests (recalls) that other clients give up their unused lock ranges on one file."""
 
     def __init__(self) -> None:
         self._probes: dict[bytes, _RecallState] = {}
@@ -48,12 +51,12 @@ class RecallTracker:
             probe.seen = now
 
     def asked(self, claim: Claim) -> None:
-        """Record that the replicas have just counted this locker's recall of a claim."""
+        """Record that the replicas have just registered this mount's recall of another client's lock claim."""
         if probe := self._probes.get(claim.name):
             probe.number, probe.silent_s = claim.asked, 0.0
 
     def is_due(self, claim: Claim, request: Request, now: float) -> bool:
-        """Return whether a claim that blocks a request should be recalled now."""
+        """Return whether the holder of a claim that blocks a lock request should now be asked to give way."""
         probe = self._probes[claim.name]
         if probe.number:
             return False

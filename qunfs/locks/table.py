@@ -1,4 +1,4 @@
-"""The in-memory table of one locker's locks and pending requests on one file.  It uses neither I/O nor clocks."""
+"""The in-memory table of one mount's locks and pending requests on one file.  It uses neither I/O nor clocks."""
 
 import math
 from collections.abc import Callable, Iterator
@@ -24,11 +24,11 @@ class Request:
 
     is_done: bool = False
     is_blocked: bool = False
-    """True once a conflicting lock or claim has been seen."""
+    """True once a conflicting lock, local or of another client, has been seen."""
     obstacle: Lock | None = None
     error: OSError | None = None
     questions: dict[bytes, int] = field(default_factory=dict)
-    """Map from claim name to the number of the first recall that was sent after this request arrived."""
+    """Map from another client's lock claim to the number of its first recall after this request arrived."""
 
     def end(self, obstacle: Lock | None = None, error: OSError | None = None) -> None:
         self.is_done, self.obstacle, self.error = True, obstacle, error
@@ -41,7 +41,7 @@ class Request:
     async def outcome(self) -> Lock | None:
         """Wait until the request is done.  Return the conflicting lock, or None if there is none.
 
-        A lock of another locker has the owner None.  If the request failed, raise its error.
+        A lock of another mount or NFS server has the owner None.  If the request failed, raise its error.
         """
         await self.wait(math.inf)
         if self.error is not None:
@@ -60,7 +60,7 @@ class LockTable:
         self.offers: list[Request] = []
         self.requests: list[Request] = []
         self.lost: list[Lock] = []
-        """Locks whose claim was lost.  They block no other owner, and stay here until their owners unlock them."""
+        """Locks that were revoked.  They block no other owner, and stay here until their owners unlock them."""
 
     def is_empty(self) -> bool:
         return not (self.held or self.offers or self.requests or self.lost)

@@ -34,7 +34,7 @@ class Owner(Protocol):
     network: NetworkLimits
     frame_bytes_max: int
     batch: "list[tuple[Connection, bytes]]"
-    """Frames received in the current wake-up of the event loop."""
+    """Frames received in the current iteration (wake-up) of the event loop."""
     unflushed: "list[Connection]"
     """Connections with queued output that has not been flushed yet."""
 
@@ -99,7 +99,7 @@ class Connection:
         self.sharers = 1
         """Number of connections that this peer has.  They share the per-peer limits."""
         self.caller: PeerVersions | None = None
-        """The peer's self-reported versions, on an inbound connection."""
+        """On an inbound connection, the peer's self-reported versions of cluster.toml, protocol and release."""
         self.protocol = 0
         """The protocol number in the peer's greeting on an outbound connection, and 0 on an inbound one."""
         self._owner = owner
@@ -264,7 +264,7 @@ class Connection:
         return "closed by the peer" if self._channel is None else "lost without a TLS shutdown"
 
     def _has_used_its_share(self, received: int, frames: int) -> bool:
-        """Return whether this connection has used up its share of the peer's input limit for one wake-up."""
+        """Return whether this connection has used up its share of what a peer may send per event loop iteration."""
         network = self._owner.network
         return (
             self.sharers * frames >= network.frames_per_wakeup

@@ -11,7 +11,7 @@ class NetworkLimits:
     """Buffer size of one recv(2).  Larger buffers cause page faults on every small message."""
 
     receive_bytes_per_wakeup_max: int = 1024 * 1024
-    """Bytes read from one peer per wake-up, over all its connections.  The rest waits in its sockets."""
+    """Bytes read from one peer per event loop iteration, over all its connections.  The rest waits in its sockets."""
 
     frames_per_wakeup: int = 1024
     """Frames read from one peer per wake-up.  Small frames cost far more time and memory than their size suggests."""
@@ -45,7 +45,7 @@ class NetworkLimits:
     """
 
     handshake_steps_per_wakeup: int = 4
-    """Maximum inbound handshake steps per wake-up.
+    """Maximum inbound handshake steps per event loop iteration.
 
     A step costs up to 0.5 ms, so all unauthenticated peers together get no more time than one connected peer.
     """

@@ -238,7 +238,7 @@ class Reactor:
                     os.eventfd_write(self._wake_fd, 1)
 
     def add_reader(self, fd: int, callback: Callable[[], None]) -> None:
-        """Call ``callback`` once per wake-up, before ``on_frames``, while a descriptor is readable."""
+        """Call ``callback`` once per :meth:`poll`, before ``on_frames``, while a descriptor is readable."""
         self.watch(fd, RECEIVE, lambda _events: self._readers.append(callback))
 
     def remove_reader(self, fd: int) -> None:
@@ -272,7 +272,7 @@ class Reactor:
         self._callbacks[fd] = callback
 
     def watch_caller(self, fd: int, events: int, callback: Callable[[int], None]) -> None:
-        """Register a listener or unauthenticated inbound socket.  Only a few of them are served per wake-up."""
+        """Register a listener or unauthenticated inbound socket.  Only a few of them are served per :meth:`poll`."""
         self._callers.register(fd, events)
         self._callbacks_of_callers[fd] = callback
 

@@ -45,7 +45,7 @@ def caller_untrusted(name: str) -> PeerVersions | None:
 
 
 def greeting(protocol: int, local: bool) -> bytes:
-    """Return the first frame of a server whose cluster.toml has this protocol."""
+    """Return the first frame that a server sends, which announces the protocol number in its cluster.toml."""
     return b"qunfs %d" % protocol + (b" up to %d" % PROTOCOL) * (protocol < PROTOCOL) + _LOCAL * local
 
 

@@ -163,11 +163,11 @@ class Procedures:
         self._servers: Callable[[], int] = getattr(core, "server_count", lambda: n)
         """Function that returns the current number of servers, which a resize can change."""
         self._client: int | None = getattr(core, "index", None)
-        """The client's number at the replicas.  If it is None, new objects get ordinary ids instead of private ones."""
+        """The client's number, from which it derives object ids that only it can create.  None gives random ids."""
         self._removed: Callable[[int], None] = getattr(core, "removed", lambda _: None)
-        """Callback that notifies the core of a removed object, so that it can drop what it has cached."""
+        """Callback that tells the Query/Update client of a removed object, so that it drops what it has cached."""
         self.can_update: Callable[[int], bool] = getattr(core, "can_update", lambda _: True)
-        """Function that returns whether an object can be updated without first fetching its histories."""
+        """Function that returns whether an object can be updated without first reading its version histories."""
         self.round_trip_s: Callable[[], float] = getattr(core, "fastest_query_s", lambda: 0.0)
         """Function that returns the round-trip time to the replicas, in seconds."""
         self._is_queued: Callable[[int], bool] = getattr(core, "is_queued", lambda _: False)
@@ -178,7 +178,7 @@ class Procedures:
         self._row_here: Callable[[int, Credentials], bytes | None] = getattr(core, "attributes_here", lambda *_: None)
         """Function that returns the cached attribute row of an object that is delegated to this client, or None."""
         self.on_root: Callable[[fattr3, Credentials, bytes], None] | None = None
-        """Callback for each root hash received from the replicas, with the file's attributes and the user."""
+        """Callback for each root hash of file contents that the replicas send, with the attributes and the user."""
         self._name_cache_waits = NameCacheWaits()
         self._full: dict[int, None] = {}
         """Directories that had at least NEAR_MAX subdirectories when last seen, oldest first."""
@@ -210,9 +210,9 @@ class Procedures:
         return service
 
     async def _unless_done(self, cred: Credentials, directory: int, refusal: Reply) -> Reply:
-        """Return the stored reply if this call has already taken effect, and otherwise ``refusal``.
+        """Return the cached reply if this NFS call is a retransmission that took effect, and otherwise ``refusal``.
 
-        This is for refusals that arise before the update's method, which checks for a stored reply itself, could run.
+        This is for refusals that arise before the update's method, which checks for a cached reply itself, could run.
         """
         if self._receipt is None or not is_valid(directory):
             return refusal
@@ -227,13 +227,13 @@ class Procedures:
     def _attributes_with_root(self, cred: Credentials, obj: int, reply: Reply) -> fattr3 | None:
         """Return the attributes in a reply to GETATTR or CONTENTS, and pass the reply's root hash to ``on_root``."""
         attributes = reply.attributes(obj)
-        # The replicas may still refuse a queued commit, so its root must not be cached.
+        # The replicas may still refuse a queued write, so its root hash must not be cached.
         if self.on_root and attributes and isinstance(reply.result, bytes) and not self._is_queued(obj):
             self.on_root(attributes, cred, reply.result)
         return attributes
 
     def _new_id(self, parent: int, is_directory: bool) -> tuple[int, bytes]:
-        """Return an id for a new object, and the nonce of that id.
+        """Return an id for a new object, and the nonce that proves this client's right to use that id.
 
         Files and the first few subdirectories get their parent's preferred quorum.
         """

@@ -18,7 +18,7 @@ class CONTENTSres(NamedTuple):
 
 
 def new_root(more_holes: int, root: bytes, stored: int) -> tuple[object, ...]:
-    """Return the trailing fields of a commit's or a push's argument.  ``more_holes`` is left out if it is 0."""
+    """Return the last fields of an argument that sets a file's root hash.  ``more_holes`` is left out if it is 0."""
     return (more_holes, root, stored) if more_holes else (root, stored)
 
 
@@ -58,14 +58,17 @@ class ContentsProcedures(Procedures):
     async def note(
         self, cred: Credentials, file: nfs_fh3, *, loss: int | None = None, author: int = 0, pause_ms: int = 0
     ) -> GETATTR3res:
-        """Set or clear a file's data-loss and pause notes (objects/writer_notes.py).  Needs write permission."""
+        """Mark or unmark a file as having lost data, or ask its other writers to pause.  Needs write permission.
+
+        See objects/writer_notes.py.
+        """
         reply = await self._update(cred, NOTE, (file,), (loss, author, pause_ms), home=file)
         return GETATTR3res(reply.status, reply.attributes(file))
 
     async def push(
         self, cred: Credentials, file: nfs_fh3, ctime: int, root: bytes, stored: int, holes: int = 0
     ) -> SETATTR3res:
-        """Switch a file from local to replicated contents.  Of its times, only ctime changes.
+        """Switch a file from a mount's local folder to the same bytes on block servers.  Only its ctime advances.
 
         The status is NOT_SYNC unless the file still has the given ctime.
         """

@@ -81,7 +81,10 @@ class ListingProcedures(Procedures):
     async def attributes_of(
         self, cred: Credentials, objects: Iterable[int], *, for_update: bool = False
     ) -> dict[int, fattr3 | None]:
-        """Return the attributes of many objects, with None for removed ones.  For ``for_update``, see ``Call``."""
+        """Return the attributes of many objects, with None for removed ones.
+
+        With ``for_update``, the replicas are always queried, in preparation for updating the objects (see ``Call``).
+        """
         rows = {obj: None if for_update else self._row_here(obj, cred) for obj in objects}
         here = {obj: fattr3_of(obj, row) for obj, row in rows.items() if row}
         order = sorted(rows.keys() - here.keys())

@@ -1,7 +1,8 @@
 """RENAME: one update, whose argument includes the results of the lookups that it depends on.
 
-If a directory changes its parent, the client first reads the topology generation and then the new parent's ancestors.
-The replicas compare the generation, so two moves by correct clients can never form a cycle together.
+If a directory changes its parent, the client first reads the topology generation (the cluster-wide count of such moves)
+and then the new parent's ancestors.  The replicas compare the generation, so two moves by correct clients can never
+form a cycle together.
 """
 
 from collections.abc import Awaitable, Callable

@@ -72,7 +72,7 @@ class fattr3(NamedTuple):
     mtime: int
     ctime: int
     store: bytes = b""
-    """The 16-byte UUID of the contents store that owns the file's contents.  It is empty until the first write."""
+    """UUID of the store (a mount's folder, or the block servers) with the file's bytes.  Empty until written."""
     generation: int = 0
     """Counter that increases when the contents move to another store.  Contents of an older generation are invalid."""
 
@@ -105,9 +105,12 @@ class sattr3(NamedTuple):
     wrote: bool = False
     """True if this change reports a write to the contents, which sets size and times and clears the set-id bits."""
     store: bytes | None = None
-    """The caller's contents store.  The first store to write owns the contents, until another sets size 0."""
+    """UUID of the store where the caller keeps file contents.
+
+    The first store to write owns the file's contents, until another sets size 0.
+    """
     generation: int | None = None
-    """The generation of the contents that were written.  If the file now has another, the status is NFS3ERR_REMOTE."""
+    """The file's ``generation`` when it was written.  If the contents have moved since, the status is REMOTE."""
     when: int = 0
     """Time at which the contents were written, if that was a moment ago, or 0.  The new ctime is derived from it."""
 

@@ -18,7 +18,7 @@ Nothing: Final = type(None)
 
 
 def one_of(*types: type) -> Shapes:
-    """Return the shapes that accept a value of any of the given types."""
+    """Return the argument shapes (type signatures) that accept a value of any of the given types."""
     return frozenset(types)
 
 

@@ -44,7 +44,7 @@ HOLE_BYTES: Final = 256 * 1024
 """The unit in which the holes of a sparse replicated file are counted: one block."""
 
 STORE_BYTES: Final = 16
-"""Length of the UUID that identifies a contents store."""
+"""Length of the UUID of a contents store, the place where a file's bytes are kept (such as a mount's local folder)."""
 
 REPLICATED: Final = b"\xff" * STORE_BYTES
 """The store id which means that a file's contents are on the cluster's block servers."""

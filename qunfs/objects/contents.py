@@ -26,7 +26,7 @@ _ROOT_BYTES: Final = 33
 _DEPTH_MAX: Final = 6
 """Maximum depth of a block tree, which is enough for the largest file."""
 _STACKED: Final = 0x80
-"""Flag in a root's depth byte: the root refers to a stack of partial writes that overlay a block tree."""
+"""Flag in a root hash's first (depth) byte: the hash refers to a list of partial writes that overlay a block tree."""
 _REGULAR: Final = int(ftype3.NF3REG)
 
 
@@ -71,10 +71,10 @@ def commit(call: Invocation) -> None:
 
 @update(PUSH, fields(int, bytes, int) | fields(int, int, bytes, int), grows=True)
 def push(call: Invocation) -> None:
-    """Switch a file from local contents to the same bytes on block servers.  Only the owner may do this.
+    """Switch a file from a mount's local folder to the same bytes on block servers.  Only the owner may do this.
 
-    The argument is (expected ctime, root, time at which storing the blocks began).  If the file has holes, their number
-    is an extra field before the root.
+    The argument is (expected ctime, root hash, time at which storing the blocks began).  If the file has holes, their
+    number is an extra field before the root hash.
     """
     ctime = call.argument[0]
     root, stored = call.argument[-2:]
@@ -93,9 +93,9 @@ def push(call: Invocation) -> None:
 
 
 def _age_untrusted(operation: Operation, wall_ns: int) -> int:
-    """Return the age in ns, by the replica's clock, of the blocks that a commit or push refers to.
+    """Return the age in ns, by the replica's clock, of the blocks whose root hash a COMMIT or PUSH operation sets.
 
-    Return 0 if the method would not set a new root anyway.  The argument has not been validated yet.
+    Return 0 if the method would not set a new root hash anyway.  The argument has not been validated yet.
     """
     try:
         argument = msgpack.unpackb(operation.argument)

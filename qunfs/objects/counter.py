@@ -1,4 +1,4 @@
-"""A counter: the paper's example object (section 5.2), for benchmarks and tests of the protocol."""
+"""A replicated counter, for benchmarks and tests: the example object of the Query/Update paper (section 5.2)."""
 
 from collections.abc import Mapping
 from typing import Final

@@ -59,7 +59,7 @@ CTIME_MAX: Final = TIME_MAX - (1 << 60)
 
 _PIECE: Final = fields(int, (Nothing, tuple), bytes, tuple, int, int, tuple)
 _ATTRIBUTES: Final = fields(*[int] * 11, bytes, int) | fields(*[int] * 11, bytes, int, int)
-"""The accepted shapes of a piece's attributes.  The longer one ends with the number of holes."""
+"""The accepted field types of a dumped object's attributes.  The longer form ends with the number of holes."""
 _ENTRY: Final = fields(bytes, int, int, int)
 _XATTR: Final = fields(bytes, bytes)
 _TYPES: Final = frozenset([int(kind) for kind in ftype3])
@@ -129,7 +129,7 @@ def _put(view: ObjectView, piece: Any) -> None:
     obj, last, target, xattrs, parent, next_cookie, entries = piece
     attributes = None if last is None else parse_attributes(obj, last, target)
     stored = view.get(ATTRIBUTES_ROW)
-    if stored is not None:  # An earlier load has already stored the object's last piece.
+    if stored is not None:  # An earlier, interrupted load has already stored this object completely.
         if attributes is not None and attributes.pack() != stored:
             raise Refusal(nfsstat3.NFS3ERR_EXIST)
         return

@@ -1,4 +1,4 @@
-"""A query for the size of an object's expired receipts and duplicate-request cache entries.
+"""A query for the size of an object's expired receipts (cached NFS replies) and duplicate-request cache entries.
 
 Only an update can delete those, so they stay in an idle object.
 """
@@ -17,7 +17,10 @@ OUTDATED: Final = "fsck.outdated"
 
 @query(OUTDATED, one_of(int))
 def outdated(call: Invocation) -> int:
-    """Return the bytes taken by the object's expired receipts and cached replies.  The argument is the current time."""
+    """Return the bytes taken by the object's expired cached replies.  The argument is the current time.
+
+    That covers both the NFS reply cache (receipts) and the protocol's duplicate-request cache.
+    """
     if not is_superuser(call.credentials):
         raise Refusal(nfsstat3.NFS3ERR_PERM)
     view = call.views[call.only]

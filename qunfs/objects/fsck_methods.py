@@ -156,7 +156,11 @@ def retype(call: Invocation) -> None:
 
 @update("fsck.reparent", fields(int, bytes, int, int, int))
 def reparent(call: Invocation) -> None:
-    """Correct a directory's parent.  The argument is (true parent, name, id, recorded parent, topology generation)."""
+    """Correct the parent pointer (``..``) of a directory.
+
+    The argument is (true parent, name, id, recorded parent, topology generation).  The topology generation is the
+    cluster-wide count of directory moves.
+    """
     where, name, obj, recorded_parent, generation = call.argument
     _require_superuser(call)
     call.expect(where, obj, TOPOLOGY)
@@ -187,8 +191,8 @@ def relink(call: Invocation) -> None:
 def attach(call: Invocation) -> bytes:
     """Link an orphaned object into a directory just below the root, and return its new name.
 
-    The argument is (directory, id, expected ctime, topology generation).  The generation is None unless the orphan is a
-    directory, whose parent changes.
+    The argument is (directory, id, expected ctime, topology generation).  The generation, the cluster-wide count of
+    directory moves, is None unless the orphan is a directory, whose parent changes.
     """
     where, obj, ctime, generation = call.argument
     _require_superuser(call)
@@ -265,7 +269,7 @@ def _give_cookie(directory: Directory, view: ObjectView, name: bytes, entry: Ent
 
 @update("fsck.refresh", NO_ARGUMENT)
 def refresh(call: Invocation) -> None:
-    """Create a new version with the same state as the current one, for replicas that lack the current version."""
+    """Create a new version of an object with unchanged state, for replicas that lack its current version."""
     _require_superuser(call)
     view = call.views[call.only]
     if view.get(TYPE_KEY) is None or removed_at(view) is not None:
@@ -274,7 +278,7 @@ def refresh(call: Invocation) -> None:
 
 @query("fsck.may_end")
 def may_end(call: Invocation) -> bool:
-    """Return whether an older release removed the object without writing its final version."""
+    """Return whether an older release removed the object without marking it as final (closed to all updates)."""
     _require_superuser(call)
     obj = call.only
     view = call.views[obj]
@@ -282,12 +286,12 @@ def may_end(call: Invocation) -> bool:
         return False
     for _ in view.scan(FIRST_ROW):
         return False
-    return not last_of(view)[0]  # An unlinked file with lock claims becomes final with its last claim.
+    return not last_of(view)[0]  # An unlinked file that is still locked becomes final with its last unlock.
 
 
 @update("fsck.end", NO_ARGUMENT)
 def end(call: Invocation) -> None:
-    """Write the final version of an object that an older release removed.  Refuse with RETRY for any other object."""
+    """Mark an object that an older release removed as final. Refuse with RETRY for any other object."""
     if not may_end(call):
         raise Refusal(nfsstat3.RETRY)
     make_final(call.views[call.only], call.now)

@@ -16,7 +16,10 @@ from qunfs.protocol.model.operation import TYPE_KEY
 
 
 def genesis_rows(uid: int, gid: int, mode: int, time_ns: int) -> dict[int, dict[bytes, bytes]]:
-    """Return the initial rows of the root directory and of the topology object, including their type rows."""
+    """Return the initial rows of the root directory and of the topology object (the counter of directory moves).
+
+    They include the rows that record each object's type.
+    """
     times = (time_ns, time_ns, time_ns)
     root = Attributes(ftype3.NF3DIR, mode & 0o7777, DIRECTORY_LINKS, uid, gid, DIRECTORY_BYTES, (0, 0), *times, b"", 0)
     return {

@@ -18,7 +18,7 @@ ROOT: Final = 1
 """The root directory."""
 
 TOPOLOGY: Final = 2
-"""The object that serializes all moves of directories to a new parent."""
+"""Id of the topology object, a counter that serializes all moves of directories to a new parent."""
 
 RESERVED_MAX: Final = 1023
 """Highest reserved id.  Randomly generated ids are always above it."""
@@ -56,8 +56,8 @@ def is_valid(obj: int) -> bool:
 def part_of_files(obj: float) -> float:
     """Estimate the fraction of all files whose id is at most ``obj``, for progress reports.
 
-    File ids are uniformly random, and directory ids come after them.  Private ids come before the other file ids, and
-    the estimate runs from 0 to 1 over each of the two ranges separately.
+    File ids are uniformly random, and directory ids come after them.  Private ids (those that only one client can
+    create) come before the other file ids, and the estimate runs from 0 to 1 over each of the two ranges separately.
     """
     low = _FILE_BIT if obj >= _FILE_BIT else 1 << HASH_BITS
     return min(1.0, max(0.0, (obj - low) / low))
@@ -79,7 +79,7 @@ def disguised(where: int, cookie: int, directory: bool) -> int:
 
 
 def new_id(residue: int, n: int, directory: bool, randbits: Callable[[int], int]) -> int:
-    """Return a random id with ``id % n == residue``.  Unlike a private id, any client may create it."""
+    """Return a random id with ``id % n == residue``.  Any client may create an object with such an id."""
     low = _DIRECTORY_BIT if directory else _FILE_BIT
     obj = low + randbits(RANDOM_BITS)
     obj += (residue - obj) % n

@@ -67,7 +67,7 @@ class Node:
         self.attributes.mtime = self.attributes.ctime
 
     def remove(self) -> None:
-        """Mark the object as permanently removed.  The protocol's own rows stay until a tombstone replaces it."""
+        """Mark the object as permanently removed.  Its replication metadata stays until a tombstone replaces it."""
         self.removed = True
         self.attributes.nlink = 0
 
@@ -99,7 +99,10 @@ class Node:
 
 
 class Invocation:
-    """One call of a method.  Raises TypeError if the argument has none of the shapes in ``takes``."""
+    """The context of one call of a replica method: its objects, argument, caller and time.
+
+    Raises TypeError if the argument matches none of the type signatures (shapes) in ``takes``.
+    """
 
     __slots__ = ("_nodes", "argument", "credentials", "lease", "now", "protocol", "views")
 
@@ -163,7 +166,7 @@ class Invocation:
         return node
 
     def changed(self, result: object) -> bytes:
-        """Write all opened nodes, and return the answer of a successful update."""
+        """Write back the attributes of all opened objects, and return the answer of a successful update."""
         shown = [(node.obj, node.before, node.write(self.now)) for node in self._opened()]
         return pack((_OK, result, shown))
 
@@ -176,7 +179,7 @@ class Invocation:
         return pack((status, result, shown))
 
     def _opened(self) -> list[Node]:
-        """Return the opened nodes, sorted by id."""
+        """Return the files and directories that the method has opened, sorted by id."""
         nodes = self._nodes
         if len(nodes) > 1:
             return [nodes[obj] for obj in sorted(nodes)]
@@ -212,10 +215,10 @@ def query(
 
 
 def update(name: str, takes: Shapes, *, grows: bool = False, any_id: bool = False) -> Callable[[Body], Body]:
-    """Return a decorator that registers a file system update, which changes nodes and returns its result.
+    """Return a decorator that registers a file system update, which changes objects and returns its result.
 
-    ``takes`` is as for :func:`query`.  With ``grows``, the update is refused when disks are full.  For ``any_id``, see
-    :class:`qunfs.protocol.model.operation.Method`.
+    ``takes`` has the accepted argument types, as for :func:`query`.  With ``grows``, the update is refused when disks
+    are full.  For ``any_id``, see :class:`qunfs.protocol.model.operation.Method`.
     """
 
     def decorate(body: Body) -> Body:

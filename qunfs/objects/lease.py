@@ -45,7 +45,7 @@ All rows are sent in the answer, and replicas store answers.
 """
 
 _STATE_KEY: Final = b"\x00s"
-"""Key of the lease's row.  It is in the protocol's key range, which methods of other object types do not touch."""
+"""Key of the row with the lease's state.  The leading NUL keeps it apart from attribute and directory rows."""
 _NEVER_OPENED: Final = pack((0, LeaseState.RETURNED))
 _HIDDEN_ROWS: Final = xattr_key(b"trusted.")
 _SERIAL: Final = one_of(int)
@@ -85,7 +85,8 @@ def recall(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodF
 def step(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
     """Advance an open write-back lease to its next stage, if its serial number and step count match the argument.
 
-    Any client may advance it from the queuing stage.  Only the holder may advance it from the other stages.
+    The stages are a cycle: the holder queues updates, a reader has asked for a flush, the holder writes through.  Any
+    client may advance the lease from the queuing stage.  Only the holder may advance it from the other stages.
     """
     view = _only(views, context, _SERIAL_AND_STEPS)
     row, serial, steps = _row(view), context.argument[0], context.argument[1]

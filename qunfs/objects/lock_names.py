@@ -11,12 +11,12 @@ from qunfs.protocol.model.lease import BELL_TAG, new_lease, object_of
 
 CLIENT_BYTES: Final = 4
 NAME_BYTES: Final = 24
-"""Length of a claim's name.  The name begins with the number of the claim's client."""
+"""Length of the name (unique id) of a lock claim.  The name begins with the number of the claim's client."""
 CLIENTS_END: Final = 1 << 30
 
 
 def badge_of(client: int) -> bytes:
-    """Return the lease that identifies a client to the lock methods.
+    """Return the pseudo-lease that identifies a client to the replicas' lock methods.
 
     It is never opened, but replicas accept it only from this client.
     """
@@ -24,15 +24,15 @@ def badge_of(client: int) -> bytes:
 
 
 def mailbox_of(client: int) -> int:
-    """Return the id of a client's recall mailbox, which is a lease object."""
+    """Return the id of a client's recall mailbox, where others ask it to give up locks.  It is a lease object."""
     return object_of(badge_of(client))
 
 
 def revocation_list_of(client: int) -> int:
-    """Return the id of the object that lists a client's revoked claims."""
+    """Return the id of the object that lists a client's revoked lock claims."""
     return mailbox_of(CLIENTS_END | client)
 
 
 def client_of(name: bytes) -> int:
-    """Return the number of the client that owns the claim with this name."""
+    """Return the number of the client that owns the lock claim with this name."""
     return int.from_bytes(name[:CLIENT_BYTES], "big")

@@ -36,24 +36,24 @@ ASK: Final = "lock.ask"
 REVOKE: Final = "lock.revoke"
 HEAR: Final = "lock.hear"
 UNDER: Final = "lock.under."
-"""Prefix of a method's fenced variant, which takes a claim's name first and fails if that claim no longer exists."""
+"""Name prefix of a method's fenced variant, which takes a lock claim's name first and fails if that claim is gone."""
 SETATTR: Final = "attr.setattr"
 FENCED: Final = (COMMIT, SETATTR)
 NO_CLAIM: Final = b"\xc1fenced"
-"""Answer of a fenced method whose claim no longer exists.  It is invalid msgpack, so it matches no other answer."""
+"""Answer of a fenced method whose lock claim no longer exists.  It is invalid msgpack, unlike any other answer."""
 
 END: Final = 1 << 63
 ALL_KINDS: Final = 3
 CLAIMS_MAX: Final = 64
 CLIENT_CLAIMS_MAX: Final = 16
-"""Maximum number of claims on one file: in total, and for each client."""
+"""Maximum number of lock claims (one per mount or NFS server) on one file: in total, and for each client."""
 HELD_MAX: Final = 128
 WANTED_MAX: Final = 8
-"""Maximum number of held and of wanted spans in one claim.  WANTED_MAX also limits the queued spans."""
+"""Maximum number of held and of wanted byte ranges in one claim.  WANTED_MAX also limits the queued ranges."""
 LABEL_BYTES_MAX: Final = 128
 HOST_BYTES_MAX: Final = 40
 RINGS_MAX: Final = 64
-"""Maximum number of files that a recall mailbox remembers."""
+"""Maximum number of files listed in a client's recall mailbox, the object where requests for its locks are posted."""
 
 _EVERYTHING: Final = (ALL_KINDS, 0, END, True, 0, b"")
 _SPAN: Final = fields(int, int, int, bool, int, bytes)
@@ -65,7 +65,7 @@ _EMPTY_MAILBOX: Final = pack((0, 0, 0, ()))
 
 
 def excludes(one: tuple[Any, ...], other: tuple[Any, ...]) -> bool:
-    """Return whether two spans conflict: they overlap, share a lock kind, and at least one is exclusive."""
+    """Return whether two lock ranges conflict: they overlap, share a lock kind, and at least one is exclusive."""
     return bool(one[1] < other[2] and other[1] < one[2] and (one[3] or other[3]) and one[0] & other[0])
 
 
@@ -89,9 +89,9 @@ class _Claim:
 
 
 class _File:
-    """A file or directory and the lock claims on it.
+    """A file or directory and the lock claims (each mount's or NFS server's reserved byte ranges) on it.
 
-    If the object has a final version or its id is unused, ``access`` is empty and there are no claims.
+    If the object is removed for good or its id is unused, ``access`` is empty and there are no claims.
     """
 
     def __init__(self, views: Mapping[int, ObjectView], context: Context, takes: Shapes, objects: int) -> None:
@@ -113,7 +113,7 @@ class _File:
         return len(self.claims) < CLAIMS_MAX and len(same) < CLIENT_CLAIMS_MAX
 
     def is_free(self, span: tuple[Any, ...], name: bytes) -> bool:
-        """Return whether a span conflicts with no span held by a claim other than ``name``."""
+        """Return whether a byte range conflicts with no range held by a lock claim other than ``name``."""
         for other, claim in self.claims.items():
             if other != name:
                 for held in claim.held:
@@ -122,7 +122,7 @@ class _File:
         return True
 
     def serve(self, last: bytes) -> None:
-        """Grant every wanted span that is free.  Claims are served round-robin by name, starting after ``last``."""
+        """Grant every requested range that is free.  Claims are served round-robin by name, starting after ``last``."""
         names = sorted(self.claims)
         for name in [one for one in names if one > last] + [one for one in names if one <= last]:
             claim = self.claims[name]
@@ -136,7 +136,7 @@ class _File:
         self._view.delete(CLAIM_ROWS + name)
 
     def write(self, now: int) -> bytes:
-        """Store the claims and return the answer.  An unlinked file with no claims left gets its final version."""
+        """Store the lock claims and return the answer.  An unlinked file with no claims left is removed for good."""
         for name, claim in self.claims.items():
             if self._view.get(CLAIM_ROWS + name) != claim.row():
                 self._view.put(CLAIM_ROWS + name, claim.row())
@@ -153,18 +153,18 @@ class _File:
 
 @REGISTRY.query(LOOK)
 def look(views: Mapping[int, ObjectView], context: Context) -> bytes:
-    """Return the claims on a file.  Any user may read them, as any user may read a file's attributes."""
+    """Return the lock claims on a file.  Any user may read them, as any user may read a file's attributes."""
     return _File(views, context, NO_ARGUMENT, 1).answer(nfsstat3.NFS3_OK)
 
 
 @REGISTRY.update(PUBLISH)
 def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Create or replace one of the caller's claims, then grant the wanted spans that are free.
+    """Create or replace one of the caller's lock claims, then grant the requested byte ranges that are free.
 
     The argument is (name, is new, is greedy, lingers, answered, is exact, label, held, wanted, queued).
 
     Refuse with RETRY if the claim is not new and has been revoked.  A greedy claim gets the whole file if it is the
-    only claim.  A claim that neither holds nor wants a span is deleted, unless ``lingers`` is set and the file is
+    only claim.  A claim that neither holds nor wants a range is deleted, unless ``lingers`` is set and the file is
     unlinked.
     """
     file = _File(views, context, _PUBLISHING, 1)
@@ -202,9 +202,10 @@ def _admission(file: _File, context: Context, name: bytes) -> nfsstat3:
 
 @REGISTRY.update(ASK)
 def ask(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Recall the claim with the given name: increment its recall count, and notify its client's recall mailbox.
+    """Recall the named lock claim: ask its holder to give up the byte ranges that it has not really locked.
 
-    The operation's objects are the file and that mailbox.
+    This increments the claim's recall count, and posts a notification to the mailbox object that its client polls.  The
+    operation's objects are the file and that mailbox.
     """
     name, file = context.argument, _File(views, context, _NAME, 2)
     if not file.may_open(context):
@@ -241,9 +242,10 @@ def revoke(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodF
 
 @REGISTRY.query(HEAR)
 def hear(views: Mapping[int, ObjectView], context: Context) -> bytes:
-    """Read the caller's recall mailbox.  The argument is the notification count that the caller last saw.
+    """Read the caller's recall mailbox, which lists the files on which other clients need its lock claims.
 
-    Return (current count, number of revocations, files notified since, whether that list is complete).
+    The argument is the notification count that the caller last saw.  Return (current count, number of revocations,
+    files notified since, whether that list is complete).
     """
     if not context.lease or context.objects[0] != mailbox_of(holder_of(context.lease)):
         raise ValueError("not the caller's bell")
@@ -255,7 +257,7 @@ def hear(views: Mapping[int, ObjectView], context: Context) -> bytes:
 
 
 def _ring(bell: ObjectView, obj: int, revocations: int) -> None:
-    """Add a notification about a file to a recall mailbox.  If the mailbox is full, forget the oldest."""
+    """Post to a client's mailbox that its lock claim on a file was recalled or revoked.  If full, drop the oldest."""
     count, forgotten, revoked, rings = msgpack.unpackb(bell.get(BELL_ROW) or _EMPTY_MAILBOX)
     rings = [ring for ring in rings if ring[0] != obj] + [[obj, count + 1]]
     if len(rings) > RINGS_MAX:
@@ -266,7 +268,8 @@ def _ring(bell: ObjectView, obj: int, revocations: int) -> None:
 def _first(views: Mapping[int, ObjectView], context: Context, takes: Shapes, objects: int) -> ObjectView:
     """Check the argument and the number of objects, and return the first object.
 
-    Objects are sorted by id, and mailboxes have higher ids than files.  So in a call on a file, the file comes first.
+    Objects are sorted by id, and clients' recall mailboxes have higher ids than files.  So in a call on a file, the
+    file comes first.
     """
     if shape_of(context.argument) not in takes or len(context.objects) != objects:
         raise TypeError("not a call of this method")
@@ -285,7 +288,7 @@ def _spans(spans: tuple[Any, ...], most: int) -> list[Any]:
 
 
 def _under(body: MethodBody) -> MethodBody:
-    """Wrap a method so that it fails with NO_CLAIM if the file lacks the claim named by the first argument."""
+    """Wrap a method so that it fails with NO_CLAIM if the file lacks the lock claim named by the first argument."""
 
     def run(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
         argument = context.argument

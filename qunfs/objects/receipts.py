@@ -21,9 +21,9 @@ ONCE: Final = "once."
 FIND: Final = "once.find"
 TAG_BYTES: Final = 16
 KEPT: Final = 1024
-"""Maximum number of receipts in one directory."""
+"""Maximum number of receipts (cached replies to NFS calls) in one directory."""
 KEPT_NS: Final = 300 * 1_000_000_000
-"""Lifetime of a receipt: long enough for a client to switch servers, and too short for it to reuse an xid."""
+"""Lifetime of a cached reply: long enough for a client to switch servers, and too short for it to reuse an xid."""
 METHODS: Final = {
     "dir.create": 0,
     "dir.mkdir": 0,
@@ -34,7 +34,7 @@ METHODS: Final = {
     "dir.rmdir": 0,
     "dir.rename": 0,
 }
-"""Map from each method that leaves receipts to the index, in its argument, of the directory that stores them."""
+"""Map from each method whose replies are cached to the index, in its argument, of the directory that stores them."""
 
 _DROPPED_MAX: Final = 4
 """Maximum number of old receipts that are deleted when a new one is stored."""
@@ -50,7 +50,7 @@ _SPAN: Final = struct.Struct(">QQ")
 
 @REGISTRY.query(FIND)
 def find(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Return the stored answer for a tag, or fail if there is no receipt.  The argument is (tag, current time)."""
+    """Return the cached reply to the NFS call with this tag, or fail if none.  The argument is (tag, current time)."""
     if shape_of(context.argument) not in _TAG_AND_TIME or len(views) != 1:
         raise TypeError("not a call of this method")
     tag, now = context.argument
@@ -59,7 +59,7 @@ def find(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFai
 
 
 def _key(context: Context, tag: bytes) -> bytes:
-    """Return a receipt's row key.  It includes the uid, so that no user can forge or read another user's receipt."""
+    """Return the row key of a cached reply.  It includes the uid, so that no user can forge or read another's."""
     if len(tag) != TAG_BYTES:
         raise ValueError("not a tag")
     return RECEIPT_ROWS + _WORD.pack(context.credentials.uid) + tag
@@ -76,21 +76,21 @@ def _is_old(row: bytes, now: int) -> bool:
 
 
 def _is_spent(row: bytes, now: int) -> bool:
-    """Return whether a receipt has expired by every client clock that the replicas would accept."""
+    """Return whether a cached reply has expired by every client clock that the replicas would accept."""
     return _is_old(row, now - _CLOCKS_APART_NS)
 
 
 def _span(view: ObjectView) -> tuple[int, int]:
-    """Return the sequence numbers of the oldest receipt and of the next one to be stored."""
+    """Return the sequence numbers of a directory's oldest cached reply and of the next one to be stored."""
     row = view.get(RECEIPTS_ROW)
     span: tuple[int, int] = (0, 0) if row is None else _SPAN.unpack(row)
     return span
 
 
 def _drop(view: ObjectView, first: int, kept_from: int, now: int, most: int) -> int:
-    """Delete up to ``most`` of the oldest receipts, while they are expired or numbered below ``kept_from``.
+    """Delete up to ``most`` of the oldest cached replies, while they are expired or numbered below ``kept_from``.
 
-    Return the number of the oldest remaining receipt.
+    Return the number of the oldest remaining one.
     """
     for _ in range(most):
         place = RECEIPT_ORDER_ROWS + _WORD.pack(first)
@@ -106,7 +106,7 @@ def _drop(view: ObjectView, first: int, kept_from: int, now: int, most: int) -> 
 
 
 def sweep(view: ObjectView, now: int) -> None:
-    """Delete an object's expired receipts.  This is called whenever an update sweeps its duplicate-request cache."""
+    """Delete an object's expired cached NFS replies.  Called whenever an update sweeps its duplicate-request cache."""
     first, end = _span(view)
     if first == end:
         return
@@ -121,7 +121,7 @@ REGISTRY.sweepers.append(sweep)
 
 
 def spent_bytes(view: ObjectView, now: int) -> int:
-    """Return the size in bytes of the rows that index an object's expired receipts."""
+    """Return the size in bytes of the rows that index an object's expired cached NFS replies."""
     rows = view.scan(RECEIPT_ORDER_ROWS, AFTER_RECEIPT_ROWS)
     return sum([len(key) + len(row) for key, row in rows if _is_spent(row, now)])
 
@@ -135,7 +135,7 @@ def _keep(view: ObjectView, key: bytes, answer: bytes, now: int) -> None:
 
 
 def _register(name: str, place: int) -> None:
-    """Register ``once.NAME``, the variant of a method that checks for a receipt and stores one."""
+    """Register ``once.NAME``, the variant of a method that returns a cached reply, or runs and caches its own."""
     method = REGISTRY.find(name, 1)
     assert method is not None
     body = method.body

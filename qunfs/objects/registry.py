@@ -11,8 +11,8 @@ REGISTRY: Final = Registry()
 def register_variant(prefix: str, name: str, wrap: Callable[[MethodBody], MethodBody]) -> None:
     """Register a wrapped copy of the method ``name`` as ``prefix + name``.
 
-    If the method commits blocks, the wrapper must leave the end of the argument unchanged, because the blocks' age is
-    read from there.
+    If the method sets a file's root hash, the wrapper must leave the end of the argument unchanged, because replicas
+    read from there when the file's blocks were stored.
     """
     method = REGISTRY.find(name, 1)
     assert method is not None

@@ -1,4 +1,7 @@
-"""RENAME: one atomic update of up to two directories, the moved and the replaced object, and the topology object."""
+"""RENAME: one atomic update of up to two directories and of the moved and the replaced object.
+
+If a directory changes its parent, the update also covers the topology object, the counter of such moves.
+"""
 
 from typing import Any, Final, NamedTuple
 
@@ -23,8 +26,9 @@ class _Rename(NamedTuple):
     """The argument of RENAME.
 
     ``moved`` and ``replaced`` are the ids that the caller found under the two names (0 for none).  ``generation`` is
-    the topology generation if a directory changes its parent, and otherwise None.  ``cycle`` is true if, at that
-    generation, the caller found the moving directory among the ancestors of its new parent.
+    the topology generation (the cluster-wide count of directory moves) if a directory changes its parent, and otherwise
+    None.  ``cycle`` is true if, at that generation, the caller found the moving directory among the ancestors of its
+    new parent.
     """
 
     from_dir: int
@@ -109,7 +113,7 @@ def _find(want: _Rename, source: Directory, target: Directory) -> tuple[Entry, E
 def _check(
     call: Invocation, want: _Rename, source: Directory, target: Directory, moved: Node, replaced: Node | None
 ) -> None:
-    """Refuse a rename that is not allowed.  If a directory changes its parent, also bump the topology generation."""
+    """Refuse a rename that is not allowed.  If a directory changes its parent, also increment the move counter."""
     cred = call.credentials
     swaps = want.flags == EXCHANGE
     if want.generation is not None:

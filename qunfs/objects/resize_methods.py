@@ -28,14 +28,14 @@ READ: Final = "move.read"
 READ_NAMESPACE: Final = "move.namespace"
 PUT: Final = "move.put"
 PAGE_BYTES: Final = 48 * 1024
-"""Target size of a page.  A page that exceeds it by one chunk still fits into an argument."""
+"""Target size of one page of copied rows.  A page that exceeds it by one chunk still fits into an argument."""
 _CHUNK_BYTES: Final = 8 * 1024
 _FRAMING_BYTES: Final = 16
 _REMOVED: Final = pack(([(FINAL_KEY, 0, LONG_AGO)], None))
 
 
 def read(views: Mapping[int, ObjectView], context: Context) -> bytes:
-    """Return the page that starts at the given position, and the next position or None.
+    """Return one page of an object's raw rows from the given (key, offset), and the next position or None.
 
     The page is a list of (key, offset, chunk).  A tombstone reads as an object that was removed long ago.
     """
@@ -45,7 +45,7 @@ def read(views: Mapping[int, ObjectView], context: Context) -> bytes:
 
 
 def read_namespace(views: Mapping[int, ObjectView], context: Context) -> bytes:
-    """Return a page like :func:`read`, but with whole values and without the protocol's rows.
+    """Return a page of rows like :func:`read`, but with whole values and without replication metadata.
 
     An object whose type is not the file system type that its id implies reads as empty.
     """
@@ -70,9 +70,10 @@ def _page(view: ObjectView, start: bytes, skipped: int, chunk_bytes: int) -> byt
 
 
 def put(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Replace key ranges of objects by the given pages.  Each page is (id, first key, end key, chunks).
+    """Replace key ranges of objects by the given pages of rows.  Each page is (id, first key, end key, chunks).
 
-    The method is idempotent.  It fails if one of the objects has a final version, since no version may follow that.
+    The method is idempotent.  It fails if one of the objects has been removed for good, since no update may follow
+    that.
     """
     for view in views.values():
         if view.get(FINAL_KEY) is not None:

@@ -28,19 +28,22 @@ from qunfs.protocol.model.operation import Context, Credentials, MethodBody, Met
 from qunfs.protocol.model.packing import pack
 
 UNLESS: Final = "lock.unless."
-"""Prefix of a method's guarded variant, which takes a guard first and has the revocation list as its last object."""
+"""Name prefix of a method's guarded variant, which fails if one of the caller's lock claims has been revoked.
+
+Its first argument is the guard, which lists those claims.  Its last object is the caller's revocation list.
+"""
 GUARDED: Final = (*METHODS, "attr.setattr")
 REVOKED_MAX: Final = 256
-"""Maximum number of claim names in one page."""
+"""Maximum number of revoked claims in one page: the row for one revoking client and permission class."""
 KEPT_NS: Final = 31 * 86_400 * 1_000_000_000
-"""How long a revoked claim's name is kept.  This exceeds the time for which a journal is guaranteed to be replayed."""
+"""How long a revoked claim's name is kept: longer than a mount's write-back journal is guaranteed to be replayed."""
 
 _COUNT_BYTES: Final = 8
 _CLAIM_BYTES: Final = NAME_BYTES + ACCESS.size
 _OPENS: Final = READ | WRITE
 _PAGES: Final = LEDGER_ROW + b"@"
 _AFTER_PAGES: Final = LEDGER_ROW + b"A"
-"""Key range of the pages.  A page's key continues with the revoking client and the permission class.
+"""Key range of the revocation list's pages.  A key continues with the revoking client and the permission class.
 
 The rows after this range were written by earlier releases, one for each uid or gid, and one for other users.
 """
@@ -68,12 +71,12 @@ def _doors(access: bytes) -> dict[bytes, int]:
 
 
 def guard_of(revocations: int, claims: Sequence[bytes]) -> bytes:
-    """Return the guard that makes an update depend on these claims, or empty bytes if there are no claims."""
+    """Return the guard (a precondition) that fails an update if one of these lock claims is revoked; empty if none."""
     return revocations.to_bytes(_COUNT_BYTES, "big") + b"".join(claims) if claims else b""
 
 
 def unless_revoked(guard: bytes, member: Operation) -> Operation:
-    """Return the variant of a queued update that fails if a claim in ``guard`` was revoked.
+    """Return the variant of a write-back update that fails if a lock claim listed in ``guard`` was revoked.
 
     On success it has the same answer as the original.
     """
@@ -95,7 +98,7 @@ def unless_revoked(guard: bytes, member: Operation) -> Operation:
 
 
 def note_revocation(ledger: ObjectView, name: bytes, access: bytes, context: Context) -> bool:
-    """Add a claim that the caller is revoking to the revocation list.  Return False if there is no space for it."""
+    """Add a lock claim that the caller revokes to its owner's revocation list.  Return False if there is no space."""
     count, expired = _counts(ledger)
     expired, kind = _expire(ledger, expired, context.client_time), door_of(access, context.credentials)
     key, door = _PAGES + b"%d " % holder_of(context.lease) + kind, _doors(access).get(kind, 0)
@@ -112,7 +115,7 @@ def note_revocation(ledger: ObjectView, name: bytes, access: bytes, context: Con
 
 
 def _expire(ledger: ObjectView, expired: int, now: int) -> int:
-    """Delete the expired entries of all pages, and return the number of the last revocation that has expired."""
+    """Delete the revocation list's expired entries, and return the number of the last revocation that has expired."""
     for key, page in list(ledger.scan(_PAGES, _AFTER_PAGES)):
         at = _HEAD.size
         while at < len(page) and _ENTRY.unpack_from(page, at)[2] + KEPT_NS < now:
@@ -137,7 +140,7 @@ def _counts(ledger: ObjectView) -> tuple[int, int]:
 
 
 def _holds(guard: bytes, ledger: ObjectView) -> bool:
-    """Return whether it is certain that none of the claims in a guard has been revoked."""
+    """Return whether the revocation list proves that none of the lock claims listed in ``guard`` was revoked."""
     known, pages = int.from_bytes(guard[:_COUNT_BYTES], "big"), list(ledger.scan(_PAGES, _AFTER_PAGES))
     for at in range(_COUNT_BYTES, len(guard), _CLAIM_BYTES):
         name, doors = guard[at : at + NAME_BYTES], _doors(guard[at + NAME_BYTES : at + _CLAIM_BYTES])
@@ -153,7 +156,7 @@ def _holds(guard: bytes, ledger: ObjectView) -> bool:
 
 
 def _guarded(body: MethodBody) -> MethodBody:
-    """Wrap a method so that it fails with IO if a claim in its guard may have been revoked."""
+    """Wrap a method so that it fails with IO if a lock claim listed in its first argument may have been revoked."""
 
     def run(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
         argument, objects = context.argument, context.objects[:-1]

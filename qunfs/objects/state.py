@@ -40,7 +40,10 @@ DUMP_ROW: Final = b"m"
 GENERATION_ROW: Final = b"g"
 
 RECEIPTS_ROW: Final = b"\x00op"
-"""Receipts (cached NFS replies) use the protocol's key range, whose rows are not sent to delegation holders."""
+"""Key of a directory's index of receipts (cached NFS replies).
+
+Like all keys that start with NUL, it is left out when the directory's rows are sent to a delegation holder.
+"""
 RECEIPT_ORDER_ROWS: Final = b"\x00oq"
 RECEIPT_ROWS: Final = b"\x00or"
 AFTER_RECEIPT_ROWS: Final = b"\x00os"
@@ -83,9 +86,9 @@ _pack_cookie: Final = _COOKIE.pack
 class Attributes:
     """The attributes of a file or directory: the fattr3 fields that the id does not imply, and the contents' location.
 
-    ``store`` is the UUID of the contents store that owns the file's contents, and is empty until the first write.
-    ``generation`` increases whenever the contents move to another store.  ``holes`` is the number of blocks of
-    replicated contents that are known to take no space.
+    ``store`` is the UUID of the contents store (a mount's local folder, or the block servers) that has the file's
+    bytes, and is empty until the first write.  ``generation`` increases whenever the contents move to another store.
+    ``holes`` is the number of blocks of replicated contents that are known to take no space.
     """
 
     __slots__ = (
@@ -249,11 +252,11 @@ def xattr_key(name: bytes) -> bytes:
 
 
 def pack_generation(generation: int) -> bytes:
-    """Return the value of the topology object's generation row."""
+    """Serialize the topology generation, the cluster-wide count of directory moves, for its row."""
     return _pack_cookie(generation)
 
 
 def unpack_generation(row: bytes) -> int:
-    """Parse the topology object's generation row."""
+    """Parse the row with the topology generation, the cluster-wide count of directory moves."""
     generation: int = _COOKIE.unpack(row)[0]
     return generation

@@ -14,7 +14,7 @@ from qunfs.protocol.model.operation import ObjectView
 
 @query("topo.fetch")
 def fetch(call: Invocation) -> int:
-    """Return the current topology generation."""
+    """Return the topology generation: the number of times that any directory has moved to a new parent."""
     call.expect(TOPOLOGY, TOPOLOGY)
     return _generation(call.views[TOPOLOGY])
 

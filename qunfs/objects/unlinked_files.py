@@ -1,7 +1,7 @@
-"""Support for *nameless* files: files that were unlinked while they had lock claims (docs/internals/locks.md).
+"""Support for *nameless* files: files that were unlinked while a client had locks on them (docs/internals/locks.md).
 
-Such a file gets its final version when its last claim ends.  It has no attributes, so only the lock methods can
-distinguish it from any other removed file.
+Such a file is marked as final (closed to all updates) when its last lock claim ends.  It has no attributes, so only the
+lock methods can distinguish it from any other removed file.
 """
 
 from qunfs.objects.state import ACCESS, AFTER_CLAIM_ROWS, CLAIM_ROWS, NAMELESS_ROW
@@ -10,7 +10,7 @@ from qunfs.protocol.model.removal import make_final
 
 
 def end_unless_claimed(view: ObjectView, now: int, access: bytes) -> None:
-    """Give a removed object its final version, unless it still has lock claims.
+    """Mark a removed object as final (closed to all updates), unless a client still has a lock claim on it.
 
     If it has claims, store ``access`` (owner, group and mode) and the current time instead.
     """
@@ -23,9 +23,9 @@ def end_unless_claimed(view: ObjectView, now: int, access: bytes) -> None:
 
 
 def last_of(view: ObjectView) -> tuple[bytes, int]:
-    """Return an unlinked, still claimed file's access (owner, group and mode), and when its claims last changed.
+    """Return the packed owner, group and mode of an unlinked but locked file, and when its lock claims last changed.
 
-    For any other object the access is empty.
+    For any other object the first value is empty.
     """
     row = view.get(NAMELESS_ROW) or b""
     return row[: ACCESS.size], int.from_bytes(row[ACCESS.size :], "big")

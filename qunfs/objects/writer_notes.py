@@ -17,12 +17,12 @@ NOTE: Final = "attr.note"
 
 PAUSE_MS_MAX: Final = 10_000
 AUTHOR_BITS: Final = 24
-"""Width of the id of a loss note's author.  The first word has that id above the 8-bit status."""
+"""Width of the id of the writer that marked a file as having lost data.  It is stored above the 8-bit status."""
 
 CUT_SHORT: Final = 0xFF
-"""Loss status meaning that a mount died before it committed the file's last writes.
+"""Data-loss status meaning that a mount died before it committed the file's last writes.
 
-It only stops the file from replacing another, so that logrotate still works after a crash.
+It only stops the file from being renamed over another, so that logrotate still works after a crash.
 """
 
 _REGULAR: Final = int(ftype3.NF3REG)
@@ -31,10 +31,11 @@ _LOSSES: Final = (0, int(nfsstat3.NFS3ERR_IO), int(nfsstat3.NFS3ERR_NOSPC), int(
 
 @update(NOTE, fields((Nothing, int), int, int))
 def note(call: Invocation) -> None:
-    """Update a file's notes.  The argument is (loss status, author, pause in milliseconds).
+    """Set or clear a file's two notes to other clients: that it has lost data, and that writers should pause.
 
-    The status is the error that caused the loss, and None leaves the loss note unchanged.  The author is a number that
-    the writer chooses.  Status 0 clears the loss note if only this author has set it, or if the author is 0.
+    The argument is (loss status, author, pause in milliseconds).  The status is the error that caused the loss, and
+    None leaves the loss note unchanged.  The author is a number that the writer chooses.  Status 0 clears the loss note
+    if only this author has set it, or if the author is 0.
 
     The longest requested pause is kept, until its negated value clears it.
     """
@@ -56,7 +57,10 @@ def note(call: Invocation) -> None:
 
 
 def refusal_for(loss: int, replaces: bool) -> nfsstat3:
-    """Return the status with which to refuse a new name for a file that has this loss note, or NFS3_OK to allow it."""
+    """Return the error for linking or renaming a file that is marked with the data-loss status ``loss``.
+
+    Return NFS3_OK if that is allowed.  ``replaces`` is true if the new name is taken from another file.
+    """
     if loss == CUT_SHORT:
         return nfsstat3.NFS3ERR_IO if replaces else nfsstat3.NFS3_OK
     return nfsstat3(loss)

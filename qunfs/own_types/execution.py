@@ -22,7 +22,7 @@ from qunfs.protocol.model.recent_cache import Recent
 
 TOKEN_BYTES: Final = 12
 TOKENS_KEPT: Final = 4096
-"""Number of recent updates whose tokens an object keeps, in order to detect retries.
+"""Number of recent updates whose tokens (random call ids) an object keeps, in order to detect retries.
 
 The protocol's duplicate-request cache is not enough: it holds a limited number of sessions, and each ``connect`` starts
 one.
@@ -34,16 +34,16 @@ _ERROR_CHARACTERS_MAX: Final = 1000
 
 
 class CallArgument(NamedTuple):
-    """The argument of a user-defined method's trial (dry run) or commit."""
+    """The argument with which a user-defined method is sent: first as a dry run (trial), then to apply it (commit)."""
 
     name: str
     arguments: bytes
     token: bytes
     """Random id of the call, which is the same in all of its requests."""
     expected: bytes = b""
-    """In a commit: the digest that the trial returned as ``pending``."""
+    """In a commit: the digest of the result and changes that the dry run returned as ``pending``."""
     since: int = 0
-    """In a commit: the update count that the trial returned as ``updates``."""
+    """In a commit: the object's update count that the dry run returned as ``updates``."""
 
 
 class CallOutcome(NamedTuple):
@@ -75,7 +75,7 @@ A client resends a request that gets no quick reply, and running every copy woul
 
 
 def register(registry: Registry, method: OwnMethod[..., Any]) -> None:
-    """Register a method's trial query and, if the method is an update, its commit."""
+    """Register a user-defined method as a dry-run query and, if it changes state, as the update that applies it."""
     version = method.of._version
     registry.register(Method(method.trial, version, MethodClass.QUERY, partial(_trial, method)))
     if method.is_update:
@@ -88,7 +88,7 @@ def _trial(method: OwnMethod[..., Any], views: Mapping[int, ObjectView], context
 
 
 def _commit(method: OwnMethod[..., Any], views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Run the method, and apply its changes if their digest is the expected one.  Otherwise answer like a trial."""
+    """Run a user-defined method, and apply its changes if they match the dry run's.  Otherwise only report them."""
     call, view, header = _parse_call(method, views, context)
     if header.updates - call.since > TOKENS_KEPT:
         error = f"the object has had more than {TOKENS_KEPT:,} other updates during this call"

@@ -8,12 +8,12 @@ from qunfs.protocol.model.errors import StorageError, VersionMissing
 from qunfs.protocol.model.operation import ObjectView
 
 _ROWS: Final = b"S"
-"""Prefix of every key, so that a method can neither reach the protocol's rows nor imitate the file system's."""
+"""Prefix of every key, so that a method can neither reach replication metadata nor imitate a file's rows."""
 _AFTER_ROWS: Final = b"T"
 _CHANGED_BYTES_MAX: Final = 256 * 1024
 """Maximum size of one update's changes.
 
-A version stores both old and new values, and is sent to other replicas in chunks of this size.
+The record of an update stores both old and new values, and is sent to other replicas in chunks of this size.
 """
 _ABSENT: Final = object()
 

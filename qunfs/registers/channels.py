@@ -40,7 +40,7 @@ class _Channel:
         self.resend_wait = RESEND_FIRST_S
 
     def is_owed(self, last: int) -> bool:
-        """Return whether the server may lack a write whose number is at most ``last``."""
+        """Return whether the server may not have stored one of this client's writes up to request number ``last``."""
         return any(number <= last for number in self.owed_from.values())
 
 
@@ -57,7 +57,7 @@ class ReliableChannels:
         """The request number of the newest write."""
 
     def under_way(self, key: bytes) -> bytes:
-        """Return the record that is still being delivered for a register, or NEVER_WRITTEN if there is none."""
+        """Return the value, with its timestamp, that is still being delivered for a register, or else NEVER_WRITTEN."""
         write = self._by_key.get(key)
         return NEVER_WRITTEN if write is None else write.record
 
@@ -134,7 +134,7 @@ class ReliableChannels:
             self._outgoing.append((server, pack_store(write.number, write.key, write.record)))
 
     def _require_room(self, more: int) -> None:
-        """Raise OperationRefused if ``more`` bytes would take the backlog over its limit."""
+        """Raise OperationRefused if ``more`` bytes would take the unacknowledged writes over their size limit."""
         if self._backlog_bytes + more > self._backlog_bytes_max:
             raise OperationRefused(
                 f"{self._backlog_bytes:,} bytes of writes wait for the servers {self.lacking(self.last)}: "

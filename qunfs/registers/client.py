@@ -1,11 +1,12 @@
 """The register client for all variants: a state machine that turns operations into requests and replies into results.
 
-A read runs a round of READ requests, and returns the newest value that has enough witnesses.  If there is none, it
+A read runs a round of READ requests, and returns the newest value that enough servers report.  If there is none, it
 retries.  A write runs a round of TIMESTAMP requests and picks a greater timestamp.  It then runs a round of STORE
-requests (U- variants), or hands the record to the reliable channels.
+requests (in the U- variants, for unreliable networks), or hands the record to channels that resend it in the
+background.
 
-Every operation starts with the paper's step FIRST, which waits for n of the client's β buffers and locks them.  It ends
-with LAST, which unlocks them.
+Every operation starts with the step FIRST of *Small Byzantine Quorum Systems*, which waits for n of the client's β
+message buffers and locks them.  It ends with LAST, which unlocks them.
 """
 
 import math
@@ -39,7 +40,7 @@ _NO_SIGNATURE: Final = "its writer's key is not in this cluster.toml: get the ne
 
 
 class Unsettled(QunfsError):
-    """A read found no value with enough witnesses or a valid signature: the paper's ⊥."""
+    """A read found no value that enough servers report or that is validly signed (⊥ in the literature)."""
 
 
 class _Operation:
@@ -60,10 +61,10 @@ class _Operation:
 
 
 class RegisterClient:
-    """The register client of one process.
+    """One process's client for registers, which are named values that servers replicate for reading and writing.
 
-    ``buffers`` is the paper's β, and each running operation uses n of them.  The driver must keep ``wall_ns`` set to
-    the wall clock.
+    ``buffers`` (β) limits concurrency: each running operation uses one buffer for each of the n servers.  The network
+    driver must keep ``wall_ns`` set to the wall clock.
     """
 
     def __init__(
@@ -164,7 +165,7 @@ class RegisterClient:
         return [operation.began for operation in self._running.values() if operation.began <= since]
 
     def rounds(self) -> list[Round]:
-        """Return the rounds in progress, oldest first."""
+        """Return the request rounds that are waiting for a quorum of replies, oldest first."""
         return [operation.round for operation in self._by_number.values() if operation.round is not None]
 
     # ---- Finite buffers
@@ -180,14 +181,14 @@ class RegisterClient:
         return (len(self._running) + 1) * self._variant.n <= self._buffers
 
     def _first(self, now: float) -> None:
-        """Start queued operations while buffers are free (the paper's FIRST)."""
+        """Start queued operations while the concurrency limit (``buffers``) allows.  This is the protocol's FIRST."""
         while self._queued and self._has_buffers():
             operation = self._queued.popitem(last=False)[1]
             self._running[operation.ticket] = operation
             self._query_servers(operation, now)
 
     def _last(self, operation: _Operation, now: float) -> None:
-        """End an operation and release its buffers to queued operations (the paper's LAST)."""
+        """End an operation, and start queued operations in its place.  This is the protocol's LAST."""
         if operation.time and operation.round is not None:
             self._remember_unfinished(operation.key, operation.time)
         self._end_round(operation)

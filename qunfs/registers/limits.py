@@ -1,4 +1,4 @@
-"""The limits and timeouts of the registers, each with its reason."""
+"""The limits and timeouts of registers (named, replicated read/write values), each with its reason."""
 
 from typing import Final
 
@@ -12,7 +12,7 @@ ROW_OVERHEAD_BYTES: Final = 64
 """Approximate database overhead per register.  It counts against the quota, so that empty registers are not free."""
 
 OPERATIONS_AT_ONCE: Final = 64
-"""Default number of concurrent operations, so β is n times this.
+"""Default number of concurrent operations.  Each needs one message buffer per server.
 
 Even at their largest, that many messages fit into a connection's send queue.
 """
@@ -21,9 +21,9 @@ OPERATIONS_AT_ONCE_MAX: Final = 1024
 UNFINISHED_KEPT: Final = 4096
 """Maximum number of registers for which a client remembers the timestamp of a cancelled or refused write."""
 BACKLOG_BYTES_MAX: Final = 64 << 20
-"""Maximum size of the unacknowledged writes that reliable channels keep.  A faulty server may never acknowledge."""
+"""Maximum size of the writes that a client keeps for resending.  A faulty server may never acknowledge them."""
 WINDOW: Final = 32
-"""Maximum number of writes in flight per channel, so that a returning server does not get its whole backlog at once."""
+"""Maximum number of writes in flight per server, so that a returning server does not get its whole backlog at once."""
 
 PROBE_S: Final = 0.02
 """Time to wait for the preferred servers before the request is sent to the others too."""
@@ -31,11 +31,14 @@ RESEND_FIRST_S: Final = 0.25
 RESEND_MAX_S: Final = 2.0
 """Maximum wait before a request is resent.  The wait starts at RESEND_FIRST_S and doubles."""
 BOUND_SLICES: Final = 8
-"""Number of slices in which a self-timed variant measures its time bound.  Slices with a late timer do not count."""
+"""Number of intervals into which the reply timeout of the synchronous (self-timed) protocols is divided.
+
+An interval whose timer fires late does not count, since the client may not have been reading replies.
+"""
 PUNCTUAL_S: Final = 0.02
-"""Timer delay that still shows that the client was reading replies.  A delay of up to one slice is also tolerated."""
+"""Maximum delay of a timer for its interval to count toward a reply timeout.  One whole interval is also allowed."""
 READ_TRIES: Final = 8
-"""Maximum number of attempts at a read while no value has enough witnesses.
+"""Maximum number of attempts at a read while no value is reported by enough servers.
 
 A writer that crashed may have left the register in that state permanently.
 """

@@ -22,7 +22,7 @@ _DIGEST_BYTES: Final = 32
 TIMESTAMP_BYTES: Final = _DIGEST_AT + _DIGEST_BYTES
 SIGNATURE_BYTES: Final = 64
 VARIANT_BYTES: Final = 4
-"""Length of the prefix that identifies the variant in a register's key.  The register's name follows it."""
+"""Length of the prefix of a register's key that identifies its protocol variant.  The register's name follows it."""
 NEVER_WRITTEN: Final = b""
 
 
@@ -61,20 +61,20 @@ def head_bytes(key: bytes) -> int:
 
 
 def new_record(key: bytes, time: int, writer: int, value: bytes, signer: Signer) -> bytes:
-    """Build the record for a write, signed if the register is self-verifying."""
+    """Build the stored form of a write: timestamp, signature (if the register's protocol signs values) and value."""
     timestamp = _TIME_AND_WRITER.pack(time, writer) + _digest(value)
     signature = signer.sign(_signed_part(key, timestamp)) if is_self_verifying(key) else b""
     return timestamp + signature + value
 
 
 def time_of(record: bytes) -> int:
-    """Return the logical time in a record or record head, or 0 if the record is empty."""
+    """Return the logical time in a record, which may lack its value, or 0 if the record is empty."""
     time: int = _TIME_AND_WRITER.unpack_from(record)[0] if record else 0
     return time
 
 
 def writer_of(record: bytes) -> int:
-    """Return the client that a record or record head names as its writer."""
+    """Return the number of the client that a record, which may lack its value, names as its writer."""
     writer: int = _TIME_AND_WRITER.unpack_from(record)[1]
     return writer
 

@@ -1,4 +1,4 @@
-"""One round of a register operation: the paper's step "send, wait, repeat until a quorum has answered"."""
+"""One round of a register operation: send a request, wait, and resend it until a quorum has answered."""
 
 from typing import Final
 
@@ -8,14 +8,14 @@ from qunfs.registers.variants import Network, Variant
 
 
 class Round:
-    """One request to the servers, with the replies so far and the resend timer.  It uses one buffer per server."""
+    """One request to the servers, with the replies so far and the resend timer."""
 
     def __init__(self, variant: Variant, number: int, payload: bytes, now: float) -> None:
         self.number: Final = number
         self.payload: Final = payload
         self.kind: Final = payload[0]
         self.answers: Final[dict[int, bytes]] = {}
-        """Map from server to the record or record head in its reply.  The value is empty for an acknowledgement."""
+        """Map from server to the record (or only its timestamp part) in its reply.  Empty for an acknowledgement."""
         self.asked = 0
         self._variant: Final = variant
         self._refusals: Final[dict[int, int]] = {}
@@ -27,9 +27,10 @@ class Round:
         """Current resend interval. Zero until the request has been sent to servers outside the preferred quorum."""
 
     def first_to_ask(self, preferred: list[int]) -> list[int]:
-        """Return the servers that get the request first: a quorum of the preferred ones, or all if self-timed.
+        """Return the servers that get the request first: a quorum of the preferred ones, or all.
 
-        A self-timed variant counts a silent server as faulty, so every server must get the full time bound to reply.
+        All get it in the synchronous (self-timed) protocols.  These count a silent server as faulty, so every server
+        must get the full time bound to reply.
         """
         return preferred if self._variant.network is Network.SYNCHRONOUS else preferred[: self.needed()]
 
@@ -86,7 +87,7 @@ class Round:
         return servers
 
     def _was_listening(self, now: float) -> bool:
-        """Return whether the timer fired on time, which shows that the client was reading replies during the slice.
+        """Return whether the timer fired on time, which shows that the client was reading replies while it ran.
 
         Time in which the program was busy must not count against servers whose replies were waiting to be read.
         """

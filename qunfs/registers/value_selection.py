@@ -6,9 +6,9 @@ from qunfs.registers.variants import Variant
 
 
 def record_read(variant: Variant, key: bytes, records: list[bytes], verifier: Verifier, wall_ns: int) -> bytes | None:
-    """Return the newest record that is validly signed or reported by f+1 servers, as the variant requires.
+    """Return the newest record that is validly signed or reported by f+1 servers, as the protocol variant requires.
 
-    Return None, the paper's ⊥, if there is no such record.
+    Return None if there is no such record.
     """
     newest_first = sorted(records, reverse=True)
     if variant.self_verifying:

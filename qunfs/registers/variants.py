@@ -51,7 +51,7 @@ class Variant:
         return self.n - (self.f if bound_has_passed else self.theta)
 
     def write_quorum(self) -> int:
-        """Return the number of acknowledgements that a write waits for, or 0 if reliable channels deliver it later."""
+        """Return the number of acknowledgements that a write waits for, or 0 if it is delivered in the background."""
         return self.n - self.f if self.network is Network.UNRELIABLE else 0
 
 

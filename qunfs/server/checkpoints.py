@@ -15,7 +15,7 @@ from typing import Final
 from qunfs.server.store import ReplicaStore
 
 _FILL_MIN: Final = 0.5
-"""Minimum fill level of the log before a checkpoint is scheduled.  Each costs two flushes, however little it writes."""
+"""Minimum fill level of the write-ahead log before a checkpoint is scheduled.  Even a small one costs two flushes."""
 
 
 class CheckpointScheduler:
@@ -30,9 +30,9 @@ class CheckpointScheduler:
         """Wall-clock time of the scheduled checkpoint, or 0 if there is none."""
 
     def step(self) -> float:
-        """Make a checkpoint if one is due, and return the seconds until the next.  Call it between batches.
+        """Make a checkpoint if one is due.  Return the seconds until the next, or infinity if none is scheduled.
 
-        Raises StorageError.
+        Call it between batches of requests.  Raises StorageError.
         """
         store = self._store
         fill = store.disk.fill()

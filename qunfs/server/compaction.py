@@ -13,9 +13,9 @@ from qunfs.server.store import ReplicaStore
 log = logging.getLogger("qunfs.server")
 
 PAUSE_S: Final = 1.0
-"""Minimum time between two rewrites, however often they are requested."""
+"""Minimum time between two rewrites (compactions) of the database, however often they are requested."""
 WORTH_BYTES: Final = 3 * RESERVE_BYTES
-"""Minimum unused space for an automatic rewrite.  Less is not worth reclaiming, as a new file has a reserve too."""
+"""Minimum unused space for an automatic rewrite.  Less is not worth it, as a new file preallocates space too."""
 _SHRUNK: Final = 0.75
 """Fraction of its peak to which the live data must have shrunk for an automatic rewrite.
 
@@ -23,7 +23,10 @@ Otherwise the unused space is what a busy replica preallocates for its checkpoin
 once.
 """
 _WINDOW_S_MIN: Final = 2.0
-"""Minimum length of a server's time window for rewrites.  It must exceed the interval between calls to ``look``."""
+"""Minimum length of the time window in which only one server may start a rewrite.
+
+It must exceed the interval between calls to ``look``.
+"""
 
 
 class CompactionScheduler:
@@ -35,7 +38,7 @@ class CompactionScheduler:
         self.is_wanted = False
         """True while a rewrite is requested or in progress."""
         self._next_at = 0.0
-        """Earliest time for the next slice of work, or for the next rewrite."""
+        """Earliest time for the next step of a running rewrite, or for starting the next rewrite."""
         self._bytes_before = 0
         self._peak_used = math.inf
         """Peak size of the live data since the last rewrite.  Initially infinite, as earlier peaks are unknown."""
@@ -49,10 +52,10 @@ class CompactionScheduler:
             self.is_wanted, self._failure = True, ""
 
     def look(self, wall_s: float, patience_s: float) -> None:
-        """Request a rewrite if enough space has been unused for ``patience_s``.  Call this about once a second.
+        """Request a database rewrite if enough space has been unused for ``patience_s``.  Call about once a second.
 
-        Servers use separate time windows, so the request waits for this server's, which recurs about every
-        ``patience_s``.
+        Servers take turns, so that they do not all rewrite at once.  The request waits for this server's time window,
+        which recurs about every ``patience_s``.
         """
         table, now = self._store.disk.table, self._clock()
         used = table.live_bytes()
@@ -70,7 +73,7 @@ class CompactionScheduler:
         return max(0.0, self._next_at - self._clock()) if self.is_wanted else math.inf
 
     def work(self) -> None:
-        """Do one slice of the rewrite if it is due.  Call this between batches.  Raises StorageError."""
+        """Do one short step of the database rewrite if it is due.  Call between batches.  Raises StorageError."""
         if not self.is_wanted or (began := self._clock()) < self._next_at:
             return
         try:

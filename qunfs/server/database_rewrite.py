@@ -25,7 +25,7 @@ from qunfs.server.lmdb_rows import RESERVE_BYTES, LmdbRows
 FOLDER: Final = "rewrite"
 SLICE_ROWS: Final = 2048
 SLICE_BYTES: Final = 256 << 10
-"""A slice ends at this size or at ``SLICE_ROWS`` rows.  It takes a few milliseconds, plus the wait for the disk."""
+"""Maximum bytes copied in one step (slice), which takes a few milliseconds, plus the wait for the disk."""
 _ROWS_PER_CHANGED: Final = 8
 """Cost of recopying a changed row, in appended rows.  A changed row dirties a page, while appended rows share one."""
 _LEFT_FREE: Final = RESERVE_BYTES
@@ -73,7 +73,7 @@ def remove_leftovers(directory: Path) -> None:
 
 
 class Rewrite:
-    """One rewrite of a database.  The log must have no unapplied records when it begins.
+    """One compaction of a database by copying it.  The write-ahead log must have no unapplied records at the start.
 
     Any failure of the new database raises RewriteAborted.  A StorageError means that the live database has failed.
     """
@@ -87,7 +87,7 @@ class Rewrite:
         self._changed: set[bytes] = set()
         """Keys that have changed since they were copied."""
         self._recopy_factor = 1
-        """Size multiplier for slices of changed rows.  It doubles until recopying keeps up with the checkpoints."""
+        """Multiplier for how many changed rows a step recopies.  It doubles until that keeps up with checkpoints."""
         self._copied = 0
         with self._abort_on_error():
             self._require_in_place()
@@ -104,7 +104,7 @@ class Rewrite:
         return min(1.0, self._copied / max(1, self._old.entries()))
 
     def step(self) -> bool:
-        """Copy one slice, and return whether the new database has now replaced the old one."""
+        """Copy the next few rows, and return whether the new database has now replaced the old one."""
         new = self._new
         assert new is not None
         with self._abort_on_error():

@@ -23,7 +23,10 @@ from qunfs.server.journal import JOURNAL_BYTES, Journal, OtherRelease, create_jo
 from qunfs.server.lmdb_rows import MAP_BYTES_MIN, Durability, LmdbRows
 
 ROWS_MAX: Final = 2_048
-"""Maximum number of pending rows.  Applying them stalls requests, and in a large store each dirties its own page."""
+"""Maximum number of rows that are in the log but not yet in the database.
+
+Applying them stalls requests, and in a large store each dirties its own page.
+"""
 _RESERVED_ROWS_MIN: Final = 64
 _RESERVED_LOG_BYTES_MIN: Final = 64 << 10
 """Disk space is first reserved for this many rows and log bytes.  The reservation doubles as needed."""
@@ -63,7 +66,7 @@ class DiskRows:
         self._reserved_rows = self._reserved_log_bytes = 0
         """Numbers of pending rows and log bytes that the current disk reservation covers."""
         self._waiting = 0
-        """Number of rows that were pending at the last append."""
+        """Number of rows that were logged but not yet in the database at the last append."""
         self.applied = 0
         """Number of calls to :meth:`apply`, which is when rows consume disk space."""
         try:
@@ -90,7 +93,10 @@ class DiskRows:
         return rows
 
     def append(self, record: bytes, waiting: int) -> bool:
-        """Log a record, given that ``waiting`` rows are pending.  Return False if the rows must be applied first."""
+        """Log a record, given that ``waiting`` rows are not yet in the database.
+
+        Return False if those rows must first be written there with :meth:`apply`.
+        """
         if self._table.failure is not None:
             self._table.check()
         logged = self._journal.used() + len(record)
@@ -139,7 +145,7 @@ class DiskRows:
         if waiting >= self._rows_max:
             return False
         rows, size = min(self._rows_max, max(_RESERVED_ROWS_MIN, 2 * waiting)), max(_RESERVED_LOG_BYTES_MIN, 2 * logged)
-        # Each value is stored twice: in its row and in the record of its version.
+        # Each value is stored twice: in its row, and in the record of the update that wrote it.
         if not self._table.is_sure(rows, 2 * size):
             return False
         self._reserved_rows, self._reserved_log_bytes = rows, size

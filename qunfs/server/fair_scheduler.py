@@ -20,17 +20,17 @@ from qunfs.net.connection import Connection
 from qunfs.net.tls import Peer
 
 TURN_S: Final = 0.002
-"""Length of a time slice.  It fits about forty small updates, as many as a busy mount has in flight.
+"""Length of one sender's time slice.  It fits about forty small updates, as many as a busy mount has in flight.
 
 That is too short for other clients to notice.
 """
 LONG_TURN_S: Final = 0.02
-"""Time slice for a principal that has been the only sender for :data:`ALONE_AFTER_S`.  Larger batches save commits."""
+"""Time slice for a peer that has been the only sender for :data:`ALONE_AFTER_S`.  Larger batches save disk commits."""
 ALONE_AFTER_S: Final = 1.0
 STORE_S_PER_BYTE: Final = 20e-9
 """Estimated time that each received byte adds to a synchronous commit."""
 PUT_OFF_S: Final = 1.0
-"""Time for which a principal that wastes work is not served.  It doubles if the principal continues right away."""
+"""Time for which a client that causes wasted work is not served.  It doubles if the client continues right away."""
 PUT_OFF_MAX_S: Final = 8.0
 """Upper limit for the doubling of ``PUT_OFF_S``."""
 FINISH_S: Final = 2.0
@@ -95,11 +95,11 @@ class Turns:
         self._principals: dict[Peer, _Principal] = {}
         self._of: dict[Connection, _Principal] = {}
         self._waiting: dict[_Principal, None] = {}
-        """Principals with queued frames, least recently served first."""
+        """Clients and servers with queued frames, least recently served first."""
         self._round: list[_Principal] = []
         """Principals still to be served in this round, in reverse order."""
         self._overran: tuple[_Principal, float, float] | None = None
-        """The principal that overran the last time slice, the time it used and when it ended, or None."""
+        """The sender that overran the last time slice, the time it used and when it ended, or None."""
         self._only: _Principal | None = None
         """The principal that was the only one with queued frames last time, or None."""
         self._alone_from = 0.0
@@ -123,7 +123,7 @@ class Turns:
             self.poll(reactor, 0.0)
 
     def put_off(self, peer: Peer) -> None:
-        """Stop serving a principal for a while.  Its sockets soon stop being read, which applies backpressure."""
+        """Stop serving a client or server for a while.  Its sockets soon stop being read, as backpressure."""
         principal = self._principals.get(peer)
         now = self._clock()
         if principal is None or now < principal.put_off_until:
@@ -185,7 +185,7 @@ class Turns:
         self._server.on_frames(self._turns())
 
     def _turns(self) -> Iterator[Frame]:
-        """Yield the frames of one batch, giving each principal at most one time slice."""
+        """Yield the frames of one batch, giving each sender at most ``TURN_S`` or ``LONG_TURN_S`` of processing."""
         now = self._clock()
         if self._overran is not None:
             self._hold_back(*self._overran)
@@ -228,7 +228,7 @@ class Turns:
         return TURN_S if now < self._alone_from else LONG_TURN_S
 
     def _hold_back(self, principal: _Principal, took_s: float, ended: float) -> None:
-        """Delay a principal that overran its slice by ``took_s`` for each other principal that is waiting.
+        """Delay a sender whose frames took too long (``took_s``), by that time for each other sender that is waiting.
 
         The others get that time whether they use it at once or in several requests.
         """

@@ -207,8 +207,8 @@ class LmdbRows:
     def is_sure(self, rows: int, size: int) -> bool:
         """Return whether space is reserved to change ``rows`` rows of ``size`` bytes in all.  Allocate more if needed.
 
-        Half of the reserve must remain afterwards or, once the reserve is running low, three quarters of the remaining
-        space.
+        Half of ``RESERVE_BYTES`` must remain preallocated afterwards or, once that is running low, three quarters of
+        the remaining space.
         """
         try:
             cost = self._cost(rows, size)

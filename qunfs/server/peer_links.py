@@ -15,7 +15,7 @@ from qunfs.net.connection import Connection
 log = logging.getLogger("qunfs.server")
 
 QUEUED_FOR_PEER_MAX: Final = 4096
-"""Maximum number of messages queued while connecting to a peer.  Sync jobs ask other peers if theirs are dropped."""
+"""Maximum number of messages queued while connecting to a peer.  A dropped fetch is retried at other peers."""
 CALL_EVERY_S: Final = 0.5
 """Minimum time between connection attempts to a peer for which no message is queued."""
 BROKEN_AFTER_S: Final = 1.0

@@ -1,6 +1,7 @@
-"""The register service of a replica process: it manages the register files and sends replies after each commit.
+"""A replica process's service for registers: small named values that clients read and write outside the file system.
 
-The first write creates the files.  If they fail, the registers become unavailable but the replica keeps running.
+It manages their database files, and sends replies after each commit.  The first write creates the files.  If they fail,
+the registers become unavailable but the replica keeps running.
 """
 
 import logging
@@ -24,17 +25,20 @@ log = logging.getLogger("qunfs.server")
 REOPEN_S: Final = 10.0
 """Delay after a failure before the files are opened again."""
 _INITIAL_SPACE_MIN: Final = 4 * RESERVE_BYTES
-"""Minimum free disk space for creating the files.  With less, their log and reserve would fill the file system."""
+"""Minimum free disk space for creating the files.  With less, their log and preallocation would fill the disk."""
 _SPACE_CHECK_S: Final = 1.0
 """Interval between checks of the free disk space."""
 _OWN_PREFIXES: Final = (b"mounts/", b"upkeep/", b"contents/")
-"""Name prefixes of the registers that qunfs itself writes.  They are rewritten after a resize."""
+"""Name prefixes of the registers that qunfs itself writes.  A cluster resize copies none, but these are rewritten."""
 _REPLY_BYTES_AT_ONCE: Final = 1 << 20
 """Queued reply bytes above which replies are sent before the batch ends.  Small requests can have large replies."""
 
 
 class RegisterService:
-    """The handler of the register requests in a batch of messages.  :meth:`answer` ends the batch."""
+    """The handler of requests to read and write registers, which are small named values outside the file system.
+
+    It queues the replies to a batch of messages until :meth:`answer` commits and sends them.
+    """
 
     def __init__(self, cluster: Cluster, server: int, durability: Durability) -> None:
         self._cluster = cluster

@@ -55,7 +55,10 @@ LOOK_S: Final = 1.0
 """Interval between periodic checks, such as those for free disk space and unreachable peers."""
 _SPACE_WAIT_S: Final = 0.2
 MARK_EVERY_S: Final = 10.0
-"""Interval between start announcements.  A copy of the data newer than this cannot be recognized as outdated."""
+"""Interval at which a replica tells its peers how recent its data is.
+
+A restored copy of the data that is newer than this cannot be recognized as outdated.
+"""
 COMPLAINT_EVERY_S: Final = 10.0
 """Minimum time between log messages about one misbehaving peer, which could otherwise fill the disk with logs."""
 REPLY_BYTES_AT_ONCE: Final = 8 << 20
@@ -197,7 +200,7 @@ class Service:
                 now = time.monotonic()
                 if now >= collector.due:
                     collector.step(now)
-                # Run this before the periodic checks, because a checkpoint uses disk space.
+                # Run this before the periodic free-space check, because a checkpoint uses disk space.
                 wait_s = self._checkpoints.step()
                 if now >= self._next_check or self._store.checkpoints != self._checkpoints_seen:
                     self._run_periodic_checks()
@@ -217,7 +220,7 @@ class Service:
             self._turns.finish(self._reactor)
 
     def _step_sweep(self) -> float:
-        """Run a slice of the pruning sweep if one is due, and return the seconds until the next."""
+        """Prune old object versions for a moment if that is due, and return the seconds until the next time."""
         wait_s = self.sweep.due - time.monotonic()
         if wait_s > 0:
             return wait_s
@@ -257,7 +260,7 @@ class Service:
         self._answer([])
 
     def _wait_for_room(self) -> bool:
-        """Wait briefly when a write finds even the reserve used up.  Return True to retry, or False on shutdown."""
+        """Wait briefly when even the preallocated disk space is full.  Return True to retry, False on shutdown."""
         self.compaction.make_way()
         if not self._waits_for_space:
             self._waits_for_space = True
@@ -313,7 +316,7 @@ class Service:
             self.on_reload(new)
 
     def _use_gate(self) -> None:
-        """Load the rights of the admitted clients, and close the connections of all other clients."""
+        """Load the rights of the clients that may connect at this stage of a resize, and disconnect all others."""
         self._reactor.gate = self._gate.refusal
         self._rights.clear()
         self._rights.update({index: client.granted for index, client in self._gate.admitted.items()})
@@ -322,10 +325,10 @@ class Service:
                 connection.close("it is no longer admitted")
 
     def _admit_during_resize(self, connection: Connection) -> None:
-        """Handle a client connecting during a resize.
+        """Handle a client connecting during a cluster resize.
 
-        A resize key may seal this server against ordinary clients or open it to them.  A client that is no longer
-        admitted is disconnected.
+        A client with one of the resize's own keys may thereby close (seal) this server to ordinary clients, or open it
+        to them.  A client that is no longer admitted is disconnected.
         """
         try:
             if self._gate.let_in(connection.peer):
@@ -347,9 +350,9 @@ class Service:
     # ---- timers
 
     def _mark_time(self) -> None:
-        """Periodically announce a new start, so that peers can detect a restored backup.
+        """Periodically tell the peers how recent this replica's data is, so that they can detect a restored backup.
 
-        This also persists the starts that the peers have announced.  It does nothing with ``async`` durability.
+        This also persists what the peers have announced about theirs.  It does nothing with ``async`` durability.
         """
         now = time.monotonic()
         if self._durability == "sync" and now - self._marked >= MARK_EVERY_S:
@@ -357,7 +360,7 @@ class Service:
             self._answer(self._replica.mark_time(now))
 
     def _log_unacknowledged_start(self) -> None:
-        """Log once when the peers stop acknowledging this server's starts, and once when they resume."""
+        """Log once when too few peers acknowledge how recent this server's data is, and once when enough do again."""
         if self._replica.is_unnoted == self._logged_unacknowledged:
             return
         self._logged_unacknowledged = not self._logged_unacknowledged
@@ -457,7 +460,7 @@ class Service:
                     connection.send(news)
         if len(self._store.damaged) > self._damaged_logged:
             self._log_damage()
-        self._damaged_logged = len(self._store.damaged)  # The count drops when a damaged object is reaped.
+        self._damaged_logged = len(self._store.damaged)  # The count drops when a tombstone replaces a damaged object.
 
     def _log_damage(self) -> None:
         damaged = sorted(self._store.damaged)

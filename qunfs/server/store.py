@@ -30,7 +30,7 @@ BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 ACCEPTED_LOSS: Final = b"accepted loss"
 """Key of the flag that is set when a replica was started although it may have lost acknowledged updates."""
 _REPLACEMENT: Final = b"replacement"
-"""Key under which the store records the server's ``replacement`` id from cluster.toml at the time it was created."""
+"""Key under which the store records, at its creation, the id that cluster.toml gives a replacement server."""
 _RECOVERED_BYTES: Final = RESERVE_BYTES * 3 // 4
 """Free space needed before a full disk stops counting as full."""
 _FREE_BYTES_MIN: Final = {
@@ -38,7 +38,7 @@ _FREE_BYTES_MIN: Final = {
     Room.SHORT: RESERVE_BYTES // 4,
     Room.LOW: RESERVE_BYTES // 16,
 }
-"""Minimum free bytes for each level.  A removal takes about 400 bytes, so thousands fit below each threshold."""
+"""Minimum free bytes for each disk-space level.  A removal takes about 400 bytes, so thousands fit below each."""
 
 
 class ReplicaStore(VersionStore):

@@ -12,11 +12,11 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.server.store import ReplicaStore
 
 SLICE_S: Final = 0.003
-"""Time limit of a slice, during which requests wait.  The last object may overrun it."""
+"""Time limit of one pruning step (slice), during which requests wait.  The last object may overrun it."""
 _LATE_SLICE_S: Final = 0.008
-"""Upper limit of a slice in an overdue pass, where a slice may take as long as the requests before it did."""
+"""Time limit of a step when the sweep is behind schedule.  It may then take as long as the requests before it did."""
 HURRIED_IDLE_S: Final = 1.0
-"""Idle time after which an unthrottled pass prunes an object."""
+"""Idle time after which an object is pruned in a sweep that an operator has requested."""
 _PASSES_PER_REST: Final = 4
 _PASS_S_MIN: Final = 0.25
 _HEADERS_PER_READ: Final = 128
@@ -28,12 +28,15 @@ _STEP_S_MAX: Final = 1.0
 
 
 class VersionPruner:
-    """The pruning sweep of one store.  The service loop calls :meth:`step` at the monotonic time ``due``."""
+    """A background sweep that deletes the old versions of a store's idle objects, in short steps.
+
+    The service loop calls :meth:`step` at the monotonic time ``due``.
+    """
 
     def __init__(self, store: ReplicaStore, limits: Limits = DEFAULT_LIMITS) -> None:
         self._store = store
         self.limits = limits
-        """The limits that supply ``rest_after_s``.  The caller may replace them at any time."""
+        """The limits that supply ``rest_after_s``, the idle time before pruning.  The caller may replace them."""
         self.passes = 0
         """Number of completed passes."""
         self.is_hurried = False
@@ -49,7 +52,7 @@ class VersionPruner:
         self.is_hurried, self._after, self.due = True, None, 0.0
 
     def step(self, has_room: bool) -> None:
-        """Run one slice if it is due and the disk has free space.  Raises StorageError."""
+        """Prune for a few milliseconds if that is due and the disk has free space.  Raises StorageError."""
         now = time.monotonic()
         self.due = now + _STEP_S_MAX
         if not has_room:
