@@ -107,7 +107,9 @@ class RegisterService:
             if self._rows is not None:
                 self._rows.sync()
         except StorageError as error:
-            log.error("the registers in %s may lack their last writes: %s", self._directory, error)
+            log.error(
+                "cannot flush the register database in %s, so its last writes may be lost: %s", self._directory, error
+            )
         self._close_files()
 
     def _reply(self, client: int, payload: bytes, now: float, wall_ns: int) -> bytes:
