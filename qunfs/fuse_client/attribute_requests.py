@@ -132,7 +132,7 @@ class AttributeWriter:
         self, inode: int, new: sattr3, who: Credentials, guard: int | None, *, opened: bool
     ) -> pyfuse3.EntryAttributes:
         with self._files.using(inode) as file:
-            if not opened and (new.size or not file.handles):  # Emptying an open file needs no fresh state.
+            if not opened and (new.size or not file.handles):  # Emptying an open file needs no fresh attributes.
                 await self._layer.contents.know(file, who)
             await self._layer.truncate(file, new, who, granted=opened, guard=guard)
             if file.removed:
@@ -187,7 +187,7 @@ class AttributeWriter:
                     handle.credentials, file.object, sattr3(mode=mode), known.ctime
                 )
                 self._files.learn(wcc.after, asked)
-                if status is nfsstat3.NFS3ERR_PERM:  # User 0 is squashed, so its commits clear the bits too.
+                if status is nfsstat3.NFS3ERR_PERM:  # User 0 is squashed, so its commits clear the set-id bits too.
                     return
                 if status is not nfsstat3.NFS3ERR_NOT_SYNC and not self._files.outlives(file, status):
                     self._files.check(status, file.object)

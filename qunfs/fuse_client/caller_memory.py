@@ -17,7 +17,10 @@ from qunfs.fuse_client.caller_syscalls import path_address
 
 _PATH_MAX: Final = 4096
 _BLOCKING_S: Final = 0.002
-"""Time for which the event loop blocks on the worker.  This usually suffices, and is far cheaper than a trio wait."""
+"""Time for which the event loop blocks on the thread that reads the path.
+
+This usually suffices, and is far cheaper than a trio wait.
+"""
 _TIMEOUT_S: Final = 1.0
 
 

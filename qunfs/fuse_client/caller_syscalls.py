@@ -5,7 +5,7 @@ replicas.  Only the superuser can read kernel stacks, and the call numbers here 
 native architecture.
 
 FUSE also does not report which WRITE requests belong to one append. /proc counts a thread's write calls as they return.
-For hidden threads, io_uring and AIO, the mount can only guess from sizes and timing.
+For threads that /proc does not show, io_uring and AIO, the mount can only guess from sizes and timing.
 """
 
 import mmap
@@ -25,7 +25,10 @@ _PAGES_MAX: Final = 256
 FULL_BYTES: Final = _PAGES_MAX // 2 * mmap.PAGESIZE
 """Smallest request that the kernel splits off a write, unless the write has very many buffers or starts mid-page."""
 _HIDDEN_WAIT_S: Final = 0.02
-"""Time that commits wait after a hidden thread's append below ``FULL_BYTES``, which is nearly always a whole call."""
+"""Time that commits wait for more of a small append (below ``FULL_BYTES``) by a thread that /proc does not show.
+
+Such an append is nearly always a whole system call.
+"""
 UNSEEN_BYTES_MAX: Final = 16 * 1024 * 1024
 """Bytes after which the mount cuts short an append whose end it cannot detect, before low memory forces a commit."""
 
@@ -245,7 +248,7 @@ class AppendPart:
         return self.handle is last.handle and (self.thread, self.count) == (last.thread, last.count)
 
     def continues(self, last: "AppendPart", arrived: float) -> bool:
-        """Return whether to treat this request as part of the same call as ``last``, given :meth:`may_continue`."""
+        """Return whether to treat this WRITE as part of the system call of ``last``, given :meth:`may_continue`."""
         is_counted, is_prompt = self._is_counted(), arrived < last.answered + NEXT_PART_S
         return is_counted or (is_prompt and (is_counted is None or last.size >= FULL_BYTES))
 
@@ -254,7 +257,7 @@ class AppendPart:
         return self.behind >= UNSEEN_BYTES_MAX and self.size >= FULL_BYTES and not self._is_counted()
 
     def _is_counted(self) -> bool | None:
-        """Return whether :attr:`count` will change when the call returns, or None if /proc does not show the call.
+        """Return whether the thread's write counter in /proc will change when the call returns, or None if unknown.
 
         On every architecture, the calls that are counted have the appending descriptor as their first argument.
         """

@@ -118,7 +118,7 @@ class CredentialCache:
         return (self.shown(pid, uid, gid) if uid else None) or Credentials(uid, gid)
 
     def shown(self, pid: int, uid: int, gid: int) -> Credentials | None:
-        """Return the credentials that /proc shows for a thread, or None if the thread is hidden."""
+        """Return the credentials that /proc shows for a thread, or None if it does not show the thread."""
         key, now = (pid, uid, gid), self._now()
         held = self._known.get(key)
         if held is None or held[0] <= now:
@@ -133,9 +133,9 @@ class CredentialCache:
         return held is not None and self.shown(*key) != held[1]
 
     def _read(self, pid: int, uid: int, gid: int) -> Credentials | None:
-        """Read a thread's credentials from /proc, or return None if the thread is hidden.
+        """Read a thread's credentials from /proc, or return None if /proc does not show the thread.
 
-        A thread also counts as hidden while it acts as another user, as it does below overlayfs.
+        The result is also None while the thread acts as another user, as it does below overlayfs.
         """
         status = status_of(pid, self._proc)
         ids = [int(status.get(name, [own])[-1]) for name, own in ((b"Uid", uid), (b"Gid", gid))]
@@ -145,7 +145,7 @@ class CredentialCache:
 
 
 def owns_by_capability(context: pyfuse3.RequestContext | AsSuperuser, attributes: fattr3) -> bool:
-    """Return whether the caller has CAP_FOWNER over an object.  A hidden caller is assumed to have it."""
+    """Return whether the caller has CAP_FOWNER over an object.  Assume so if /proc does not show the caller."""
     held = held_by(context.pid)
     return not status_of(context.pid, PROC) if held is None else held.over(attributes, Capability.FOWNER)
 
@@ -205,7 +205,7 @@ Needs = Iterable[AccessCheck | EntryRemoval]
 
 
 def to_have(wanted: int) -> Callable[..., Needs]:
-    """Return a ``needs`` function which requires these permission bits on the handler's first argument."""
+    """Return a function for :func:`checked` that requires these permission bits on the handler's first argument."""
     return lambda obj, *_: [AccessCheck(obj, wanted)]
 
 
@@ -374,7 +374,7 @@ class NonRootRunner:
 
 
 def _with_groups(who: Credentials, needs: Needs) -> Credentials:
-    """Add the groups without which the kernel would have refused a hidden caller."""
+    """Add the groups without which the kernel would have refused a caller whose groups /proc does not show."""
     for need in needs:
         if isinstance(need, AccessCheck) and need.obj in in_kernel.of and not _is_inconclusive(need, who):
             who = need.explained(*in_kernel.of[need.obj], who)
@@ -382,7 +382,7 @@ def _with_groups(who: Credentials, needs: Needs) -> Credentials:
 
 
 def _is_inconclusive(need: AccessCheck, who: Credentials) -> bool:
-    """Return whether the kernel may have checked a hidden caller against another object or outdated permissions."""
+    """Return whether the kernel's permission check proves nothing, as it may have used another object or old modes."""
     if need.by_name:
         return True
     earlier = in_kernel.former_owners.get(need.obj, set())

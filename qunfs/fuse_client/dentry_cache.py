@@ -22,7 +22,7 @@ from qunfs.vfs.inodes import Dentry
 from qunfs.vfs.namespace import KernelNameHooks, Name
 
 DELEGATED_S: Final = 1.0
-"""Maximum time for which the kernel caches the name of a delegated object, provided that the lease lasts."""
+"""Maximum time for which the kernel caches the name of an object delegated to this mount, if the lease lasts."""
 FILLED_S: Final = 1.0
 """Time for which a directory is assumed to be non-empty after an entry was seen in it."""
 
@@ -38,7 +38,7 @@ _DEPTH_MAX: Final = 32
 DROP_S: Final = 1.0
 """Timeout for the kernel to drop a name.  That needs a directory lock, which the calling program may hold."""
 _NAMES_AT_ONCE: Final = 28
-"""Number of maximum-length names that fit into one message to the notifier process."""
+"""Number of maximum-length names that fit into one message to the helper process that notifies the kernel."""
 
 Job: TypeAlias = Callable[[], Awaitable[object]]
 
@@ -56,7 +56,7 @@ class DentryTracker(KernelNameHooks):
         self._being_renamed: dict[Dentry, trio.Event] = {}
         """Directories that this mount is renaming.  Their old names stay valid until the kernel has the reply."""
         self._lease_needed_until = -math.inf
-        # Older kernels cannot expire names before the lease is returned.
+        # Older kernels cannot expire cached names, as the mount must before it returns its delegation lease.
         self._client = files.write_back.client if CAN_EXPIRE else None
         if self._client is not None:
             self._client.holder.is_lease_needed = self._is_lease_needed
@@ -74,7 +74,7 @@ class DentryTracker(KernelNameHooks):
         return self.at(dentry.directory, dentry.name) is dentry
 
     def is_delegated(self, dentry: Dentry) -> bool:
-        """Return whether a name was confirmed under the current lease, so that no other client can change it."""
+        """Return whether a name was confirmed under the current delegation lease, so no other client can change it."""
         return bool(dentry.lease) and dentry.lease == self._files.write_back.lease()
 
     def just_found(self, obj: int) -> list[Dentry]:
@@ -82,7 +82,7 @@ class DentryTracker(KernelNameHooks):
         return [each for each in self.of(obj) if each.seen and each.seen_at > self._now() - SLACK_S]
 
     def last_path_below(self, directory: int) -> list[Dentry]:
-        """Return the path that was last used below a directory, down to its first delegated entry."""
+        """Return the path that was last used below a directory, down to the first entry delegated to this mount."""
         path: list[Dentry] = []
         while len(path) < _DEPTH_MAX and (inode := self._inodes.get(directory)) and inode.below:
             if not self.has(inode.below):
@@ -284,7 +284,7 @@ class DentryTracker(KernelNameHooks):
             inode.parent, inode.moving_to = inode.moving_to.directory, None
 
     def has_move_failed(self, dentry: Dentry) -> bool:
-        """Return whether a LOOKUP of a name follows an unconfirmed move to it, and so is the kernel's retry."""
+        """Return whether a LOOKUP is the kernel's retry after it failed to move a directory's dentry to this name."""
         inode = self._inodes.get(dentry.object)
         return inode is not None and inode.moving_to is dentry and dentry.found > self._now() - SLACK_S
 
@@ -294,9 +294,9 @@ class DentryTracker(KernelNameHooks):
         return self._client is not None and self._client.stays_delegated(obj, DELEGATED_S + NAME_CACHE_TIMEOUT_S)
 
     def _is_lease_needed(self) -> bool:
-        """Return whether the kernel may still cache names that depend on the lease, and start expiring them if so.
+        """Return whether the kernel may cache names that need the delegation lease, and start expiring them if so.
 
-        The lease holder calls this before it returns a lease.
+        The delegation code calls this before it returns the lease to the replicas.
         """
         left = self._lease_needed_until - self._now()
         if 0 < left < math.inf:

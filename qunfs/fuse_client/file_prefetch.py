@@ -25,7 +25,10 @@ _BATCH_WAIT_S: Final = 0.05
 """Maximum time that a read waits for the batch that contains its block, so that a slow block cannot stall it."""
 _FILES_MAX: Final = 16_384
 _MISSES: Final = 2
-"""Number of reads of unlisted files after which their directory is listed.  One suffices while listings pay off."""
+"""Number of reads of files that are in no recent listing after which their directory is listed.
+
+One read suffices while such listings pay off.
+"""
 
 _Queue: TypeAlias = deque[tuple[int, bytes, int]]
 """The files of one page of a listing that are still to be prefetched, as id, block name and size."""
@@ -46,7 +49,7 @@ class SmallFilePrefetcher:
         self._queues: OrderedDict[int, _Queue] = OrderedDict()
         """Map from each file that was listed and not read since to the prefetch queue of its page."""
         self._misses: OrderedDict[int, tuple[int, float]] = OrderedDict()
-        """For each directory, the count of consecutive uncached reads of unlisted files, and the latest time."""
+        """For each directory, the count and latest time of consecutive uncached reads of files in no recent listing."""
         self._budget, self._last_read = 0, -math.inf
         self._has_hit = False
         """True if a listed file was read since this class last listed a directory."""
@@ -65,7 +68,7 @@ class SmallFilePrefetcher:
             self._prefetch(queue)
 
     def _block_to_fetch(self, seen: fattr3, who: Credentials) -> bytes:
-        """Return a small file's block name, or ``b""`` if the block is cached or the user's root hash is not."""
+        """Return a one-block file's block name, or ``b""`` if it is cached or no root hash is cached for this user."""
         root = self._inodes.root_of(seen, who) if seen.size <= BLOCK_BYTES else None
         return name if root and (name := split(root)[1]) not in self._vault.cache else b""
 

@@ -43,7 +43,7 @@ from qunfs.vfs.root_hashes import is_replicated, root_ctime
 _DROPS_BEFORE_DIRECT_WRITES: Final = KERNEL_RELEASE >= (6, 6)
 _FIRST_POLL_S: Final = 0.6
 _DROP_S: Final = 0.2
-"""Maximum time that a short read waits for a page drop, which may itself be waiting for that read."""
+"""Maximum time that a short read waits for a page cache invalidation, which may itself be waiting for that read."""
 
 
 @dataclass(slots=True)
@@ -114,7 +114,7 @@ class KernelCaches(KernelHooks):
             return True
         file = find(obj)
         may_keep = not self._shared or self._note_size(obj, inode, size, file)
-        # Expired attributes force a GETATTR, which drops the pages.
+        # Expired attributes force the kernel to send a GETATTR, during which the mount drops the stale pages.
         return may_keep and not (file is not None and self.is_outdated(file))
 
     def _note_size(self, obj: int, inode: Inode, size: int, file: OpenFile | None) -> bool:
@@ -127,7 +127,8 @@ class KernelCaches(KernelHooks):
         had.most = max(had.most, size)
         lags = size > had.least and file is not None and self.lags(file)
         if had.most > size and not lags and file is not None and file.handles and file.replicated is not None:
-            # Uncached attributes need no invalidation, which could make the kernel ignore the smaller size.
+            # Let the attributes expire at once.  They then need no invalidation, which could make the kernel ignore the
+            # smaller size.
             return False
         had.given += 1
         if lags:
@@ -188,7 +189,7 @@ class KernelCaches(KernelHooks):
         self.watched.pop(file, None)
 
     async def wait_for_watched(self) -> None:
-        """Wait until some file is watched."""
+        """Wait until some open file has cached pages that need polling."""
         if not self.watched:
             await self._idle.park()
 
@@ -203,7 +204,7 @@ class KernelCaches(KernelHooks):
 
     def note_current(self, file: OpenFile, rebases: int) -> None:
         """Record that the kernel has dropped all pages that were stale when ``file.rebases`` had this value."""
-        # If the kernel's size lags, leave the pages marked as stale, so that the next lock raises the size.
+        # If the kernel's size is too small, leave the pages marked as stale, so that the next file lock raises it.
         if file.may_have_old_pages and not self.lags(file):
             file.note_fresh_pages(rebases)
         if file.draft is not None and rebases == file.rebases:
@@ -232,7 +233,10 @@ class KernelCaches(KernelHooks):
 
 
 def reader_of(thread: int, fh: int) -> int:
-    """Return the key that identifies a reader: its thread id, or the negated file handle if the thread is hidden."""
+    """Return the key that identifies a reader: its thread id, or the negated file handle if FUSE gives no thread id.
+
+    That happens if the caller is in another pid namespace.
+    """
     return thread or -fh
 
 
@@ -242,9 +246,12 @@ class PageCacheIO:
     def __init__(self, kernel: KernelCaches, files: FileTable, layer: FileLayer) -> None:
         self._kernel, self._files, self.layer = kernel, files, layer
         self._threads: OrderedDict[tuple[int, int], tuple[int, int | None]] = OrderedDict()
-        """Map from (file, thread) to the last reply's generation and size, if the kernel's size may be too large."""
+        """Map from (file, thread) to the last reply's ``KernelCaches.generation`` and size.
+
+        It has entries only while the kernel's size for the file may be too large.
+        """
         self._locked: OrderedDict[int, int] = OrderedDict()
-        """Map from a thread to the generation at which its last lock request returned."""
+        """Map from a thread to the count of writes and invalidations when its last file lock request returned."""
         self.unpaged: set[OpenFile] = set()
         """Local files with no pages in the kernel's cache, so that a direct write has none to drop."""
         self._parts: dict[OpenFile, AppendPart] = {}
@@ -289,7 +296,7 @@ class PageCacheIO:
         return entry
 
     def has_locked(self, file: OpenFile, thread: int) -> None:
-        """Record the reply to a lock request.  The lock may guard any file, whose size the thread has yet to fetch."""
+        """Record the reply to a file lock request.  The lock may guard any file, whose size the thread will refetch."""
         self.goes_on(file, thread)
         remember(self._locked, thread, self._kernel.generation)
 
@@ -303,14 +310,14 @@ class PageCacheIO:
     def _is_undisturbed(self, file: OpenFile, thread: int, otherwise: int | None) -> bool:
         """Return whether the kernel has seen no write or invalidation of the file since the last reply to this thread.
 
-        If that reply was not recorded, compare with the generation ``otherwise``.
+        If that reply was not recorded, compare with ``otherwise``, an earlier value of the file's event counter.
         """
         had = self._kernel.size_of(file.object)
         generation, _ = self._threads.get((file.object, thread), (otherwise, None))
         return generation == had.generation and not had.drops
 
     def _has_woken(self, file: OpenFile, thread: int) -> None:
-        """Record a thread's next request, which shows that the kernel has applied the last size unless invalidated."""
+        """Note a thread's next request: the kernel has applied the size in the last reply, unless invalidated."""
         _, size = self._threads.get((file.object, thread), (None, None))
         if size is not None and self._is_undisturbed(file, thread, None):
             had = self._kernel.size_of(file.object)
@@ -331,7 +338,8 @@ class PageCacheIO:
             if not file.may_have_old_pages:
                 with suppress(StatusError):
                     await self.layer.contents.fetch(file, file.opener)
-            # A drop would make the kernel ignore a smaller size.  When it applies that size, it drops the pages itself.
+            # Dropping pages would make the kernel ignore a smaller size.  When it applies that size, it drops them
+            # itself.
             may_shrink = file.replicated is not None and self._kernel.size_of(file.object).most > file.size
             if file.may_have_old_pages and not (may_shrink or self._kernel.lags(file)):
                 await self.drop_all(file)
@@ -504,9 +512,9 @@ class PageCacheIO:
         return data
 
     async def _wait_for_drop(self, file: OpenFile, thread: int) -> None:
-        """Wait up to ``_DROP_S`` for a page drop in progress.
+        """Wait up to ``_DROP_S`` for an invalidation of the file's cached pages that is in progress.
 
-        A drop waits for all reads that it affects.  So if it finishes, the current read is not one of them.
+        An invalidation waits for all reads that it affects.  So if it finishes, the current read is not one of them.
         """
         assert file.replicated is not None
         with trio.move_on_after(_DROP_S):

@@ -110,8 +110,8 @@ class PathResolver:
     def _names_from(self, directory: int, name: bytes, path: bytes, is_reading: bool) -> list[Name]:
         """Return the LOOKUPs that the kernel will probably send for a path, starting with the current one."""
         rest = self._components_after(directory, name, path)
-        # Leave the last name to a separate query, because only that returns the authenticated histories that an update
-        # needs.
+        # Leave the last name of a writing open to a separate query, because only that returns the authenticated version
+        # histories that a later update of the file must carry.
         if not is_reading:
             del rest[-1:]
         names = [(directory, name)]
@@ -120,7 +120,7 @@ class PathResolver:
             if not directory or part == b".." or len(part) > NAME_MAX:
                 break
             if self._files.write_back.lease_on(self._files.names.object_at(directory, part) or 0):
-                break  # The kernel may have that name, and skip its LOOKUP.
+                break  # The object is delegated, so the kernel may cache that name and skip its LOOKUP.
             names.append((directory, part))
         return names
 

@@ -30,7 +30,7 @@ _IDLE_BYTES_PER_S: Final = 16 * 1024
 
 
 class Revalidator:
-    """The background task that polls the files in ``KernelCaches.watched``."""
+    """The background task that polls the replicas for changes to open files whose pages the kernel has cached."""
 
     def __init__(
         self, service: MetadataService, files: FileTable, kernel: KernelCaches, pages: PageCacheIO, timeout_s: float
@@ -98,7 +98,7 @@ class Revalidator:
         if attributes is None:  # Nobody can change a removed file.
             self._kernel.unwatch(file)
         elif may_have_changed(file, attributes):
-            # If the file is locked, the change may be this mount's own commit, whose reply has not arrived yet.
+            # If a commit holds the file's mutex, the change may be this mount's own, whose reply has not arrived yet.
             return not file.lock.locked()
         elif watch := self._kernel.watched.get(file):
             self._files.learn(attributes, asked)

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import trio
 
 RECENT_S: Final = 5.0
-"""Maximum age at which a call may still choose the version that it changes.  A failover must wait this long."""
+"""Maximum time since its arrival within which a call may still start a change.  A failover must wait this long."""
 
 _LAST_DATA_RECV_MS: Final = struct.Struct("=52xI")
 """Location of ``tcpi_last_data_recv`` in Linux's ``struct tcp_info``."""

@@ -17,7 +17,7 @@ from qunfs.vfs.open_file import BaseVersion, OpenFile
 from qunfs.vfs.write_errors import WriteErrors
 
 SHARED_S: Final = 60.0
-"""How long a file is written synchronously after dropped writes, so two servers cannot keep dropping writes."""
+"""How long a file is written synchronously after a conflict dropped its writes, so two servers cannot keep doing so."""
 _SHARED_KEPT: Final = 4096
 
 
@@ -36,7 +36,7 @@ class BaseVersions:
         return trio.current_time() < (self._shared_until.get(file.object) or -math.inf)
 
     async def follow(self, file: OpenFile) -> None:
-        """Make the latest known version the file's basis.  Drop uncommitted writes that were made to an older one."""
+        """Adopt the file's latest known version for further writes.  Drop uncommitted writes made to an older one."""
         if file.dirty and _is_outdated(file):
             async with file.lock:  # The new version may be this server's own commit, whose reply is still pending.
                 if _is_outdated(file):
@@ -46,7 +46,7 @@ class BaseVersions:
             state.basis = BaseVersion(state.root_ctime)
 
     def drop(self, file: OpenFile) -> None:
-        """Discard the file's basis and its uncommitted writes.  No commit may be in progress."""
+        """Discard the file's uncommitted writes and the record of their base version.  No commit may be running."""
         state = file.replicated
         if state is None or state.basis is None or file.removed:
             return
@@ -60,7 +60,7 @@ class BaseVersions:
 
 
 def basis_of(file: OpenFile) -> BaseVersion | None:
-    """Return the file's base version, if it has one.
+    """Return the version of the file on which its uncommitted writes are based, if one is recorded.
 
     Local contents need none, because another server must take ownership of them before it can change them.
     """
@@ -76,12 +76,12 @@ def begin_write(file: OpenFile, basis: BaseVersion | None) -> None:
 
 
 def require_kept(basis: BaseVersion | None, change: int) -> None:
-    """Raise NOT_SYNC if the write with sequence number ``change`` was dropped."""
+    """Raise NOT_SYNC if write number ``change`` was dropped, for example because another writer committed first."""
     if basis is not None and basis.is_dropped and change > basis.committed:
         raise StatusError(nfsstat3.NFS3ERR_NOT_SYNC)
 
 
 def _is_outdated(file: OpenFile) -> bool:
-    """Return whether the file has been changed since its base version."""
+    """Return whether the file has been changed since the version on which this server's writes are based."""
     state = file.replicated
     return state is not None and state.basis is not None and state.basis.ctime != state.root_ctime

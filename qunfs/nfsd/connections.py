@@ -67,7 +67,7 @@ class ConnectionLimits:
 
     @property
     def few(self) -> int:
-        """The smaller connection limit that applies to refused clients and to the portmapper."""
+        """The smaller connection limit that applies to clients that are refused access, and to the portmapper."""
         return max(self.connections // 16, 2)
 
     def within(self, descriptors: int) -> "ConnectionLimits":
@@ -89,7 +89,7 @@ class _AddressState:
 
     def __init__(self, size: int, parent: MemoryBudget) -> None:
         self.budgets = MemoryBudget(size, parent), MemoryBudget(size, parent)
-        """Budgets for unprivileged and privileged ports, so that a user cannot stall the machine's NFS mounts."""
+        """Memory budgets for unprivileged and privileged ports, so a user cannot stall the machine's NFS mounts."""
         self.calls = 0
 
 
@@ -175,7 +175,7 @@ class Connections:
         ]
 
     def review(self) -> None:
-        """Close the connections whose admission has changed.  Their clients reconnect and are checked again."""
+        """Close the connections whose address has gained or lost access.  Their clients reconnect and are rechecked."""
         for pool, was_admitted in ((self._clients, True), (self._strangers, False)):
             for address in [one for one in pool.groups if self._admission.admits(one) != was_admitted]:
                 for connection in list(pool.groups[address]):

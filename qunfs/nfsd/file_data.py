@@ -3,7 +3,7 @@
 A file is open for the duration of a call.  After an UNSTABLE write it stays open until COMMIT or a short timeout.  If
 unstable writes may have been lost, the write verifier changes, and clients resend them.
 
-Writes are reported to the replicas only once they are on disk.  Otherwise a power failure could leave the contents
+Writes are committed to the replicas only once they are on disk.  Otherwise a power failure could leave the contents
 shorter than their recorded size, and such a file could not be written again.
 """
 
@@ -39,7 +39,7 @@ from qunfs.vfs.write_back import WriteBack
 from qunfs.vfs.write_errors import Range, joined
 
 REPORT_AFTER_S: Final = 2.0
-"""Age at which unstable writes are synced and reported to the replicas even without a COMMIT."""
+"""Age at which unstable writes are synced and committed to the replicas even without a COMMIT call."""
 UNSTABLE_FILES_MAX: Final = 256
 """Maximum files with unstable writes, since each holds a descriptor.  Further files are written synchronously."""
 _ATTRIBUTES_KEPT: Final = 4096
@@ -86,7 +86,7 @@ class FileData:
         """Map from a file to the byte ranges of its unstable writes."""
         self._bases = BaseVersions(self._files.errors)
         self._setattr_locks = KeyedLocks()
-        """Per-object SETATTR locks.  New writes wait, or a stream of them would make its ctime guard fail forever."""
+        """Per-object SETATTR locks.  New writes wait, or a stream of them would keep failing SETATTR's ctime guard."""
         self._failures = self._discards = 0
         self._first_verifier = secrets.randbits(8 * VERIFIER_BYTES - 1)
 
@@ -110,7 +110,7 @@ class FileData:
         return self._files.with_true_use(self._files.seen_here(attributes))
 
     def lost_link(self, attributes: fattr3 | None) -> None:
-        """Record that an object has lost a link by some other route than :attr:`namespace`."""
+        """Record that an object has lost a link through an operation that did not go through :attr:`namespace`."""
         if attributes is not None:
             self.namespace.lost_link(attributes.fileid, attributes, self._inodes.now())
 
@@ -130,7 +130,7 @@ class FileData:
 
         def permit(who: Credentials, attributes: fattr3) -> None:
             _require_writable(who, attributes)
-            require_wanted()  # Check before this server takes ownership of an empty file.
+            require_wanted()  # Check that the call has not expired before this server takes over an empty file.
 
         for _ in range(ATTEMPTS):
             await self._setattr_locks.wait(obj)

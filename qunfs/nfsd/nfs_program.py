@@ -83,7 +83,7 @@ async def _with_error_reply(procedure: Procedure, failed: bytes, call: RpcCall) 
     """Run a procedure, and turn an expected error into its status followed by ``failed``."""
     try:
         return await procedure(call)
-    # The locker fences by user only.  Force a retransmission, which is also checked by client address.
+    # The cluster's locking fences a user on all machines.  Force a retransmission, which is checked by client address.
     except LockLost:
         raise CallExpired("a lock of that user was lost during a change") from None
     except EXPECTED as error:

@@ -67,7 +67,7 @@ class Updates:
         return check
 
     def _with_receipt(self, call: RpcCall) -> MetadataService:
-        """Return a metadata service that records a receipt, so that a retransmission gets the same result.
+        """Return a metadata service whose updates leave a receipt on the replicas, so a retry gets the same result.
 
         Call this before the call's arguments are read.
         """
@@ -95,7 +95,7 @@ class Updates:
         if len(data) != count:
             raise DecodeError("count and data differ")
         grant = await self._grant(call, handle)
-        # Read the verifier first, or it could vouch for a write that is lost during this call.
+        # Read the write verifier first, or it could vouch for a write that is lost during this call.
         verifier = self._data.verifier
         stable = how is not stable_how.UNSTABLE
         stable, wcc = await self._data.write(grant.credentials, grant.obj, offset, data, stable, self._check(call))

@@ -53,7 +53,7 @@ def _read_new_time(reader: Reader) -> int | time_how | None:
     how = reader.at_most(_GIVEN_TIME)
     if how == _DONT_CHANGE:
         return None
-    # The NFS server's time is the client time for the replicas, whose client it is.
+    # "Server time" means this NFS server's clock, and to the replicas this server is the client.
     return SET_TO_CLIENT_TIME if how == _SERVER_TIME else read_time(reader)
 
 
@@ -66,7 +66,7 @@ def pack_fattr(attributes: fattr3, fsid: int) -> bytes:
     """Encode file attributes as an ``fattr3``."""
     a = attributes
     times = (*_time(a.atime), *_time(a.mtime), *_time(a.ctime))
-    # A regular file uses rdev internally for write-error notes, so hide it.
+    # A regular file's rdev holds internal flags, such as the one for lost writes, so hide it.
     rdev = (0, 0) if a.type is ftype3.NF3REG else a.rdev
     return _FATTR.pack(a.type, a.mode, max(a.nlink, 0), a.uid, a.gid, a.size, a.used, *rdev, fsid, a.fileid, *times)
 

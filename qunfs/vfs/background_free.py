@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
 
 BEHIND_MAX: Final = 1024
-"""Maximum number of jobs queued for the thread, each of which may hold a descriptor.  Further removals block."""
+"""Maximum number of jobs queued for the freeing thread, each of which may hold a descriptor.  More removals block."""
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")

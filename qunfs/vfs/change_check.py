@@ -27,7 +27,8 @@ class ChangeCheck:
         """Return the attributes of a batch of files by object id, with None for removed files.
 
         ``files`` is one batch from ``MetadataService.batches``.  The call never waits for a client that holds a
-        write-back delegation.  Files that need an ordinary query are omitted from the result.
+        write-back delegation.  Files that this check cannot decide are omitted from the result, and need a normal
+        GETATTR.
         """
         if recheck := getattr(self._service.core, "recheck", None):
             kept = [

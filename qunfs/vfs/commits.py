@@ -24,7 +24,7 @@ from qunfs.vfs.write_errors import LocalLoss, LossNotes
 
 _POLL_S: Final = 0.002
 _PARTS_MAX: Final = 64
-"""Maximum number of append parts that a commit waits for, because a stream of appends may never end."""
+"""Maximum number of requests of one kernel-split append that a commit waits for, since the appends may never end."""
 _COPIED_BYTES: Final = 1024 * 1024
 
 
@@ -114,13 +114,13 @@ class Contents(ABC):
         """Pick up other clients' commits.  If another client has removed an open file, it stays usable here."""
 
     async def catch_up(self, _file: OpenFile, /) -> None:  # noqa: B027 - optional
-        """Bring the contents up to date with the attributes, and commit pending appends to fix their offsets."""
+        """Bring the contents up to date with the attributes, and commit pending appends so their offsets are final."""
 
     async def prepare_write(self, _file: OpenFile, _size: int, /) -> None:  # noqa: B027 - optional
         """Ensure that a write fits in memory and on the block servers.  The caller does not hold the file's lock."""
 
     def take_back_queued(self, _file: OpenFile, /) -> bool:
-        """Handle the refusal of a queued commit.  Return whether its writes were restored as dirty data."""
+        """Handle the replicas' refusal of a write-back commit.  Return whether its writes became dirty data again."""
         return False
 
     # --- committing ---------------------------------------------------------------------------------------------------
@@ -139,7 +139,8 @@ class Contents(ABC):
                 await self._commit_once(file, durable, whole)
             if file.is_queued:
                 await self._files.write_back.flush()
-                await self._commit_once(file, False, whole)  # A refused queued commit leaves the file dirty again.
+                # If the replicas refused the queued commit, the file is dirty again.
+                await self._commit_once(file, False, whole)
             if not file.dirty:
                 await self._notes.take_back(file.object)
         finally:
@@ -157,7 +158,7 @@ class Contents(ABC):
                 raise
 
     async def _commit_once(self, file: OpenFile, durable: bool, whole: bool) -> None:
-        """Commit.  If another store has truncated the file to zero, take the file back and commit its appends."""
+        """Commit.  If another client took the file by emptying it, take it back and commit this client's appends."""
         try:
             await self._lock_and_send(file, durable, whole)
         except StatusError as error:
@@ -170,7 +171,7 @@ class Contents(ABC):
             await self._lock_and_send(file, durable, whole)
 
     async def _lock_and_send(self, file: OpenFile, durable: bool, whole: bool) -> None:
-        """Send the changes under the file's lock, after waiting briefly for any remaining parts of an append."""
+        """Send the changes under the file's lock, after briefly awaiting the rest of an append the kernel has split."""
         for waits_left in reversed(range(_PARTS_MAX if whole else 1)):
             async with file.lock:
                 part = file.awaited_part()
@@ -263,7 +264,7 @@ class Contents(ABC):
     async def truncate(
         self, file: OpenFile, new: sattr3, who: Credentials, granted: bool = False, guard: int | None = None
     ) -> None:
-        """Truncate the file with a SETATTR that also commits its writes.  Clear recorded losses that it cuts off."""
+        """Truncate the file with a SETATTR that also commits its writes.  Forget lost writes that it cuts off."""
         await self.resize(file, new, who, granted, guard)
         file.refusals.clear()
         if new.size:
@@ -273,7 +274,7 @@ class Contents(ABC):
             self._errors.forget(file.object)
 
     async def take_over_if_empty(self, file: OpenFile, who: Credentials) -> None:
-        """Take ownership of an empty file that belongs to another client's store.
+        """Take ownership of an empty file whose contents belong to another client's contents folder (its store).
 
         Uncommitted appends are rewritten at the file's new end.  Other uncommitted writes are lost.
         """
@@ -300,7 +301,7 @@ class Contents(ABC):
                 self._errors.add(file.object, StatusError(nfsstat3.NFS3ERR_REMOTE))
 
     async def _claim_if_empty(self, file: OpenFile, who: Credentials) -> bool:
-        """Move an empty file to this store with a ctime-guarded truncation.  Return whether this call moved it."""
+        """Assign an empty file to this contents folder by a ctime-guarded truncation.  Return whether this call did."""
         while file.known.size == 0 and not self._files.is_here(file.known) and not file.removed:
             try:
                 await self.truncate(file, sattr3(size=0), who, guard=file.known.ctime)

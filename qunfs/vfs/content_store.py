@@ -56,17 +56,17 @@ _READ_FLAGS: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
 
 _STAMP_NAME: Final = "user.sync"
 _STAMP: Final = struct.Struct(">QQq")
-"""Layout of a stamp: the object id (a reused spare file keeps its old stamp), then the :class:`SyncStamp` fields."""
+"""Layout of the sync stamp xattr: the object id (a reused file keeps its old stamp), then the :class:`SyncStamp`."""
 
 SPARES_MAX: Final = 1024
-"""Maximum number of spare files.  Each takes an inode but no blocks.
+"""Maximum number of emptied content files kept for reuse (spares).  Each takes an inode but no blocks.
 
 Alternating creations and removals need a few hundred at most.  After the removal of a whole tree, any more would never
 be used.
 """
 
 _TIMESTAMP_SLACK_NS: Final = 10_000_000
-"""Maximum amount by which a write's timestamp on the disk may be later than the time in its commit."""
+"""Maximum amount by which a content file's mtime may be later than the time sent to the replicas for that write."""
 
 
 class FolderInUse(LocalError):
@@ -96,7 +96,7 @@ class ContentStore:
             self._spare = os.fspath(folder / "spare")
             self._spares = self._count_spares()
             self._spares_lock = threading.Lock()
-            """Lock for the set of spare files, which the freeing thread also adds to."""
+            """Lock for the set of emptied files kept for reuse, which the background freeing thread also adds to."""
             self._aside: dict[int, str] = {}
             self._numbers = count()
             self.freeing: Final = BackgroundFreer()
@@ -179,7 +179,7 @@ class ContentStore:
         except OSError as error:
             if error.errno not in NO_ROOM or not self._spares:
                 raise
-            self._drop_spares()  # The disk may be out of inodes, and each spare file holds one.
+            self._drop_spares()  # The disk may be out of inodes, and each file kept for reuse holds one.
             return self._create(path, is_new)
 
     def _create(self, path: str, is_new: bool) -> int:
@@ -197,7 +197,7 @@ class ContentStore:
         return os.open(path, _OPEN_FLAGS | os.O_CREAT, _PLAIN_MODE) if fd is None else fd
 
     async def sync(self, obj: int) -> None:
-        """Sync the content file of an object that is not open, and update its stamp."""
+        """Sync the content file of an object that is not open, and record the synced size in its stamp xattr."""
         fd = self.open(obj)
         if fd is None:
             return
@@ -261,7 +261,7 @@ class ContentStore:
             _unlink(path)
 
     def _retire(self, path: str) -> bool:
-        """Empty a content file and add it to the spare files.  Return whether that succeeded."""
+        """Empty a content file and keep it in ``spare/`` for reuse.  Return whether that succeeded."""
         fd = None
         try:
             fd = os.open(path, _OPEN_FLAGS)
@@ -305,7 +305,7 @@ class ContentStore:
 
 
 def _is_plain(status: os.stat_result) -> bool:
-    """Return whether a file is a regular content file with no dirty or truncation mark and no other hard link."""
+    """Return whether a file is a regular file with one link and neither crash-recovery mode bit (dirty, truncation)."""
     return status.st_mode == stat.S_IFREG | _PLAIN_MODE and status.st_nlink == 1
 
 
@@ -333,12 +333,12 @@ def _unlink(path: str) -> None:
 
 
 def mark(fd: int) -> None:
-    """Set the dirty mark before a change that the file's size may not reveal. This clears the truncation mark."""
+    """Set the dirty mark (the sticky bit) before a change that the size may not reveal.  Clear the truncation mark."""
     os.fchmod(fd, _MARKED_MODE)
 
 
 def mark_cut(fd: int) -> None:
-    """Set the truncation mark on a fully committed content file that is about to be shortened."""
+    """Set the truncation mark (the executable bit) on a fully committed content file that is about to be shortened."""
     os.fchmod(fd, _CUT_MODE)
 
 
@@ -365,7 +365,7 @@ class SyncStamp(NamedTuple):
 
 
 def stamp(fd: int, obj: int, new: SyncStamp) -> None:
-    """Write a content file's stamp.  On failure remove the old one, since a missing stamp only weakens recovery."""
+    """Write a content file's stamp xattr.  On failure remove the old one, as a missing stamp only weakens recovery."""
     try:
         os.setxattr(fd, _STAMP_NAME, _STAMP.pack(obj, *new))
     except OSError:
@@ -374,7 +374,7 @@ def stamp(fd: int, obj: int, new: SyncStamp) -> None:
 
 
 def read_stamp(fd: int, obj: int) -> SyncStamp:
-    """Return a content file's stamp, or an all-zero stamp if it has none for this object."""
+    """Return the synced size and ctime in a content file's stamp xattr, or zeros if it has none for this object."""
     with contextlib.suppress(OSError, struct.error):
         owner, synced, ctime = _STAMP.unpack(os.getxattr(fd, _STAMP_NAME))
         if owner == obj:
@@ -438,7 +438,7 @@ class ContentState(Enum):
     AHEAD = auto()
     """The file has changes that the replicas never received, or have lost."""
     BEHIND = auto()
-    """The file still has a tail that was truncated away, or the dirty mark of a change that was committed."""
+    """The file still has a tail that was truncated away, or is still marked dirty for a change that was committed."""
     SHORTENED = auto()
     """A power cut has lost the end of the file, which was never synced."""
     DAMAGED = auto()
@@ -475,15 +475,15 @@ def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[ContentS
         return ContentState.SHORTENED if is_affected else ContentState.AHEAD if is_marked(
             status
         ) else ContentState.DAMAGED, size
-    # After a kill the content file is up to date.  After a power cut it may be older than the last commit.
+    # After a kill of the mount the content file is up to date.  After a power cut it may predate the last commit.
     if is_affected and told.store and stamp.ctime < told.ctime:
         if (
             size == told.size and status.st_mtime_ns <= told.ctime + _TIMESTAMP_SLACK_NS
-        ):  # The cut undid the clearing of the mark.
+        ):  # The power cut undid the clearing of the dirty mark.
             return ContentState.BEHIND, size
         if (
             told.size == 0 and status.st_mtime_ns <= told.mtime + _TIMESTAMP_SLACK_NS
-        ):  # Truncations to other sizes are synced.
+        ):  # A truncation to any size but zero would have been synced.
             return ContentState.BEHIND, 0
     return ContentState.AHEAD, size
 

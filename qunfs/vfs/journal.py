@@ -104,7 +104,10 @@ class JournalFile:
             return False
 
     def rewrite(self, records: Sequence[bytes], seal: bool = False) -> bool:
-        """Atomically replace all records, and return whether that succeeded.  With ``seal``, also sync the file."""
+        """Atomically replace all records, and return whether that succeeded.
+
+        With ``seal``, also sync the file and mark it as valid after a restart of the machine.
+        """
         try:
             fd = None
             if records:
@@ -114,7 +117,8 @@ class JournalFile:
             if self._fd is not None:
                 os.close(self._fd)
             self._fd = fd
-            if seal or self._is_sealed:  # A replaced sealed journal must not reappear after a power cut.
+            # A journal that was sealed (valid across restarts) must not reappear after a power cut once it is replaced.
+            if seal or self._is_sealed:
                 sync_directory(self._path.parent)
             self._is_sealed = seal
         except OSError as error:

@@ -110,7 +110,7 @@ class LocalContents(Contents):
                 return fd, found
             status = os.fstat(fd)
             if found is not ContentState.BEHIND:
-                # Drop the zeros of a lost append, or a stale truncation mark.
+                # Drop the zeros that a power cut left in place of an append, or a stale truncation mark (a mode bit).
                 if size < status.st_size or is_cut(status):
                     self._syncing.changed(file.object)
                     mark(fd)
@@ -154,7 +154,7 @@ class LocalContents(Contents):
 
     @contextmanager
     def _mending(self, file: OpenFile, what: str) -> Iterator[None]:
-        """Wrap a crash-recovery commit.  Log a refusal instead of raising it."""
+        """Wrap a commit that crash recovery makes.  If the replicas refuse it, log that instead of raising."""
         file.local.mending = True
         try:
             yield
@@ -299,18 +299,20 @@ class LocalContents(Contents):
                 self.on_lost_writes()
                 self._errors.make_up(file.object, LocalLoss.ON_DISK)
             raise
-        if (file.local.fd, file.known.ctime) == (fd, ctime):  # Skip the stamp if the file has changed during the sync.
+        # Record the synced size only if the file did not change in the sync.
+        if (file.local.fd, file.known.ctime) == (fd, ctime):
             stamp(fd, file.object, SyncStamp(min(size, size_of(fd)), ctime))
 
     async def sync_before_growing(self, file: OpenFile) -> None:
-        """On an NFS server, sync before committing a size that was raised by a truncation or left by a crash."""
+        """On an NFS server, sync before committing a size that was raised by truncate(2) or left by a crash."""
         if self.on_lost_writes is not None:
             await self.sync(file)
 
     async def resize(self, file: OpenFile, new: sattr3, who: Credentials, granted: bool, guard: int | None) -> None:
         """Resize the file.  Grow the content file before the SETATTR and shrink it after, so a refusal loses no data.
 
-        If the mount is killed in between, the truncation mark makes the next open finish the truncation.
+        If the mount is killed in between, a mode bit on the content file (the truncation mark) makes the next open
+        finish the truncation.
         """
         size = new.size or 0
         if size > 0:
@@ -319,7 +321,7 @@ class LocalContents(Contents):
         async with file.lock:
             if not self._files.is_here(file.known):
                 file.lose_contents()
-                self._store.discard(file.object)  # Any content file here is from an older generation of the file.
+                self._store.discard(file.object)  # Any content file here predates the other client's takeover.
             if size == 0 and file.local.loaded and file.local.fd is None:
                 fd, before = None, 0
             else:
@@ -340,14 +342,14 @@ class LocalContents(Contents):
                     mark_cut(fd)
                     file.local.cut = True
                 if file.removed:
-                    # Mark the file dirty, because a queued removal may still be lost.
+                    # Mark the content file dirty, because the file's removal may still be queued, and could be lost.
                     if fd is not None and size < before:
                         mark(fd)
                         file.local.marked, file.local.cut = True, False
                     file.note_change(who, self._files.now_ns())
                 else:
                     await self._send_size(file, new, who, before, granted, guard)
-                # There is no descriptor if another store owns the file.
+                # There is no descriptor if the contents are on another client's disk.
                 if file.local.fd is not None and size < before:
                     await self._cut(file, file.local.fd, size, who)
             file.settle(changes)

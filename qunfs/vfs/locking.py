@@ -34,7 +34,7 @@ from qunfs.vfs.open_file import OpenFile
 log = logging.getLogger(__name__)
 
 RETURN_S: Final = 2.0
-"""Seconds that a front end spends returning its lock claims at shutdown.  Other clients can revoke the rest."""
+"""Seconds that a front end spends at shutdown returning its claims to lock ranges.  Others can revoke the rest."""
 
 
 class _HasLocker(Protocol):
@@ -46,7 +46,7 @@ T = TypeVar("T", bound=_HasLocker)
 
 
 class LockerIdentity(NamedTuple):
-    """The identity of a locker (client index, location hash and readable label), and the nursery for its tasks."""
+    """The identity of a client's lock manager (client index, location hash, label), and the nursery for its tasks."""
 
     client: int
     place: bytes
@@ -67,7 +67,7 @@ class PageCacheHooks(Protocol):
 
 
 class FileLocks:
-    """The glue between a mount's locker and its open files.
+    """The glue between a mount's file-lock manager (``Locker``) and its open files.
 
     The mount must send all requests through :attr:`service`, which fences them when a lock is lost.
     """
@@ -80,7 +80,7 @@ class FileLocks:
         make_pages: Callable[[MetadataService, Locker], PageCacheHooks],
         expire_names: Callable[[bytes], Awaitable[None]] | None = None,
     ) -> None:
-        """Create the locker and the fenced service.
+        """Create the lock manager, and the metadata service that fences requests after a lock is lost.
 
         ``make_pages`` builds the file layer on top of them.  ``expire_names`` expires the kernel's cached names that
         the given lease does not cover.
@@ -102,7 +102,7 @@ class FileLocks:
             if file is not None and self._ends_writing(gap):
                 if file.dirty:
                     await self._layer.commit(file)
-                # Report losses here too, since programs often ignore close(2).
+                # Report lost writes here too, since programs often ignore errors from close(2).
                 if status := self._files.errors.error_since(gap.obj):
                     raise StatusError(status)
         finally:
@@ -111,7 +111,7 @@ class FileLocks:
                 raise LockLost
 
     def has_nothing_to_tell(self, file: OpenFile) -> bool:
-        """Return whether an unlock has neither writes to commit nor a loss to report."""
+        """Return whether an unlock has neither writes to commit nor lost writes to report."""
         return not file.dirty and self._files.errors.error_since(file.object) is None
 
     def _ends_writing(self, gap: Lock) -> bool:
@@ -200,7 +200,7 @@ class FileLocks:
                 raise
 
     async def settle(self, obj: int, users: Collection[int]) -> None:
-        """Commit the writes that a claim guards and flush the write-back queue, before the claim shrinks."""
+        """Commit the writes made under locks and flush the write-back queue, before the mount returns lock ranges."""
         for file in self._guarded(obj, users):
             try:
                 if file.users:
@@ -210,26 +210,26 @@ class FileLocks:
                 # Errors in other files are reported to their own writers.
                 if file.object == obj or isinstance(error, OperationGivenUp):
                     raise
-        # Flush now.  Releasing the claim would wait for the queue anyway, and would serve no requests meanwhile.
+        # Flush now.  Returning the lock ranges would wait for the queue anyway, and would serve no requests meanwhile.
         with contextlib.suppress(QunfsError):
             await self._files.write_back.flush()
 
     async def _commit(self, file: OpenFile) -> None:
         if file.replicated is not None:
             await self.pages.send_mapped(file)
-        async with file.lock:  # Wait for any commit in progress, because it may refer to the claim.
+        async with file.lock:  # Wait for any commit in progress, as it may depend on the lock ranges being returned.
             pass
         await self._layer.commit(file)
 
     async def discard(self, obj: int, users: Collection[int]) -> None:
-        """Discard the uncommitted writes that were made under a lost claim.
+        """Discard the uncommitted writes that were made under locks that this mount has lost.
 
         Local contents are kept, because no other lock holder can write to this contents folder.
         """
         for file in self._files.all():
             if file.users and file.replicated is not None:
                 with self._files.using(file.object), contextlib.suppress(*FAILURES):
-                    await self.pages.send_mapped(file)  # The fence rejects the pages of the lost claim's users.
+                    await self.pages.send_mapped(file)  # Fencing rejects the pages of the users who lost their locks.
         for file in self._guarded(obj, users):
             if file.users and file.replicated is not None:
                 with self._files.using(file.object), contextlib.suppress(*FAILURES):
@@ -254,7 +254,7 @@ def _may_have_written(file: OpenFile, users: Collection[int]) -> bool:
 
 
 def seat_of_mount(client: int, store: ContentStore, label: str, nursery: trio.Nursery) -> LockerIdentity:
-    """Return a mount's locker identity.
+    """Return the identity of a mount's lock manager.
 
     Its ``place`` is the same across restarts of the mount, but differs for a copy of the contents folder at another
     path or on another host.
@@ -266,7 +266,7 @@ def seat_of_mount(client: int, store: ContentStore, label: str, nursery: trio.Nu
 
 @contextlib.asynccontextmanager
 async def running_locker(make: Callable[[trio.Nursery], T], *, keep: bool = False) -> AsyncIterator[T]:
-    """Run the locker of the object that ``make`` builds from a nursery.  On exit, call its ``close(keep=keep)``."""
+    """Run the lock manager of what ``make`` builds from a nursery.  On exit, call its ``close(keep=keep)``."""
     async with background() as nursery:
         tasks = await nursery.start(_shielded_nursery)
         locker = None
@@ -282,7 +282,7 @@ async def running_locker(make: Callable[[trio.Nursery], T], *, keep: bool = Fals
 
 
 async def _shielded_nursery(task_status: trio.TaskStatus[trio.Nursery]) -> None:
-    """Provide a nursery that is shielded from the front end's cancellation, so its tasks can still return claims."""
+    """Provide a nursery that is shielded from the front end's cancellation, so its tasks can still return locks."""
     async with trio.open_nursery() as nursery:
         nursery.cancel_scope.shield = True
         task_status.started(nursery)
@@ -305,7 +305,7 @@ class _Signal:
 
 
 class TrioRuntime:
-    """The trio implementation of the clock, events, tasks and logging that a locker needs."""
+    """The trio implementation of the clock, events, tasks and logging that the lock manager (``Locker``) needs."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery

@@ -36,7 +36,7 @@ REMOVED_MAX: Final = 1024
 """Maximum number of cached names of removed files.  A lock file's name is soon looked up again, but most never are."""
 
 DIRECTORIES_MAX: Final = 4096
-"""Maximum number of directories with confirmed names (about 2 MiB).  Other directories have only hints."""
+"""Maximum number of directories whose cached names can answer lookups (about 2 MiB).  Others have unverified names."""
 
 ABSENT: Final = 0
 """The object id that marks a name as nonexistent (a negative cache entry)."""
@@ -48,16 +48,16 @@ PATIENCE_MAX: Final = 256
 """Upper limit for that threshold, which doubles after each listing so that useless listings add little cost."""
 
 EARLY_MAX: Final = 32
-"""Maximum number of out-of-order update replies held back.  Beyond it, the gap counts as another client's change."""
+"""Maximum number of out-of-order update replies held back.  Beyond it, the missing update counts as a remote one."""
 
 _HINT: Final = 0
-"""The epoch of bindings that are only hints."""
+"""The epoch number of cached names that are only unverified hints, and cannot answer a lookup."""
 
 _STICKY: Final = 0o1000
 
 
 Mark: TypeAlias = tuple[int, int]
-"""A directory's epoch and its eviction count, used to check that the pages of a listing belong together."""
+"""A directory's epoch (new after a remote change) and eviction count, to check that listing pages belong together."""
 
 
 class Binding(NamedTuple):
@@ -72,7 +72,7 @@ class Binding(NamedTuple):
 
 @dataclass(eq=False, slots=True)
 class _Update:
-    """The result of an update by this mount: the directory's new attributes and its changed bindings."""
+    """A new state of a directory, usually from this mount's own update: its attributes and the names that changed."""
 
     after: fattr3
     asked: float
@@ -89,7 +89,7 @@ class _Directory:
     sticky: bool
     whole: bool = False
     losses: int = 0
-    """Number of this epoch's bindings that were evicted from the cache."""
+    """Number of this directory's confirmed names that were evicted since another client last changed it."""
     patience: int = PATIENCE_MIN
     """Number of failed lookups that remain until the directory is listed."""
     patience_next: int = PATIENCE_MIN * 2
@@ -103,7 +103,7 @@ class NameCache:
     def __init__(
         self, capacity: int = NAMES_MAX, lifetime_s: float = 0.0, now: Callable[[], float] = time.monotonic
     ) -> None:
-        """Create an empty cache.  ``lifetime_s`` is the entry timeout; if it is 0, all bindings are only hints."""
+        """Create an empty cache.  ``lifetime_s`` is the entry timeout; if it is 0, no cached name answers a lookup."""
         self._capacity = capacity
         self._lifetime_s = lifetime_s
         self.is_believed: Final = lifetime_s > 0
@@ -119,13 +119,13 @@ class NameCache:
     # --- hints --------------------------------------------------------------------------------------------------------
 
     def learn(self, directory: int, name: bytes, obj: int) -> None:
-        """Cache a binding as a hint, unless the name already has one from the directory's current epoch."""
+        """Cache a name as an unverified hint, unless it is already cached for the directory's current state."""
         held, known = self._bound.get((directory, name)), self._directories.get(directory)
         if held is None or known is None or held[1] != known.epoch:
             self._bind(directory, name, obj, _HINT)
 
     def forget(self, directory: int, name: bytes) -> None:
-        """Drop a name from the cache, and demote the other names in its directory to hints."""
+        """Drop a name from the cache, and demote the other names in its directory to unverified hints."""
         self.drop(directory)
         self._bound.pop((directory, name), None)
 
@@ -160,15 +160,16 @@ class NameCache:
         return Binding(obj, known.asked, known.sticky)
 
     def saw(self, attributes: fattr3, asked: float) -> None:
-        """Record a directory's attributes: the same ctime confirms its names, and a newer one makes them hints."""
+        """Record a directory's attributes: the same ctime confirms its cached names, a newer one unconfirms them."""
         known = self._directories.get(attributes.fileid)
         if known is not None:
             self._confirm(known, attributes, asked)
 
     def found(self, attributes: fattr3, bindings: Iterable[tuple[bytes, int]], asked: float) -> Mark | None:
-        """Cache bindings from a lookup or listing that returned these directory attributes.
+        """Cache the names from a lookup or listing that returned these directory attributes.
 
-        Return a mark for :meth:`listed` if the bindings are now confirmed, or None if they are only hints.
+        Return a token for :meth:`listed` if the names can now answer lookups, or None if they are only unverified
+        hints.
         """
         directory = attributes.fileid
         known = self._directories.get(directory)
@@ -200,7 +201,7 @@ class NameCache:
             return
         del self._updating[directory]
         known = self._directories.get(directory)
-        if known is not None and known.early:  # No reply can fill the gap now, so another client made that change.
+        if known is not None and known.early:  # No reply is outstanding, so the missing update was another client's.
             self._stop_waiting(known)
 
     def changed(self, directory: int, wcc: wcc_data, names: Mapping[bytes, int], asked: float) -> None:
@@ -232,7 +233,7 @@ class NameCache:
         self._outdated = self._now()
 
     def drop(self, directory: int) -> None:
-        """Demote all cached names of a directory to hints."""
+        """Demote all cached names of a directory to unverified hints, which cannot answer a lookup."""
         self._directories.pop(directory, None)
 
     # --- listings -----------------------------------------------------------------------------------------------------
@@ -274,7 +275,7 @@ class NameCache:
         return True
 
     def _stop_waiting(self, known: _Directory) -> None:
-        """Stop waiting for a missing update, which must be another client's, and start a new epoch."""
+        """Stop waiting for a missing update, which must be another client's, and unconfirm the earlier names."""
         self._start_epoch(known, max(known.early.values(), key=lambda update: update.after.ctime))
 
     def _start_epoch(self, known: _Directory, update: _Update) -> None:

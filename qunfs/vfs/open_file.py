@@ -101,18 +101,18 @@ class ReplicatedState:
 
     draft: Draft
     root_ctime: int | None = None
-    """A ctime at which the file's root hash was that of the draft's base, or None until a root is known."""
+    """A ctime at which the file had the root hash that the uncommitted writes build on, or None if none is known."""
     basis: BaseVersion | None = None
     sending: trio.Event | None = None
     """While a commit with appends is in progress, an event that is set when its outcome is known."""
     next_part: trio.Event | None = None
-    """While more parts of a split append may follow, an event that is set when the next arrives or the wait ends."""
+    """While the kernel may send more parts of an append, an event set when the next arrives or the wait ends."""
     has_returned: Callable[[], bool] = lambda: False
-    """Callback that returns whether the write(2) call behind the split append is known to have finished."""
+    """Callback that returns whether the write(2) call of an append that the kernel split is known to have finished."""
     queued: Draft | None = field(default=None, kw_only=True)
-    """Without ``-o writeback``, a copy of a queued commit's draft, kept until the replicas accept the commit."""
+    """Without ``-o writeback``, a copy of the writes of a queued commit, kept until the replicas accept it."""
     is_provisional: bool = field(default=False, kw_only=True)
-    """True if the draft's base includes appends that were still queued, and may end up at another offset."""
+    """True if the version that the writes build on includes appends still queued, whose offset may yet change."""
     dropping: CheapLock = field(default_factory=CheapLock, kw_only=True)
     """Lock that is held while the kernel invalidates the file's pages."""
 
@@ -163,7 +163,7 @@ class OpenFile:
     synced: int = 0
     """Sequence number of the last change that a sync has made durable, or has found to be lost."""
     refusals: "dict[Handle, nfsstat3]" = field(default_factory=dict)
-    """Map from a handle to the error that its reads and writes return until the file is truncated."""
+    """Map from a handle that was opened on unusable contents to the error that its I/O gets until a truncation."""
 
     local: LocalState = field(default_factory=LocalState)
     replicated: ReplicatedState | None = None
@@ -244,7 +244,7 @@ class OpenFile:
         is_new = not self.removed and (self.attributes is None or attributes.ctime >= self.attributes.ctime)
         if is_new:
             if self.attributes is not None and self.attributes.store not in (b"", attributes.store):
-                self.note_misplaced()  # Another store now owns the contents, so the kernel's pages are stale.
+                self.note_misplaced()  # The contents have moved to another store, so the kernel's pages are stale.
             self.attributes = attributes
         return is_new
 
@@ -302,14 +302,14 @@ class OpenFile:
         self.mtime = max(now_ns, WALL.after(max(ctime, self.mtime)))
 
     def note_append(self, halved: bool) -> None:
-        """Wake a commit that waits for the next part of an append.  ``halved`` means that another part may follow."""
+        """Wake a commit that awaits the rest of an append that the kernel split.  ``halved``: more may follow."""
         if (state := self.replicated) is not None:
             if state.next_part is not None:
                 state.next_part.set()
             state.next_part = trio.Event() if halved else None
 
     def expect_return(self, has_returned: Callable[[], bool]) -> None:
-        """Register a callback that returns whether the write(2) call behind a split append has finished."""
+        """Register a callback that returns whether the write(2) call of an append that the kernel split has ended."""
         if self.replicated is not None:
             self.replicated.has_returned = has_returned
 
@@ -319,7 +319,7 @@ class OpenFile:
 
     @property
     def may_have_old_pages(self) -> bool:
-        """True if the kernel's pages may lack a change known here.  Fetching a new root does not invalidate them."""
+        """True if the kernel's pages may lack a change known here.  Fetching a root hash does not invalidate them."""
         return self.paged < self.rebases
 
     def note_fresh_pages(self, rebases: int) -> None:
@@ -327,7 +327,7 @@ class OpenFile:
         self.paged = max(self.paged, rebases)
 
     def awaited_part(self) -> trio.Event | None:
-        """Return the event that the next part of a split append will set, or None if no more parts are expected."""
+        """Return the event that the next part of a kernel-split append will set, or None if none is expected."""
         state = self.replicated
         return None if state is None or state.next_part is None or state.has_returned() else state.next_part
 
@@ -342,7 +342,7 @@ class OpenFile:
         if self.changes == changes and not self.removed:
             self.dirty = False
             if (local.marked or local.cut) and local.fd is not None:
-                with suppress(OSError):  # On a read-only disk the mark stays, and the next open commits again.
+                with suppress(OSError):  # On a read-only disk the dirty mark stays, and the next open recommits.
                     unmark(local.fd)
                     local.marked = local.cut = False
 
@@ -373,7 +373,7 @@ class OpenFile:
         return state
 
     def lose_contents(self) -> None:
-        """Close the content file and forget its uncommitted writes, because another store now owns the contents."""
+        """Close the content file and forget its uncommitted writes, because the contents are now stored elsewhere."""
         local = self.local
         local.close()
         local.loaded, self.dirty, local.marked, local.cut = True, False, False, False
@@ -396,7 +396,7 @@ class Handle:
     refused: int = 0
     """Value of ``WriteBack.refused``, the number of refused queued updates, when the handle was opened."""
     seen: int = field(default=0, kw_only=True)
-    """Value of ``WriteErrors.count`` at the open or the last failed fsync.  Later losses are reported to the handle."""
+    """Value of ``WriteErrors.count`` at the open or the last failed fsync.  Writes lost later fail this handle."""
     told: int = field(default=0, kw_only=True)
     """Value of ``WriteErrors.count`` when a close or fsync of the handle last failed."""
     rebases: int = field(default=0, kw_only=True)

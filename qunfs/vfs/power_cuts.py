@@ -42,7 +42,7 @@ _RENAMING_NS: Final = 60_000_000_000
 
 _WITNESS_NAME: Final = "user.tail"
 _WITNESS: Final = struct.Struct(">IqQH")
-"""Layout of a witness, which must fit in an inode.
+"""Layout of the append witness: the xattr that reveals zeros left by a power cut.  It must fit in an inode.
 
 The fields are the low bits of the object id, the time, the start of the unsynced tail, and the position of a nonzero
 byte relative to that start.
@@ -58,9 +58,9 @@ _ONE_BY_ONE_MAX: Final = 32
 Beyond it the whole file system is synced, which also waits for other programs' writes.
 """
 _FILTERED_MAX: Final = 1024
-"""Maximum number of unsynced paths to filter.  Beyond it all are synced, since filtering would slow every call."""
+"""Maximum number of unsynced paths from which a directory's fsync picks its own.  Beyond it, syncing all is cheaper."""
 _EARLY_SYNC_PAUSE_S: Final = 0.02
-"""Pause between two rounds of early syncs, so that a loop of rewrites does not keep the disk busy."""
+"""Pause between two background syncs of rewritten files, so that a loop of rewrites does not keep the disk busy."""
 
 Part = int | str
 """Something to sync: the id of an object with a content file, or the path of a directory."""
@@ -174,13 +174,16 @@ class PowerCuts:
 
 
 def note_overwrite(fd: int, end: int, offset: int, data: bytes) -> None:
-    """Remove the append witness if an overwrite puts zeros near the end, where they would look like lost data."""
+    """Remove the xattr that detects lost appends if an overwrite puts zeros near the end, which would look like one."""
     if offset + len(data) > end - _BLOCK and 0 in data[max(end - _BLOCK - offset, 0) : end - offset]:
         forget_appends(fd)
 
 
 def note_append(fd: int, obj: int, start: int, offset: int, data: bytes) -> None:
-    """Record a witness for data appended within the last synced block.  ``start`` is the size at the last sync."""
+    """Record a nonzero byte of data appended within the last synced block, so that its loss can be detected.
+
+    ``start`` is the size at the last sync.
+    """
     left_in_block = start + -start % _BLOCK - offset
     if left_in_block > 0 and offset >= start and (length := len(bytes(data[:left_in_block]).rstrip(b"\0"))):
         with suppress(OSError):
@@ -190,7 +193,7 @@ def note_append(fd: int, obj: int, start: int, offset: int, data: bytes) -> None
 
 
 def forget_appends(fd: int) -> None:
-    """Remove the append witness, before a change such as a truncation makes it invalid."""
+    """Remove the xattr that detects lost appends, before a change such as a truncation makes it invalid."""
     with suppress(OSError):
         os.removexattr(fd, _WITNESS_NAME)
 
@@ -218,7 +221,7 @@ class SyncTracker:
         self._folder, self._path_of, self._cuts = folder, path_of, cuts
         self._round = 0
         self._unsynced: dict[Part, int] = {}
-        """Map from each unsynced part to the round of its last change.  Every sync starts a new round."""
+        """Map from each unsynced file or directory to the number of syncs that had started before its last change."""
         self.failed: Final[set[int]] = set()
         """Objects for which fsync failed, so the disk has lost writes.  ``WriteErrors`` drains this set."""
         self.ends: Final[dict[Part, int]] = {}

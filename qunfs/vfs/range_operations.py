@@ -56,7 +56,7 @@ class RangeOperations:
     async def _first_data(self, handle: Handle, start: int, end: int) -> range:
         self._files.require_here(handle.file)
         data = await self._contents.first_data(handle.file, start, end)
-        await self._layer.admit(handle)  # Finding a hole counts as a read, so the user's locks must still be held.
+        await self._layer.admit(handle)  # Finding a hole counts as a read, so the user's file locks must be held.
         return data
 
     # --- changing -----------------------------------------------------------------------------------------------------

@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 FILE_HELD_MAX: Final = 16 * 1024 * 1024
 """Amount of uncommitted data in one file at which the next write first commits the file."""
 _SPLIT_APPEND_FACTOR: Final = 4
-"""Multiplier for FILE_HELD_MAX while a split append is incomplete, so that the append is committed whole."""
+"""Multiplier for FILE_HELD_MAX while the kernel may send more parts of an append, so that it is committed whole."""
 HELD_MAX: Final = 128 * 1024 * 1024
 """Limit on the uncommitted bytes of all files together."""
 SIZE_MAX: Final = 1 << 50
@@ -48,20 +48,20 @@ _RENEWALS: Final = 3
 _PAGE_BYTES: Final = 4096
 """Minimum space that a block takes on a block server."""
 _SHARE: Final = 2
-"""Divisor for the free space that drafts may fill: other mounts have drafts too, and servers may overstate it."""
+"""Divisor for the free space that uncommitted writes may fill: other mounts have some, and servers may overstate it."""
 
 
 class FreeSpaceCheck:
     """A free-space check that fails a write if the block servers are full, since many programs ignore close(2) errors.
 
-    The estimated size of the drafts only triggers early commits.  An estimate never fails a write.
+    The estimated size of the uncommitted writes only triggers early commits.  An estimate never fails a write.
     """
 
     def __init__(self, gauge: SpaceReporter, files: FileTable, commit: Callable[[OpenFile], Awaitable[None]]) -> None:
         self._gauge, self._files, self._commit = gauge, files, commit
         self._has_asked = False
         self._weight = 0
-        """Upper bound on the total weight of all drafts.  It is recomputed when it exceeds the limit."""
+        """Upper bound on the space that all uncommitted writes will need.  It is recomputed when it is too high."""
 
     async def require(self, file: OpenFile, size: int) -> None:
         """Raise OSError unless ``size`` more bytes fit on the block servers.
@@ -85,9 +85,10 @@ class FreeSpaceCheck:
         self._weight += weight
 
     async def _commit_all(self, file: OpenFile, *, within_appends: bool) -> None:
-        """Commit drafts to find out their real size, since zeros and already stored blocks take no space.
+        """Commit dirty files to find out their real size, since zeros and already stored blocks take no space.
 
-        ``within_appends`` selects either the files that are in the middle of a split append, or all the others.
+        ``within_appends`` selects either the files that are in the middle of an append that the kernel has split, or
+        all the others.
         """
         for other in self._files.all():
             state = other.replicated
@@ -123,7 +124,7 @@ class ReplicatedContents(Contents):
         self._ahead = ReadAhead(replication.nursery)
         self._space = None if replication.gauge is None else FreeSpaceCheck(replication.gauge, files, self._spill)
         self._held = 0
-        """Upper bound on the uncommitted bytes in all drafts.  It is recomputed when it reaches HELD_MAX."""
+        """Upper bound on the uncommitted bytes of all files.  It is recomputed when it reaches HELD_MAX."""
         replication.nursery.start_soon(self._commit_regularly)
         replication.nursery.start_soon(self._renew_removed_files, replication)
 
@@ -148,7 +149,7 @@ class ReplicatedContents(Contents):
         return self._roots.use_cached(file, who, attributes, asked)
 
     async def know(self, file: OpenFile, who: Credentials) -> None:
-        await self.fetch(file, who)  # Only an open may use a cached root.
+        await self.fetch(file, who)  # Only an open may use a cached root hash.
 
     def may_be_outdated(self, file: OpenFile) -> bool:
         return is_replicated(file) and (root_ctime(file) != file.known.ctime or not self._files.cached(file.object))
@@ -193,7 +194,7 @@ class ReplicatedContents(Contents):
         draft = self._roots.draft_of(file)
         if draft.appended_from is not None and offset + size > draft.appended_from:
             await self.commit(file)  # Fix the appends' offsets first, or a tailing reader could miss or repeat bytes.
-            # The appends were queued by a writer that left after a failed close.
+            # A writer that left after a failed close may have left its appends in the write-back queue.
             if await is_behind(file, self._files):
                 await self.refresh(file, handle.credentials)
         self._ahead.reading(file.object, draft, offset, size)
@@ -219,7 +220,7 @@ class ReplicatedContents(Contents):
         if not is_replicated(file):
             return await self._local.first_data(file, start, end)
         if file.draft is None or root_ctime(file) is None or not (file.removed or root_ctime(file) == file.known.ctime):
-            return range(start, end)  # stat(2) may have shown a newer size, also while the root was being fetched.
+            return range(start, end)  # stat(2) may have shown a newer size, even while fetching the root hash.
         blocks = await file.draft.first_data(range(start // BLOCK_BYTES, -(-end // BLOCK_BYTES)))
         return range(min(max(start, blocks.start * BLOCK_BYTES), end), min(blocks.stop * BLOCK_BYTES, end))
 
@@ -245,7 +246,7 @@ class ReplicatedContents(Contents):
         return len(data)
 
     def note_change(self, file: OpenFile, writer: Credentials) -> None:
-        """Mark the file dirty, and add it to the unsaved list so that the next mount can detect a loss after a kill."""
+        """Mark the file dirty, and list it in ``FOLDER/unsaved`` so that after a kill the next mount sees the loss."""
         file.note_change(writer, self._files.now_ns(), self._files.step_ns)
         if self._unsaved is not None and not file.removed:
             self._unsaved.add(file.object, writer)
@@ -327,7 +328,7 @@ class ReplicatedContents(Contents):
         state = file.replicated
         if state is None or file.removed:
             return False
-        state.root_ctime = 0  # Make the next fetch adopt the real root, even if its ctime is older.
+        state.root_ctime = 0  # Make the next fetch adopt the replicas' root hash, even if its ctime is older.
         self._kernel.misplaced(file)
         queued, state.queued = state.queued, None
         if queued is not None:
@@ -376,7 +377,7 @@ class ReplicatedContents(Contents):
 
 
 async def _store_removed(file: OpenFile, draft: Draft, size: int) -> None:
-    """Upload the draft of a removed file without a commit.  Only this client knows the new root hash."""
+    """Upload the in-memory writes of a removed file without a commit.  Only this client knows the new root hash."""
     used = min(size, file.known.used + draft.weight)
     draft.begin_at(await draft.store(size))
     file.set_attributes(file.known._replace(size=size, used=used))

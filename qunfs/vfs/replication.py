@@ -35,7 +35,7 @@ class BlockAccess:
     gauge: SpaceReporter | None = None
     for_shortening: Servers | None = None
     for_queue: Servers | None = None
-    """The same block servers, for the blocks of queued commits, which are sent ahead of all other blocks."""
+    """The same block servers, for the blocks of commits in the write-back queue, which are sent before all others."""
 
 
 @dataclass(frozen=True, slots=True)

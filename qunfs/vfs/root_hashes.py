@@ -73,7 +73,10 @@ async def is_behind(file: OpenFile, files: FileTable) -> bool:
 
 
 class RootCommitter:
-    """The logic that rebases drafts onto the current root hash and commits them.  Raises StatusError and OSError."""
+    """The logic that rebases a file's uncommitted writes (its draft) onto the current root hash, and commits them.
+
+    The methods raise StatusError and OSError.
+    """
 
     def __init__(
         self,
@@ -83,7 +86,7 @@ class RootCommitter:
         vault: EncryptedStore,
         nursery: trio.Nursery | None = None,
     ) -> None:
-        """Create the tracker.  ``nursery`` is needed only to commit appends."""
+        """Create the committer.  ``nursery`` is needed only to commit appends."""
         self._nursery = nursery
         self._service, self._contents, self._files, self._vault = service, contents, files, vault
         self._kernel = files.kernel
@@ -100,7 +103,7 @@ class RootCommitter:
         return self.state_of(file).draft
 
     async def follow(self, file: OpenFile, who: Credentials) -> bool:
-        """Fetch the attributes and root hash, and rebase the draft onto that root.  Return whether a root was given."""
+        """Fetch the attributes and root hash, and rebase uncommitted writes on it.  Return whether one was given."""
         obj, asked = file.object, self._files.inodes.now()
         status, attributes, root = self._files.write_back.contents(obj, who) or await ask_for_root(
             self._service, obj, who
@@ -134,7 +137,7 @@ class RootCommitter:
         return True
 
     async def has_moved_on(self, file: OpenFile, who: Credentials, base: Version, error: OSError) -> bool:
-        """Return whether an EIO may only mean that gc deleted version ``base``.  If so, the draft is now rebased."""
+        """Return whether an EIO may only mean that gc deleted version ``base``.  If so, a newer one is now in use."""
         if error.errno != errno.EIO or file.removed:
             return False
         return await self.follow(file, who) and self.draft_of(file).base != base
@@ -210,9 +213,9 @@ class RootCommitter:
         return is_plain and file.handles <= 1 and not (file.can_be_mapped or self._files.write_back.joins_changes)
 
     async def commit(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None) -> None:
-        """Upload the draft and commit its root hash, retrying after conflicts.  The caller holds the file's lock.
+        """Upload the uncommitted writes and commit the new root hash, retrying after conflicts.
 
-        If ``new.wrote`` is false, this is a truncation to ``new.size``.
+        The caller holds the file's lock.  If ``new.wrote`` is false, this is a truncation to ``new.size``.
         """
         size = None if new.wrote else new.size
         basis = None if file.replicated is None else file.replicated.basis
@@ -255,7 +258,7 @@ class RootCommitter:
                 raise StatusError(nfsstat3.NFS3ERR_ACCES)
             if file.removed:
                 return
-            if self.draft_of(file).base == base:  # No conflict, so the blocks were refused as stored too long ago.
+            if self.draft_of(file).base == base:  # No conflict: the blocks were stored too long ago to be gc-safe.
                 whole, stored = {}, self._files.now_ns()
         raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
 
@@ -301,7 +304,7 @@ class RootCommitter:
         return result
 
     def _committed(self, file: OpenFile, version: Version, attributes: fattr3, asked: float) -> None:
-        """Record a successful or queued commit: start an empty draft on the new version and update the caches."""
+        """Record a successful or queued commit: base further writes on the new version, and update the caches."""
         was_local = file.replicated is None
         # Bypass state_of(), which would record this client's own truncation as a loss of local writes.
         state = file.replicated or file.become_replicated(Draft(self._vault))
@@ -356,12 +359,12 @@ class AppendRetrier:
             _QueueBypass(client), 1, secrets.randbits
         )  # This service never creates object ids.
         self._number, self._lost, self._began = -1, 0, 0.0
-        """The current entry's queue position, its conflicts before the last, and the start of its last attempt."""
+        """The append's position in the write-back queue, its conflicts before the last, and its last try's start."""
 
     async def repeat(self, entry: Entry, now_ns: int) -> None:
-        """Replace the first queue entry by a rebased commit, which waits until its blocks are stored.
+        """Replace the first write-back queue entry by a rebased commit, which waits until its blocks are stored.
 
-        Raises OSError and QunfsError, or StatusError if the root cannot be fetched or the attempts run out.
+        Raises OSError and QunfsError, or StatusError if the root hash cannot be fetched or the attempts run out.
         """
         old, backlog = entry.member, self._holder.backlog
         self._lost = self._lost + 1 if self._number == backlog.done else 0
@@ -395,11 +398,11 @@ class AppendRetrier:
 
 
 def outbox_of(client: LeaseHoldingClient | None, access: BlockAccess | None) -> Outbox | None:
-    """Create the outbox for queued commits, or return None if contents are local or nothing is ever queued."""
+    """Create the uploader for queued commits' blocks, or return None if contents are local or nothing is queued."""
     if client is None or access is None:
         return None
     space = (lambda: math.inf) if access.gauge is None else access.gauge.space
-    # Use a vault without a cache, because the outbox outlives the mount's block cache.
+    # Use an encrypted store without a cache, because the uploader outlives the mount's block cache.
     repeating = AppendRetrier(client, EncryptedStore(access.servers, access.seal))
     return Outbox(client, access.for_queue or access.servers, space, access.grace_s, repeating.repeat)
 
@@ -413,9 +416,9 @@ async def after_losing(service: MetadataService, who: Credentials, obj: int, los
 async def after_winning(
     service: MetadataService, who: Credentials, attributes: fattr3 | None, lost: int, attempt_s: float
 ) -> None:
-    """Honor a pause request after a successful commit, unless the request may be this commit's own.
+    """After a successful commit, pause if a conflicting writer asked for it, unless the request may be our own.
 
-    The request is then cleared, because the client that made it may have died.
+    The request is then cleared from the file's attributes, because the client that made it may have died.
     """
     if attributes is not None and attributes.pause_ms:
         with contextlib.suppress(QunfsError, OSError):  # The commit has already succeeded.

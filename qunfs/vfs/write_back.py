@@ -52,7 +52,7 @@ RETURN_S: Final = 0.5
 _UNLINKING: Final = ("dir.remove", "dir.rename")
 
 CARRIED_MAX: Final = 4 << 20
-"""Maximum bytes of blocks in the queue.  This is less than the overdraft that the block servers allow a client."""
+"""Maximum bytes of blocks in the write-back queue: less than a nearly full block server still accepts from a client."""
 _QUEUED_BYTES_MIN: Final = 256 << 10
 """Bytes of blocks that the queue may always hold, however slow the block servers have been."""
 _SPACE_MIN: Final = 16 * CARRIED_MAX
@@ -61,7 +61,7 @@ _SPACE_MIN: Final = 16 * CARRIED_MAX
 With less, or if too few servers report their space, commits are synchronous so that programs see storage errors.
 """
 TOGETHER_S: Final = 0.01
-"""Time for which queued blocks wait for more blocks, so that the batch shares one sync."""
+"""Time for which queued blocks wait for more blocks, so that the batch shares one disk sync on the block servers."""
 _POLL_S: Final = 1.0
 
 
@@ -84,7 +84,7 @@ class Outbox:
         self._client, self._holder = client, client.holder
         self._servers, self._space, self._grace_s, self._repeat_at = servers, space, grace_s, repeat
         self._limit_bytes: float = _QUEUED_BYTES_MIN
-        """Limit on queued block bytes: what the block servers can store well within a recall, at the last speed."""
+        """Limit on queued block bytes: what can be uploaded well within a delegation recall, at the last speed."""
         self.unstored: Final[dict[int, tuple[Credentials, Exception]]] = {}
         """Map from each file whose upload failed to its writer and the error, for the file layer to report."""
         self._has_work, self._is_awaited = trio.Event(), trio.Event()
@@ -181,7 +181,7 @@ class Outbox:
         commit = entry.member
         log.error("object %x: its queued writes cannot be stored: %s", commit.home, error)
         self.unstored[commit.home] = commit.credentials, error.with_traceback(None)
-        self._release([entry], NEVER)  # This storage time makes the replicas refuse the commit.
+        self._release([entry], NEVER)  # This upload timestamp makes the replicas refuse the commit.
 
     def _release(self, commits: list[Entry], stored: int) -> None:
         """Stamp commits with the time at which their blocks were stored, and release them for sending."""
@@ -200,7 +200,7 @@ class Outbox:
 
 
 class OutboxAdapter:
-    """An adapter for ``MetadataService`` that puts one commit into an outbox instead of sending it."""
+    """An adapter for ``MetadataService`` that puts one commit and its blocks in the write-back queue, unsent."""
 
     def __init__(self, outbox: Outbox, blocks: dict[bytes, bytes], appended: bytes) -> None:
         self._outbox, self._blocks, self._appended = outbox, blocks, appended
@@ -253,7 +253,10 @@ class WriteBack:
             to(self._lost_at_start.pop())
 
     def outbox_for(self, obj: int, size: int, *, is_empty: bool) -> Outbox | None:
-        """Return the outbox if this commit is likely to be queued, or None.  By default, the file must be empty."""
+        """Return the block uploader if this commit is likely to be queued, or else None.
+
+        In write-through mode, only the commit of a file that was empty is queued, and only within :meth:`deferring`.
+        """
         if self.client is None or self.outbox is None or not self.lease_on(obj):
             return None
         if self.joins_changes and (not is_empty or obj not in self.client.holder.deferred or obj in self.spared):
@@ -261,7 +264,7 @@ class WriteBack:
         return self.outbox if self.outbox.has_room(size) else None
 
     async def wait_for_room(self, obj: int, size: int) -> None:
-        """Wait until a commit of ``size`` bytes fits in the queue.  An unqueued commit would wait for all of it."""
+        """Wait until a commit of ``size`` bytes fits in the queue.  A direct commit would wait for the whole queue."""
         while (
             self.outbox is not None and self.outbox.is_crowded(size) and not self.joins_changes and self.lease_on(obj)
         ):
@@ -285,9 +288,9 @@ class WriteBack:
         return self.client is not None and self.client.lacks(directory, name, who)
 
     def contents(self, obj: int, who: Credentials) -> CONTENTSres | None:
-        """Return a delegated file's attributes and root hash from the local copy, or None.
+        """Return a delegated file's attributes and root hash from the client's copy of the object, or None.
 
-        Every open and unlink needs the root, and an ordinary query costs more.
+        Every open and unlink needs the root hash, and an ordinary query costs more.
         """
         rows = None if self.client is None else self.client.contents_here(obj, who)
         return None if rows is None else CONTENTSres(nfsstat3.NFS3_OK, fattr3_of(obj, rows[0]), rows[1])

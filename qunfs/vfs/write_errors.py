@@ -71,7 +71,7 @@ _STATUS_OF: Final = {
     errno.EIO: nfsstat3.NFS3ERR_IO.value,
 }
 _SUPERSEDED: Final = GONE | {nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_NOT_SYNC}
-"""Statuses that mean that another client has removed or rewritten the file, so it needs no loss note."""
+"""Statuses that mean that another client has removed or rewritten the file, so it need not be marked as incomplete."""
 
 UNSAVED: Final = "unsaved"
 _HEAD_BYTES: Final = 64
@@ -172,7 +172,7 @@ class WriteErrors:
         self._all().pop(obj, None)
 
     def noted(self, obj: int) -> None:
-        """Record that the replicas have stored a loss note for the file."""
+        """Record that the file's attributes on the replicas now show that it has lost writes."""
         if loss := self._all().get(obj):
             loss.is_noted = True
 
@@ -296,17 +296,17 @@ class LossNotes:
         nursery: trio.Nursery | None,
         unsaved: "UnsavedFileList | None",
     ) -> None:
-        """Start with no notes.  ``learn`` gets the attributes of each reply, and ``nursery`` runs the retries."""
+        """Start with no files marked.  ``learn`` gets the attributes of each reply, and ``nursery`` runs retries."""
         self._service, self._errors, self._inodes, self._learn = service, errors, inodes, learn
         self._nursery, self._unsaved = nursery, unsaved
         self.own: Final[OrderedDict[int, Credentials]] = OrderedDict()
-        """Map from each file on which this front end has set a loss note to the credentials that it used."""
+        """Map from each file that this front end has marked as having lost writes to the credentials that it used."""
         self._author = 1 + secrets.randbelow((1 << AUTHOR_BITS) - 1)
         self._waiting: set[int] = set()
         self._in_order = CheapLock()
 
     async def leave(self, obj: int, who: Credentials, error: Exception) -> None:
-        """Set a loss note on a file whose writes could not be stored, retrying in the background if necessary."""
+        """Mark a file on the replicas as having lost writes, retrying in the background if necessary."""
         if isinstance(error, LockLost) or (isinstance(error, StatusError) and error.status in _SUPERSEDED):
             return
         loss = _STATUS_OF[errno_for(error)]
@@ -327,7 +327,7 @@ class LossNotes:
         self._waiting.discard(obj)
 
     async def take_over(self) -> None:
-        """Set loss notes on the files that the previous mount left unsaved.
+        """Mark the files whose writes the previous mount never stored as having lost writes.
 
         Where that fails, this mount itself refuses to link or rename the file.  Another client may have rewritten such
         a file since, but that cannot be distinguished from an append to the incomplete data.
@@ -337,20 +337,20 @@ class LossNotes:
             for obj, writer in list(left.items()):
                 log.warning("object %x: the last mount ended before it had stored the file's last writes", obj)
                 await self._set(obj, writer, CUT_SHORT, 0)
-        for obj in left:  # Files whose note was set have been removed from the list by now.
+        for obj in left:  # Files that were marked on the replicas have been removed from the list by now.
             self._errors.add(obj, StatusError(nfsstat3.NFS3ERR_IO), is_told_otherwise=True)
 
     async def take_back(self, obj: int) -> None:
-        """Clear this front end's own loss note from a clean file, if all its writes have been stored after all."""
+        """Clear the lost-writes flag that this front end set on a clean file, if its writes were stored after all."""
         if obj in self.own and not self._errors.has(obj):
             await self._set(obj, self.own[obj], 0, self._author)
 
     async def emptied(self, obj: int, who: Credentials) -> None:
-        """Clear the loss note, whichever client set it, from a file that was truncated to zero."""
+        """Clear the lost-writes flag, whichever client set it, from a file that was truncated to zero."""
         await self._set(obj, who, 0, 0)
 
     async def _set(self, obj: int, who: Credentials, loss: int, author: int) -> bool:
-        """Set a loss note, or clear it if ``loss`` is 0.  Return True on success or a final refusal, False to retry."""
+        """Set the lost-writes flag, or clear it if ``loss`` is 0.  Return False if the caller should retry."""
         try:
             async with self._in_order:
                 asked = self._inodes.now()
@@ -375,11 +375,11 @@ class LossNotes:
         return status is not nfsstat3.NFS3ERR_NOSPC
 
     async def require_whole(self, obj: int, who: Credentials, replaces: bool) -> None:
-        """Raise the cause of a locally recorded loss.  The replicas themselves enforce other clients' loss notes."""
+        """Raise if this client knows that the file lost writes.  The replicas enforce the flags of other clients."""
         errors = self._errors
         if errors.is_noted(obj):
             attributes = (await self._service.getattr(who, obj)).obj_attributes
-            # Another mount has truncated the file to zero and cleared the note.
+            # Another mount has truncated the file to zero and cleared its lost-writes flag.
             if attributes is not None and not attributes.loss and errors.is_noted(obj):
                 errors.forget(obj)
         errors.require_whole(obj)
@@ -436,7 +436,7 @@ class UnsavedFileList:
             self._write(self._slots[obj], _SLOT.pack(obj, writer.uid, writer.gid))
 
     def drop(self, obj: int) -> None:
-        """Remove a file from the list, once its writes are committed, their loss is noted, or it is removed."""
+        """Remove a file from the list, once it is committed, removed, or flagged on the replicas as incomplete."""
         if (slot := self._slots.pop(obj, None)) is not None:
             self.left.pop(obj, None)
             self._free.append(slot)

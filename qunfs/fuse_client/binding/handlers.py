@@ -62,7 +62,7 @@ _ERRNO_OF: Final = {
     nfsstat3.NFS4ERR_NOXATTR: errno.ENODATA,
     nfsstat3.NFS4ERR_XATTR2BIG: errno.E2BIG,
 }
-"""The errnos of NFS statuses that are not named after theirs.  A status with none, such as a bad cookie, gives EIO."""
+"""The errnos for NFS statuses whose names match no errno.  Other such statuses, like a bad cookie, give EIO."""
 
 _LOGGED: Final = (
     (WrongClock, errno.ETIME),

@@ -102,7 +102,8 @@ class interruptible:
 
 async def watch(give_up: Callable[[trio.lowlevel.Task], bool], patience: float = math.inf) -> None:
     """Until cancelled, abort requests whose thread is being killed or that have waited ``patience`` seconds."""
-    seen: dict[interruptible, tuple[float, float]] = {}  # Each request began between its two times.
+    # The earliest and latest time at which each request can have begun.
+    seen: dict[interruptible, tuple[float, float]] = {}
     now = trio.current_time()
     while True:
         await trio.sleep(min(LOOK_S, patience / 4))

@@ -30,7 +30,7 @@ IDLE_S: Final = 0.001
 """Time to wait for the next request before yielding to trio.  Programs in a loop send theirs sooner."""
 
 AWAKE_S: Final = 0.0001
-"""Time for which that wait busy-polls before it sleeps.  Most programs need no longer between two requests."""
+"""Time for which the wait for a request busy-polls before it sleeps.  Most programs need no longer between two."""
 
 TICK_S: Final = 0.05
 """Interval of the timer signal that interrupts a read of the FUSE device that finds no request."""
@@ -141,7 +141,7 @@ class RequestWait:
                 return
             if (self._other, select.POLLIN) not in events or not self._serve_other():
                 break
-            # Serve the request now, because a faulty server could keep the other descriptor readable forever.
+            # Serve the FUSE request now, because a faulty replica could keep its connection readable forever.
             if (fd, select.POLLIN) in events:
                 return
         self._last = None

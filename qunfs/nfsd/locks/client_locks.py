@@ -1,4 +1,4 @@
-"""The locks that NFS clients hold or wait for, stored in the server's locker and limited by quotas.
+"""The locks that NFS clients hold or wait for, stored in the cluster-wide locking (``Locker``) and limited by quotas.
 
 A waiting request is *offered* to its client once nothing conflicts with it.  An offer excludes other owners like a
 lock, but changes its owner's locks only when the client accepts it.  So a client that no longer wants the lock keeps
@@ -42,7 +42,7 @@ class Waiter:
 
 
 class ClientLocks:
-    """The table of held and waiting locks.  Methods raise the locker's errors.
+    """The table of NFS clients' held and waiting locks.  Methods raise the errors of the ``Locker`` that stores them.
 
     ``on_wait`` is called with each new waiter, and must arrange for it to be accepted or withdrawn.
     """
@@ -68,13 +68,13 @@ class ClientLocks:
         return [waiter for waiters in self._waiting.values() for waiter in waiters]
 
     def has(self, lock: Lock) -> bool:
-        """Return whether a lock's owner already holds its whole range.  Offers count, as they may be accepted."""
+        """Return whether a lock's owner already holds its whole range, counting locks offered to it by GRANTED."""
         offers = [waiter.lock for waiter in self._waiting.get(lock.obj, ()) if waiter.is_offered]
         own = [one.span for one in (*self._locker.held(lock.obj), *offers) if one.owner == lock.owner]
         return covers(own, lock._replace(kind=Kind.RECORD).span)
 
     async def obstacle(self, wanted: Lock, who: Credentials) -> Lock | None:
-        """Return a conflicting lock or offer from anywhere in the cluster, or None."""
+        """Return a conflicting lock, held or being granted, from anywhere in the cluster, or None."""
         return await self._locker.test(wanted, who).outcome()
 
     async def lock(self, wanted: Lock, who: Credentials, *, reclaim: bool = False) -> bool:
@@ -127,7 +127,7 @@ class ClientLocks:
         return next((one for one in waiters if one.lock._replace(note=wanted.note, uid=wanted.uid) == wanted), None)
 
     def accept(self, waiter: Waiter) -> None:
-        """Turn an offer into a lock, unless it has ended.  No quota applies, because the client relies on it."""
+        """Make a lock offered by GRANTED held, if the offer stands.  No quota applies: the client relies on it."""
         if waiter.is_offered:
             self._dequeue(waiter)
             if not self._locker.accept(waiter.request):
@@ -151,9 +151,9 @@ class ClientLocks:
         return ended
 
     def _lost(self, locks: list[Lock]) -> None:
-        """Report lost locks to ``on_lost``, and remove them from the locker.
+        """Report lost locks to ``on_lost``, and remove them from the cluster-wide locking.
 
-        Otherwise the locker would fence their users on every client machine, and forever if the holder is dead.
+        Otherwise that would fence their users on every client machine, and forever if the holder is dead.
         """
         self._on_lost(locks)
         for lock in locks:
@@ -161,9 +161,10 @@ class ClientLocks:
         self._count(locks[0].obj)
 
     def _prepare(self, span: Lock, changed: Callable[[list[Lock], Lock], Iterable[Lock]]) -> None:
-        """Accept the owner's offers that overlap ``span``, and check the quota for a lock or unlock there.
+        """Accept the owner's pending grants that overlap ``span``, and check the quota for a lock or unlock there.
 
-        An owner's next call may arrive before its reply to an offer.  That late reply must then change nothing.
+        An owner's next call may arrive before its reply to a GRANTED callback.  That late reply must then change
+        nothing.
         """
         for waiter in list(self._waiting.get(span.obj, ())):
             if waiter.lock.owner == span.owner and waiter.lock.overlaps(span):

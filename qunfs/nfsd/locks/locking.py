@@ -20,7 +20,7 @@ MakeData = Callable[[MetadataService, ContentStore], FileData]
 
 
 class ServerLocks:
-    """An NFS server's locker, with the metadata service and file data that the locker fences.
+    """An NFS server's agent for cluster-wide locks (``Locker``), with the service and file data that it fences.
 
     It implements the locker's ``FileCache`` interface.  Between calls the server keeps only unstable writes, and NFS
     clients manage their own caches.
@@ -29,7 +29,7 @@ class ServerLocks:
     def __init__(
         self, service: MetadataService, client: int, store: ContentStore, make_data: MakeData, nursery: trio.Nursery
     ) -> None:
-        """Create the locker, identified by its contents folder.
+        """Create the agent for cluster-wide locks, identified by its contents folder.
 
         The next server that uses the same folder, even on another machine, is its successor.  A server that uses a copy
         of the folder is not.
@@ -56,8 +56,8 @@ class ServerLocks:
 def server_locks(
     service: MetadataService, client: int, store: ContentStore, make_data: MakeData
 ) -> contextlib.AbstractAsyncContextManager[ServerLocks]:
-    """Return a context manager that runs the server's locker.
+    """Return a context manager that runs the server's agent for cluster-wide locks.
 
-    The clients' locks stay claimed at the replicas on exit, so that clients can reclaim them after a restart.
+    The clients' locks stay reserved at the replicas on exit, so that clients can reclaim them after a restart.
     """
     return running_locker(lambda tasks: ServerLocks(service, client, store, make_data, tasks), keep=True)

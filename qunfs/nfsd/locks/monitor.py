@@ -25,7 +25,7 @@ log = logging.getLogger("qunfs.nfs")
 RECLAIM_S: Final = 1.0
 """A client normally sends its next reclaim within this time."""
 REVIEW_S: Final = 15.0
-"""Time without a reclaim after which a review assumes that the client has no more locks."""
+"""Time without a reclaim after which a client that was asked to reclaim its locks is assumed to have no more."""
 UNREACHABLE_S: Final = 2.0
 """Time after which a new client is assumed to have no locks if neither its lockd nor its rpc.statd replies."""
 _RECONNECT_STEPS: Final = 3
@@ -56,7 +56,7 @@ class Client:
     seen_at: float = -math.inf
     reclaims: int = 0
     is_unaware: bool = False
-    """True if the client is in the saved monitor list, and has yet to be notified of the server's restart."""
+    """True if the client was monitored before the server's restart, and has yet to be notified of that restart."""
     is_cut_off: bool = False
     """True if the client stopped replying during the grace period, so some of its reclaims may be missing."""
     is_suspect: bool = False
@@ -64,14 +64,14 @@ class Client:
     needs_no_monitor: bool = False
     """True if the client has called SHARE or NM_LOCK, which are meant for clients without a status monitor."""
     doubted: dict[int, list[Lock]] = field(default_factory=dict)
-    """Map from file id to the locks that the client has yet to reclaim in the current review."""
+    """Map from file id to the locks that the client was asked to reclaim, and has not reclaimed yet."""
     last_review: float = -math.inf
     next_review: float = -math.inf
 
     def moved(self) -> None:
         """Reset the client after its server address has left or joined this machine.
 
-        A running review is voided, because it may have missed reclaims.
+        A running check of its locks is invalidated, because it may have missed reclaims.
         """
         self.state, self.is_suspect, self.doubted = State.UNKNOWN, True, {}
 
@@ -82,7 +82,10 @@ class Client:
 
 
 class Monitor:
-    """The state machine that probes, notifies and reviews clients.  ``start`` runs a job in the background."""
+    """The state machine that probes NFS clients for reboots, and asks them to reclaim their locks.
+
+    ``start`` runs a job in the background.
+    """
 
     def __init__(
         self,
@@ -114,20 +117,20 @@ class Monitor:
         return [client for known in self._clients.values() for client in known.values()]
 
     def prune(self) -> None:
-        """Forget the oldest clients if there are too many, except those in the monitor list."""
+        """Forget the oldest clients if there are too many, except those saved on disk as possible lock holders."""
         for address in list(self._clients)[:-_CLIENTS_KEPT]:
             if not any(link in self._listed.boots for link in self._clients[address]):
                 del self._clients[address]
 
     def is_served(self, link: AddressPair) -> bool:
-        """Return whether this machine has the link's server address and is already reading calls sent to it."""
+        """Return whether this machine has the server address that a client uses, and already reads calls sent to it."""
         is_here = link.local is None or self._callbacks.has_address(link.local)
         return is_here and self.opens_at(link.local or link.address) <= trio.current_time()
 
     async def probe(self, client: Client, patience_s: float = math.inf) -> tuple[int | None, int | None]:
         """Return a client's NSM state number and its lockd's port, each None if there is no reply.
 
-        If either has changed, a client in the monitor list is marked as suspect of a reboot.
+        If either has changed, a client that may hold locks is marked as suspected of a reboot.
         """
         state, port, own_state = None, None, self._listed.state
 
@@ -170,7 +173,7 @@ class Monitor:
             client.state = state
             client.is_unaware &= state is State.UNREACHABLE
             client.is_cut_off &= client.is_unaware
-        # Otherwise a call that became too old while waiting would trigger another notification when it is resent.
+        # Otherwise a call that expired while it waited for this would trigger another SM_NOTIFY when it is resent.
         client.seen_at = trio.current_time()
         settled.set()
 

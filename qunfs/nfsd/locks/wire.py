@@ -72,7 +72,7 @@ class nlm4_lock(NamedTuple):
         end = min(self.offset + self.length, END) if self.length else END
         kind = Kind.BOTH if (start, end) == (0, END) else Kind.RECORD
         where = str(host.address).encode() + b" " + host.name
-        # Hash the owner's handle, to bound the size of the monitor list.
+        # Hash the owner's handle, to bound the size of the file in which lost locks are saved.
         owner = Owner(host, svid, blake2b(handle, digest_size=8).digest())
         return Lock(obj, owner, start, end, exclusive, kind, svid, origin, where)
 
