@@ -136,18 +136,18 @@ class Attack:
         )  # fmt: skip
 
     def newest_view(self) -> dict[int, Signed]:
-        """Return the most advanced histories of a quorum of servers."""
+        """Return the most advanced histories of the target object from a quorum of servers."""
         ahead = sorted(self.newest, key=lambda server: self.newest[server][0].latest.lt, reverse=True)
         return {server: self.newest[server] for server in ahead[: self.quorums.q]}
 
     def torn_view(self) -> dict[int, Signed]:
-        """Return the newest view with one history replaced by a stale one, so that an update appears half done."""
+        """Return a quorum's newest histories with one replaced by a stale one, so that an update appears half done."""
         view = self.newest_view()
         old = next((server for server in view if self.first[server][0] != view[server][0]), None)
         return view if old is None else {**view, old: self.first[old]}
 
     def request(self, kind: Kind, view: Mapping[int, Signed], to: Iterable[int]) -> list[Out]:
-        """Return messages for a request conditioned on ``view``, or none if the view does not allow that kind."""
+        """Return messages for a request based on the histories in ``view``, or none if they do not allow that kind."""
         histories = {server: history for server, (history, _) in view.items()}
         shown = ObjectHistorySet.of(self.target, histories, mask_of(list(view)))
         operation = self.operation() if kind is Kind.METHOD else None
@@ -172,7 +172,10 @@ class Attack:
         return [(server, payload) for server in to]
 
     def barrier(self) -> list[Out]:
-        """Return a barrier request for every server, based on the newest view or else on a torn one."""
+        """Return for every server a request for a barrier, the repair step that blocks older updates.
+
+        It is based on the newest histories, or else on a set in which an update appears half done.
+        """
         return self.request(Kind.BARRIER, self.newest_view(), self.everybody()) or self.request(
             Kind.BARRIER, self.torn_view(), self.everybody()
         )
@@ -191,7 +194,7 @@ class Neighbours(Attack):
         return super().read() if self.newest else self.first_update(self._preferred)
 
     def strike(self) -> list[Out]:
-        """Return an increment, or else the copy or barrier that repairs the object."""
+        """Return an increment, or else the next step in repairing the object: a copy of its version, or a barrier."""
         view = self.newest_view()
         return (
             self.request(Kind.METHOD, view, self._preferred)
@@ -211,7 +214,7 @@ class UnfinishedCopies(Attack):
     """Put barriers on the object, and send the copies that would clear them to too few servers."""
 
     def strike(self) -> list[Out]:
-        """Return a copy request for less than a quorum if a barrier allows it, or else a barrier."""
+        """Return a repair's final (copy) request for less than a quorum if possible, or else its first (barrier)."""
         return self.request(Kind.COPY, self.newest_view(), self.some()) or self.barrier()
 
 
@@ -275,7 +278,7 @@ class ParkedRequests(Flood):
     """Flood the servers with requests that must wait while the servers query each other for nonexistent records."""
 
     def message(self) -> bytes:
-        """Return a request to adopt a made-up record."""
+        """Return a request that a server take over a made-up history record, which its peers supposedly hold."""
         lt = LogicalTimestamp(1, 0, self.client, self.chance.randbytes(32))
         record = method(lt, (self.unknown(),), (ZERO_TIMESTAMP,))
         return Adopt(record, mask_of(self.everybody())).pack(self.next_number())

@@ -59,7 +59,7 @@ def _wrong_result(result: QueryResult) -> QueryResult:
 
 
 def wrong_data(reply: Reply) -> Reply:
-    """Corrupt the record or the rows in a reply to another replica."""
+    """Corrupt the history record or the object rows in a reply to another replica."""
     if isinstance(reply, VouchReply):
         return reply._replace(record=wrong(reply.record))
     if isinstance(reply, SyncReply) and reply.known:
@@ -107,7 +107,8 @@ def damaged(vector: bytes, victims: Container[int], noise: Callable[[], bytes]) 
 def under_a_barrier(history: ReplicaHistory, obj: int, ahead: int, client: int, digest: bytes) -> ReplicaHistory:
     """Return a history that ends in a forged barrier, ``ahead`` logical time steps after its latest record.
 
-    It has no more records than an honest history: the base, the newest other version, and the barrier.
+    A barrier is the record with which a repair blocks older updates.  The result has no more records than an honest
+    history: its oldest version, the newest other version, and the barrier.
     """
     lt = LogicalTimestamp(history.latest.lt.time + ahead, 1, client, digest)
     versions = (history.base,) if history.head == history.base else (history.base, history.head)

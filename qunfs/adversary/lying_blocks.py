@@ -35,7 +35,7 @@ KINDS: Final = {
     "full": "claims that its disk is full",
 }
 _APPENDING: Final = os.O_WRONLY | os.O_APPEND
-"""Flags for appending without O_CREAT, so that a cue file that was just removed is not recreated."""
+"""Flags for appending without O_CREAT, so that the ``--while`` file is not recreated just after its removal."""
 
 
 class Liar(RequestHandler):

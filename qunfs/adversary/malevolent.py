@@ -40,7 +40,7 @@ class WrongAnswers(LyingReplica):
 
 
 class WrongData(LyingReplica):
-    """A replica that is honest to clients, but sends wrong data in sync and vouch replies to other replicas."""
+    """A replica that is honest to clients, but sends wrong rows and history records to other replicas."""
 
     def lie(self, reply: Reply, objects: Objects) -> Reply:  # noqa: ARG002 - as in the other kinds
         return wrong_data(reply)
@@ -58,7 +58,7 @@ class CorruptMacs(LyingReplica):
 
 
 class CorruptMac(CorruptMacs):
-    """A replica whose MACs are invalid for just one server, so that clients cannot tell which of the two lies."""
+    """A replica whose MACs are invalid for just one other server, so that clients cannot tell which of the two lies."""
 
     def _spoilt(self, vector: bytes) -> bytes:
         victim = (self.server + 1) % self.quorums.n
@@ -111,7 +111,7 @@ class Complaints(LyingReplica):
     """A replica that refuses every update, claiming that all other servers' authenticators are invalid."""
 
     def lie(self, reply: Reply, objects: Objects) -> Reply:
-        """Reply CULLED to an update, blaming every other server."""
+        """Reply to an update that every other server's history was discarded (CULLED) for an invalid MAC."""
         if not isinstance(reply, UpdateReply):
             return reply
         others = [server for server in range(self.quorums.n) if server != self.server]

@@ -13,7 +13,7 @@ from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.messages import Culled, Reply, Shown, Status, ToServer, Update, UpdateReply
 
 AHEAD: Final = 1000
-"""Logical time by which a forged barrier exceeds the newest timestamp seen.  Others advance less in a few rounds."""
+"""Logical time by which a forged barrier exceeds the newest timestamp seen: more than a few real retries add."""
 
 
 def always() -> bool:

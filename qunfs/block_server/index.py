@@ -110,7 +110,7 @@ class Index:
         return [Listed(*row) for row in self._db.execute(query, (after, NAMES_MAX))]
 
     def owners(self) -> list[tuple[int, int, int]]:
-        """Return each owner's client number, number of blocks and bytes on disk."""
+        """Return the client number, block count and bytes on disk of each client that blocks are charged to."""
         return self._db.execute("SELECT * FROM owners WHERE blocks").fetchall()
 
     def condemned(self) -> list[tuple[int, int]]:
@@ -153,11 +153,11 @@ class Index:
             self._forget_empty_segments()
 
     def losses(self) -> dict[bytes, int]:
-        """Return the map that :meth:`save_losses` has saved, from block name to the time of the loss."""
+        """Return the saved map from the name of each lost or damaged block to the time at which that was detected."""
         return dict(self._db.execute("SELECT * FROM losses"))
 
     def save_losses(self, times: Mapping[bytes, int | None]) -> None:
-        """Save the time at which each loss was detected.  A time of None removes the loss."""
+        """Save the time at which each block was found lost or damaged.  A time of None removes the block's record."""
         with self._db:
             self._db.executemany("INSERT OR REPLACE INTO losses VALUES (?, ?)", times.items())
             self._db.executemany("DELETE FROM losses WHERE name = ? AND at IS NULL", [(name,) for name in times])

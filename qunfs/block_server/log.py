@@ -66,7 +66,7 @@ class Log:
         self._files: dict[int, int] = {}
         self._unsynced: set[int] = set()
         self._streamed: list[tuple[int, int]] = []
-        """Descriptor and offset of each stride of streamed data to drop from the page cache after the next sync."""
+        """Descriptor and offset of each range of bulk data to evict from the page cache after the next sync."""
         self._adopted: set[int] = set()
         self._has_new_file = True
         self._zeros_end = 0
@@ -220,7 +220,7 @@ class Log:
             os.pwrite(self._file(segment), bytes(pages * PAGE_BYTES), at)
 
     def _start_writing(self, place: int, is_stream: bool) -> None:
-        """Start writing back the stride that contains ``place``, so that the disk works while more blocks arrive."""
+        """Start writeback of the log's range around ``place``, so that the disk works while more blocks arrive."""
         segment, at = divmod(place - place % _STRIDE_BYTES, SEGMENT_BYTES)
         if segment not in self._files:  # The previous segment may have been removed.
             return

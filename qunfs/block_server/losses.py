@@ -15,7 +15,7 @@ _UNKNOWN: Final = b""
 
 
 class Losses:
-    """The set of a server's losses.  It is saved in the index, or kept only in memory if the disk is full."""
+    """The blocks and pins that a server has lost.  Saved in the index, or kept only in memory if the disk is full."""
 
     def __init__(self, index: Index, clock: Callable[[], int]) -> None:
         self._index, self._clock = index, clock

@@ -15,7 +15,10 @@ from qunfs.protocol.model.errors import StorageError
 
 FILE_NAME: Final = "pins.db"
 _DROP_BATCH_SIZE: Final = 4096
-"""Pins per transaction in a drop.  On a full disk, this fits into the space freed by deleting the ballast file."""
+"""Pins ended per transaction when snapshots are dropped.
+
+On a full disk, such a transaction fits into the space that deleting the preallocated ballast file frees.
+"""
 _SCHEMA: Final = """
 PRAGMA locking_mode = EXCLUSIVE;
 PRAGMA journal_mode = TRUNCATE;
@@ -113,23 +116,23 @@ class Pins:
             return [CatalogRow(*row) for row in self._db.execute("SELECT * FROM catalog WHERE until >= ?", (now_ns,))]
 
     def drop(self, since_ns: int, version: int, now_ns: int) -> None:
-        """Remove the catalog rows entered since ``since_ns``, and end the pins that were first made since then."""
+        """Drop recent snapshots: remove the catalog rows, and end the pins, that were first made since ``since_ns``."""
         with self._transaction():
             self._db.execute("DELETE FROM catalog WHERE at >= ?", (since_ns,))
         self._shorten("since >= ?1", since_ns, now_ns)
         self._note_drop(version)
 
     def drop_oldest(self, before_ns: int, version: int, began_ns: int, now_ns: int) -> None:
-        """Remove the catalog rows and end the pins from before ``began_ns``, except those retained since then.
+        """Drop old snapshots: remove the catalog rows and end the pins that were made before ``began_ns``.
 
-        A server that has missed the preparation (:meth:`retain`) keeps all pins, and removes the rows from before
-        ``before_ns``.
+        Blocks and snapshots that were passed to :meth:`retain` since then are spared.  A server that has missed all
+        those calls keeps all pins, and removes the rows from before ``before_ns``.
         """
         with self._transaction():
             is_prepared = began_ns and self._db.execute("SELECT 1 FROM retained WHERE at >= ?", (began_ns,)).fetchone()
             old = f"at < ?1 AND {_UNRETAINED.format('head')}" if is_prepared else "at < ?1"
             self._db.execute(f"DELETE FROM catalog WHERE {old}", (began_ns if is_prepared else before_ns,))  # noqa: S608
-        if is_prepared:  # A snapshot that was entered meanwhile may rely on any pin.
+        if is_prepared:  # A snapshot that was added to the catalog since ``began_ns`` may rely on any pin.
             until_ns = max((row.until_ns for row in self.catalog(now_ns) if row.at_ns >= began_ns), default=now_ns)
             self._shorten(f"since < ?1 AND {_UNRETAINED.format('pins.name')}", began_ns, until_ns)
         self._note_drop(version)
@@ -159,7 +162,7 @@ class Pins:
 
     @contextlib.contextmanager
     def _detecting_corruption(self) -> Iterator[None]:
-        """On corruption, move the file aside and raise StorageError.  The next start then records a loss."""
+        """On corruption, move the database aside and raise StorageError.  The next start records the lost pins."""
         try:
             yield
         except sqlite3.DatabaseError as error:

@@ -62,7 +62,7 @@ def run(
 
 
 def _open(cluster: Cluster, server: int, durable: bool) -> BlockStore:
-    """Open the store.  Record a loss if the directory is new, but this server or its predecessor had one before."""
+    """Open the store.  Record a data loss if the directory is new, but this server or its predecessor had blocks."""
     directory = cluster.blocks_directory(server)
     marker = cluster.blocks_marker(server)
     is_new = not (directory / folder.FILE_NAME).exists()

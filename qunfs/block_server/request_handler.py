@@ -41,9 +41,9 @@ def may_ask(client: Client, request: Request) -> bool:
 
 
 def shown_head(client: Client, head: bytes) -> bytes:
-    """Return a snapshot's head block name, masked unless the client may act for root.
+    """Return the name of a snapshot's header block (its *head*), masked unless the client may act for root.
 
-    The head gives access to all files of the snapshot, so other clients can only count the heads.
+    That name gives access to all files of the snapshot, so other clients can only count the snapshots.
     """
     return head if client.may_act_for_root else name_of(b"hidden head" + head)
 
@@ -87,12 +87,12 @@ class RequestHandler:
         return self.store.left(client.index, disk_bytes)
 
     def follow(self, cluster: Cluster, server: int = 0) -> None:
-        """Apply the quotas, limits and snapshot drops of a cluster.toml.  ``server`` is this server's number."""
+        """Apply a cluster.toml's quotas, limits and orders to drop snapshots.  ``server`` is this server's number."""
         if cluster.resize is None:
             self.store.change_log.stop()
         self._keep_max_ns = int(cluster.times.keep_max_s * 1e9) + cluster.limits.client_time_window_ns
         for version, time_s, clocks_ns in cluster.snapshots.drops:
-            if clocks_ns:  # A drop ordered before a resize may have clock readings for fewer servers.
+            if clocks_ns:  # An order to drop snapshots from before a resize may have clock readings for fewer servers.
                 self.store.drop_oldest(time_s * 10**9, version, clocks_ns[server] if server < len(clocks_ns) else 0)
             else:
                 self.store.drop(time_s * 10**9, version)

@@ -31,14 +31,17 @@ from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError, MalformedMessage
 
 _TIME_SLICE_S: Final = 0.002
-"""Time slice per round for each client, shared by all its connections."""
+"""Maximum time for which one client is served per loop iteration, shared by all its connections."""
 _GROUP_MAX: Final = 32
-"""Number of PUTs that triggers a sync.  It is half a client's window, so the client keeps sending meanwhile."""
+"""Number of PUTs that triggers a sync.  It is half of a client's limit in flight, so the client keeps sending."""
 _GROUP_S: Final = 0.05
 """Maximum time by which a sync is delayed for a PUT that announces more PUTs."""
 _SEGMENT_CHECK_S: Final = 60.0
 _OTHER_SERVER: Final = Client(0, "a server", b"", rights="ro", squash="all")
-"""The rights given to another server that queries the status.  They keep the heads of snapshots hidden."""
+"""The client rights given to another server that queries the status.
+
+They hide the names of snapshots' header blocks, which would give access to all files in the snapshots.
+"""
 
 
 class BlockService:
@@ -120,7 +123,7 @@ class BlockService:
                 connection.close("the client is no longer admitted")
 
     def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
-        """Queue received requests until their connection's next time slice."""
+        """Queue received requests until the event loop next serves their connection."""
         for connection, payload in batch:
             self._waiting.setdefault(connection, deque()).append(payload)
 
@@ -179,7 +182,7 @@ class BlockService:
     def _acknowledge(self) -> None:
         """Sync the pending PUTs and send their replies."""
         committed = self._answerer.commit()
-        # Send notices first, so that other clients learn that the space is used up before the PUT returns.
+        # Send free-space notices first, so that other clients learn that the space is used up before the PUT returns.
         self._notify_all()
         for connection, status in self._unsynced:
             connection.send(bytes((PUT, committed if status is Status.OK else status)))

@@ -43,7 +43,7 @@ log = logging.getLogger("qunfs.blocks")
 RECENT_MAX: Final = 1024
 """Maximum number of new entries that are held in memory before they are written to the index."""
 BALLAST_BYTES: Final = 8 << 20
-"""Size of the ballast file, which is deleted when the disk is full so that the index can still mark garbage."""
+"""Size of the ballast, a preallocated file that is deleted on a full disk so that the index can still mark garbage."""
 OVERDRAFT_BYTES: Final[dict[int, int]] = {
     Overdraft.NOTHING: 0,
     Overdraft.ACCEPTED: 8 << 20,
@@ -117,10 +117,10 @@ class BlockStore:
         self._new_segments: set[int] = set()
         """New segments to record in the index before PUTs are acknowledged, so that their loss would be noticed."""
         self._awaited: dict[int, set[bytes]] = {}
-        """Map from client number to the blocks that its last PIN did not find."""
+        """Map from client number to the blocks that were missing at its last PIN.  They are spared from deletion."""
         self._count()
         self._overdrawn = 0
-        """Bytes taken from the disk's reserve since a block last fitted without it."""
+        """Bytes taken from the disk's reserved space since a block last fitted without using that space."""
         self._cut_to_segments()
         self._recover()
         self._allocate_ballast()
@@ -271,8 +271,8 @@ class BlockStore:
     def enter(self, head: bytes, until_ns: int, client: int, dropped: int, is_copy: bool = False) -> bool:
         """Add a snapshot to the catalog, and return whether that succeeded.
 
-        Its head must be pinned here until ``until_ns``.  ``dropped`` must match the last drop, because a newer drop may
-        have ended some of the snapshot's pins.
+        Its header block, ``head``, must be pinned here until ``until_ns``.  ``dropped`` must identify the last order to
+        drop snapshots that was applied here, because a newer order may have ended some of the snapshot's pins.
         """
         if dropped != self._pins.dropped or not self._clock() <= until_ns <= self._pins.until(head):
             return False
@@ -291,7 +291,10 @@ class BlockStore:
             log.warning("the snapshots since %s are dropped", time.ctime(since_ns // 10**9))
 
     def drop_oldest(self, before_ns: int, version: int, began_ns: int) -> None:
-        """Drop the old snapshots that were not retained since ``began_ns``, unless ``version`` was already applied."""
+        """Drop the old snapshots, except those that a RETAIN request has protected since ``began_ns``.
+
+        Do nothing if the order in this ``version`` of cluster.toml was already applied.
+        """
         if version > self._pins.dropped:
             self._retry_without_ballast(lambda: self._pins.drop_oldest(before_ns, version, began_ns, self._clock()))
             log.warning("the snapshots before %s are dropped", time.ctime(before_ns // 10**9))
@@ -351,7 +354,7 @@ class BlockStore:
         return name not in self.losses and not (may_be_erased and self._log.is_erased(entry.record))
 
     def _is_kept(self, name: bytes, before_ns: int) -> bool:
-        """Return whether a pin, or a PIN that did not find the block, protects it from deletion."""
+        """Return whether a block is protected from deletion: it is pinned, or was missing at some client's last PIN."""
         is_awaited = any(name in names for names in self._awaited.values())
         return is_awaited or is_spared(self._pins.until(name), before_ns, self._clock())
 
@@ -381,9 +384,9 @@ class BlockStore:
         return self._bytes[owner] - min(self._condemned[owner], quota_bytes)
 
     def _take_from_disk(self, size: int, draw: int) -> bool:
-        """Return whether a new block may use ``size`` bytes of disk, and account for any use of the reserve.
+        """Return whether a new block may use ``size`` bytes of disk, and account for any use of reserved space.
 
-        Half the size of the ballast file is always left free for the index.
+        ``draw`` is the PUT's ``Overdraft``.  Half of ``BALLAST_BYTES`` is always left free for the index.
         """
         if self.free() >= size:
             self._overdrawn = 0
@@ -474,7 +477,7 @@ class BlockStore:
         return max(0, free - kept), max(0, total - kept)
 
     def _retry_without_ballast(self, change: Callable[[], T]) -> T:
-        """Call ``change``.  If it fails with a disk error, delete the ballast file and retry once."""
+        """Call ``change``.  On a disk error, free space by deleting the preallocated ballast file, and retry once."""
         try:
             return change()
         except (OSError, sqlite3.OperationalError):
@@ -482,7 +485,7 @@ class BlockStore:
             return change()
 
     def _allocate_ballast(self) -> None:
-        """Allocate the ballast file, if the disk has enough free space."""
+        """Preallocate the ballast file, which holds back disk space for emergencies, if enough space is free."""
         if self._disk_space()[0] >= BALLAST_BYTES:
             with contextlib.suppress(OSError), (self._directory / "ballast").open("ab") as file:
                 if file.tell() < BALLAST_BYTES:

@@ -1,6 +1,7 @@
-"""Count how many data blocks a file gains between two roots.  The replicas keep the total, for st_blocks.
+"""Count how many data blocks a file gains between two root hashes.  The replicas keep the total, for st_blocks.
 
-As in holes.py, a block that a piece (deltas.py) touches counts as data.  Only tree nodes that differ are read.
+As in holes.py, a block that is overlaid by a delta block (a *piece*, see deltas.py) counts as data.  Only tree nodes
+that differ are read.
 """
 
 from collections.abc import Collection, Iterable
@@ -11,7 +12,7 @@ from qunfs.blocks.encrypted_store import Batch
 from qunfs.blocks.names import HOLE
 
 ALL: Final = 1 << 40
-"""The count to use when counting fails.  It exceeds any file, which then shows no holes: a safe error."""
+"""The block count to report when counting fails.  It exceeds any file, which then shows no holes: a safe error."""
 _NODES_MAX: Final = 1024
 """Maximum number of nodes to compare, enough to truncate 64 GiB of data.
 
@@ -27,7 +28,7 @@ class _TooManyNodes(Exception):
 
 
 async def filled_by_piece(batch: Batch, old: bytes, touched: Collection[int]) -> int:
-    """Return how many holes of the root ``old`` are filled by a piece that writes to the blocks ``touched``."""
+    """Return how many holes under the root hash ``old`` a delta block fills by writing to the blocks ``touched``."""
     if not touched:
         return 0
     try:
@@ -38,7 +39,7 @@ async def filled_by_piece(batch: Batch, old: bytes, touched: Collection[int]) ->
 
 
 async def filled_by_tree(batch: Batch, old: bytes, new: bytes) -> int:
-    """Return the net number of data blocks gained by ``new``, into whose tree the stack of ``old`` was merged."""
+    """Return the net data blocks gained by the root hash ``new``, into whose tree ``old``'s deltas were merged."""
     try:
         below, stack = await tree.unstacked(batch.vault, old)
         depth, top = tree.split(new)

@@ -23,10 +23,10 @@ MEMORY_BYTES: Final = 32 * 1024 * 1024
 DISK_BYTES: Final = 1024 * 1024 * 1024
 _RECHECK_BYTES: Final = 4 * 1024 * 1024
 _CHARGED_MIN: Final = 4096
-"""Minimum size that a block is accounted as.  This bounds the memory used for the names of small blocks."""
+"""Minimum size that a block counts as against the cache's limit.  This bounds the memory for small blocks' names."""
 PLACES_MIN: Final = 16_384
 _BYTES_PER_ENTRY: Final = 64 * 1024
-"""File capacity per index entry.  Entries are limited because they use memory, even for blocks of removed files."""
+"""Bytes of cache file per index entry.  Entries are limited, as they use memory even for blocks of removed files."""
 _CHUNK_BYTES: Final = 16 * 1024
 """Bytes covered by one checksum, and therefore the smallest unit that is read from the file."""
 _SUM_BYTES: Final = 8
@@ -156,7 +156,7 @@ class BlockCache:
         return plain
 
     def part(self, name: bytes, start: int, end: int) -> bytes | None:
-        """Return a byte range straight from the file, without evicting anything from memory.
+        """Return a byte range of a block straight from the cache file, without evicting anything from memory.
 
         Return None if the caller must use :meth:`get` instead.
         """

@@ -168,9 +168,10 @@ class BlockClient(Driver[Dispatcher]):
         return await self._ask_of_each(server, Verb.PINNED, names)
 
     async def enter(self, server: int, head: bytes, until_ns: int, dropped: int = 0, is_copy: bool = False) -> bool:
-        """Add a snapshot to a server's catalog, and return whether the server accepted it.
+        """Add a snapshot, named by its header block ``head``, to a server's catalog.  Return whether it was accepted.
 
-        ``dropped`` is the field of that name from the server's :meth:`condition`.
+        ``dropped`` identifies the last order to drop snapshots that the server has applied, as its :meth:`condition`
+        reported.
         """
         verb = Verb.ENTER_COPY if is_copy else Verb.ENTER
         return (await self._ask_of_each(server, verb, [head, dropped.to_bytes(NAME_BYTES)], until_ns))[0]
@@ -195,7 +196,7 @@ class BlockClient(Driver[Dispatcher]):
         return news
 
     async def carry(self, server: int, promises: Mapping[bytes, BlockMetadata]) -> list[bool]:
-        """Give a new server the owners, pins and garbage marks that blocks had before a resize.
+        """Give a new server the quota owners, snapshot pins and garbage marks that blocks had before a resize.
 
         Return whether the server has each block.
         """

@@ -18,12 +18,12 @@ from qunfs.blocks.names import BLOCK_BYTES, NAME_BYTES
 from qunfs.blocks.patch import Patch, Run, layered, patches_of, runs_of
 
 PIECES_MAX: Final = 16
-"""Maximum number of pieces in a stack.  More would make merges rarer, but reads more expensive."""
+"""Maximum number of delta blocks in one stack.  More would make merging them into the file rarer, but reads slower."""
 STACK_BYTES_MAX: Final = BLOCK_BYTES
 BLOCKS_MAX: Final = 64
-"""Maximum number of blocks that a stack may change, because a merge may hold them all in memory."""
+"""Maximum number of file blocks that one stack of deltas may change, because a merge may hold them all in memory."""
 RUNS_MAX: Final = 64
-"""Maximum number of written ranges in a piece."""
+"""Maximum number of written ranges in one delta block."""
 _PAGE_BYTES: Final = 4096
 _OVERHEAD_BYTES: Final = 80
 """Bytes that encryption and the block server's record header add to a block, which is stored in whole pages."""
@@ -32,7 +32,7 @@ _END: Final = b"\1"
 
 
 class DeltaBlock(NamedTuple):
-    """A parsed delta block: the names of the underlying data and the earlier pieces, and the written ranges."""
+    """A parsed delta block: the names of the underlying data and the earlier delta blocks, and the written ranges."""
 
     below: bytes
     earlier: Sequence[bytes]
@@ -44,7 +44,7 @@ class DeltaBlock(NamedTuple):
 
 
 class DeltaStack(NamedTuple):
-    """A parsed stack of pieces, oldest first, with their combined effect in ``patches``."""
+    """A parsed stack of delta blocks over the data ``below``, oldest first.  ``patches`` is their combined effect."""
 
     below: bytes
     names: Sequence[bytes] = ()
@@ -54,7 +54,7 @@ class DeltaStack(NamedTuple):
 
 
 def parse(plain: bytes) -> DeltaBlock:
-    """Decode a piece.  Raise Damaged if it is malformed."""
+    """Decode a delta block.  Raise Damaged if it is malformed."""
     end = len(plain) - len(_END)
     if end <= NAME_BYTES or not plain.endswith(_END) or plain[NAME_BYTES] >= PIECES_MAX:
         raise Damaged("a piece is malformed")
@@ -71,7 +71,7 @@ def parse(plain: bytes) -> DeltaBlock:
 
 
 def stack_of(names: Sequence[bytes], plains: Sequence[bytes]) -> DeltaStack:
-    """Build a stack from the names and contents of all its pieces.  Raise Damaged if it is invalid."""
+    """Build a stack from the names and plaintexts of all its delta blocks.  Raise Damaged if it is invalid."""
     sizes = [len(plain) for plain in plains]
     if sum(sizes) > STACK_BYTES_MAX:
         raise Damaged("a stack of pieces is too large")
@@ -83,14 +83,15 @@ def stack_of(names: Sequence[bytes], plains: Sequence[bytes]) -> DeltaStack:
 
 
 def is_small(patches: Mapping[int, Patch], size: int) -> bool:
-    """Return whether storing ``patches`` as a piece is much cheaper than rewriting all ``size`` bytes."""
+    """Return whether storing ``patches`` as a delta block is much cheaper than rewriting all ``size`` bytes."""
     return _pages(size) > 1 and 2 * sum(patch.written for patch in patches.values()) <= min(size, BLOCK_BYTES)
 
 
 def next_top(stack: DeltaStack, patches: Mapping[int, Patch], size: int) -> bytes | None:
-    """Encode the piece that adds ``patches`` to a stack over ``size`` bytes.  Return None if it is time to merge.
+    """Encode the delta block that adds ``patches`` to a stack over ``size`` bytes of data.
 
-    The new piece absorbs and replaces the old top piece if that needs no additional disk page.
+    Return None if the stack is full and must be merged into that data.  The new delta block absorbs and replaces the
+    stack's newest one if that needs no additional disk page.
     """
     piece, sizes = DeltaBlock(stack.below, stack.names, runs_of(patches)), stack.sizes
     plain = piece.encode()

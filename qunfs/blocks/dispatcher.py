@@ -65,7 +65,7 @@ class Dispatcher:
         self._allowed_s = [0.0 for _ in KINDS]
         self._up: set[int] = set()
         self._awaited: dict[int, float] = {}
-        """Map from each disconnected server to the time until which direct jobs wait for it to reconnect."""
+        """Map from each disconnected server to the time until which jobs meant only for it wait for it to reconnect."""
         self._silent: set[RequestQueue] = set()
         self._misses = [0] * quorums.n
         self._operations: dict[int, _Operation] = {}
@@ -128,14 +128,14 @@ class Dispatcher:
         self._advance_all()
 
     def await_return(self, server: int, now: float) -> None:
-        """Let direct jobs wait up to ``_DIRECT_S`` for a server to reconnect, since the outage may be brief.
+        """Let the jobs meant only for this server wait up to ``_DIRECT_S`` for it to reconnect after a brief outage.
 
         Call this before :meth:`disconnected`.
         """
         self._awaited[server] = now + _DIRECT_S
 
     def await_no_more(self, server: int) -> None:
-        """Stop waiting for a disconnected server, so that its direct jobs fail."""
+        """Stop waiting for a disconnected server to reconnect, so that the jobs meant only for it fail."""
         if self._awaited.pop(server, None) is not None:
             self._advance_all()
 
@@ -274,7 +274,7 @@ class Dispatcher:
         )
 
     def _settle(self, job: Job) -> None:
-        """Fail a job if the refusals are conclusive.  A PUT that may use reserved space is first retried with it."""
+        """Fail a job if enough servers have refused it.  A PUT that may use reserved space first retries with it."""
         if job.kind == GET and placing.is_gone(self._quorums, len(job.refusals)):
             self._fail(job, placing.error_of(placing.believed_denial(self._quorums, job.refusals.values())))
         elif job.kind == PUT and placing.is_refused(self._quorums, len(job.taken), len(job.refusals)):

@@ -37,7 +37,7 @@ class Draft:
     def __init__(self, vault: EncryptedStore) -> None:
         self._vault = vault
         self.more_holes = 0
-        """Number of holes in the latest result of :meth:`seal`, minus the number in its base version."""
+        """Number of all-zero blocks in the version last built by :meth:`seal`, minus the number in its base version."""
         self.begin_at(Version())
 
     def begin_at(self, base: Version) -> None:
@@ -118,10 +118,10 @@ class Draft:
                     self._put(offset, data)
 
     def go_back(self, earlier: "Draft") -> None:
-        """Return to the base of ``earlier``, and replay its writes followed by this draft's.
+        """Return to the base version of the draft ``earlier``, and replay that draft's writes followed by this one's.
 
-        Use this when the current base, which was built from ``earlier``, has become invalid.  ``earlier`` must have no
-        appends.
+        Use this when the current base version, which was built from ``earlier``, has become invalid.  ``earlier`` must
+        have no appends.
         """
         steps = [*earlier._runs(), *(self._steps or self._runs())]
         self.begin_at(earlier.base)
@@ -169,7 +169,7 @@ class Draft:
         return [await tree.name_at(self._vault, root, index) for index in indices]
 
     def _below(self, leaves: list[bytes]) -> list[bytes]:
-        """Return the names of the other blocks in these leaves' stacks, where the top piece is cached."""
+        """Return the other blocks that these leaves' delta stacks need, for each stack whose top block is cached."""
         tops = [self._vault.cache.get(tree.split(leaf)[1]) for leaf in leaves if tree.is_stacked(leaf)]
         return [name for top in tops if top is not None for _, name in tree.named_by(top, tree.STACKED)]
 
@@ -214,12 +214,12 @@ class Draft:
     async def _stack_on_root(
         self, batch: Batch, base: Version, written: Mapping[int, Patch], size: int
     ) -> bytes | None:
-        """Return the root with the writes stacked on it as one more piece, or None if the tree must be rewritten."""
+        """Return a root hash that adds the writes as one more delta block, or None if the tree must be rewritten."""
         if not written:
             return base.root
         root = await _with_piece(batch, base.root, written, size) if base.root else None
-        # Check that the blocks below are readable.  A piece over a lost block would make the later merge fail, and
-        # other clients' writes with it.
+        # Check that the blocks being overlaid are readable.  A delta block over a lost block would make the later merge
+        # into the tree fail, and other clients' writes with it.
         if root is not None:
             for index in await self._fetch_below(base, written, list(written)):
                 await tree.read(self._vault, base.root, index, 0, BLOCK_BYTES)
@@ -235,9 +235,9 @@ class Draft:
         leaves: dict[int, bytes],
         cached: bool,
     ) -> bytes:
-        """Merge the base's stack and the writes into the tree, and return the new root.
+        """Merge the base version's delta blocks and the writes into the hash tree, and return the new root hash.
 
-        The leaves of the changed blocks are added to ``leaves``.
+        The tree entries of the changed blocks are added to ``leaves``, by block index.
         """
         root, stack = await tree.unstacked(self._vault, base.root)
         patches, below = layered(stack.patches, written), Version(root, base.size)
@@ -257,7 +257,7 @@ class Draft:
     async def _leaf(
         self, batch: Batch, base: Version, index: int, patch: Patch, length: int, is_cut: bool, cached: bool
     ) -> bytes:
-        """Return the new leaf of a changed block: its stack with one more piece, or else the rewritten block."""
+        """Return the new tree entry for a changed block: one more delta block over it, or else the rewritten block."""
         block, leaf = without_zeros(await self._range(base, patch, index, 0, length)), None
         if not is_cut and deltas.is_small({0: patch}, len(block)):
             leaf = await _with_piece(batch, await tree.name_at(self._vault, base.root, index), {0: patch}, len(block))
@@ -272,7 +272,7 @@ class Draft:
 
 
 async def _with_piece(batch: Batch, root: bytes, patches: Mapping[int, Patch], size: int) -> bytes | None:
-    """Return a root or leaf with ``patches`` added to its stack, or None if they must be merged instead."""
+    """Return a root or leaf with ``patches`` added as a delta block, or None if the data must be rewritten instead."""
     if not deltas.is_small(patches, size):
         return None
     _, stack = await tree.unstacked(batch.vault, root)

@@ -19,7 +19,7 @@ _SHARED_FETCH_WAIT_S: Final = 1.0
 _FETCHING_MAX: Final = 64
 """Number of blocks in flight at which prefetching stops, because they would evict each other from the cache."""
 _STACKS_MAX: Final = 32
-"""Maximum number of parsed stacks of pieces that are cached."""
+"""Maximum number of parsed stacks of delta blocks (deltas.py) that are cached."""
 _ZEROS: Final = bytes(4096)
 
 
@@ -57,7 +57,7 @@ class EncryptedStore:
         for_shortening: Servers | None = None,
         unstored: Callable[[bytes], bytes | None] | None = None,
     ) -> None:
-        """Wrap ``servers``.  ``for_shortening`` is for truncations, whose PUTs may use the servers' whole reserve."""
+        """Wrap ``servers``.  ``for_shortening`` stores the blocks of truncations, which may use more reserved space."""
         self.servers: Final = servers
         self.for_shortening: Final = for_shortening or servers
         self.seal: Final = seal
@@ -85,7 +85,7 @@ class EncryptedStore:
         return (await self.get(name))[start:end] if part is None else part
 
     async def stack(self, name: bytes) -> deltas.DeltaStack:
-        """Return the stack of pieces whose top piece is ``name``.  Raise OSError on failure."""
+        """Return the stack of delta blocks whose newest block is ``name``.  Raise OSError on failure."""
         stack = self._stacks.get(name)
         if stack is None:
             top = await self.get(name)

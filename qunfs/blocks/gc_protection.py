@@ -1,4 +1,4 @@
-"""Protect the blocks of an unreferenced version from gc.  Storing a block again clears its garbage mark."""
+"""Protect the blocks of an unreferenced file version from gc.  Storing a block again clears its garbage mark."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Find the holes of a sparse file.  A block touched by a piece or an uncommitted write counts as data."""
+"""Find the holes of a sparse file.  A block touched by a delta block or an uncommitted write counts as data."""
 
 from collections.abc import Iterable
 

@@ -74,20 +74,23 @@ class Verb(IntEnum):
     PIN = 6
     PINNED = 7
     ENTER = 8
-    """Add a snapshot to the catalog.  The names hold its head, and the server's last drop as the client knows it."""
+    """Add a snapshot to the catalog.
+
+    The two names hold the name of its header block, and the server's ``StoreHealth.dropped`` as the client last saw it.
+    """
     ENTER_COPY = 9
     """Like ENTER, but from a client that did not take the snapshot, such as a scrub."""
     CATALOG = 10
     CONDITION = 11
     SCRUBBED = 12
     NEWS = 13
-    """Read the change feed.  The two names hold a cursor.  NEWS, CARRY and CARRY_ROW are only for a resize."""
+    """Read the feed of changed blocks.  The two names hold a cursor.  NEWS, CARRY and CARRY_ROW are for a resize."""
     CARRY = 14
     """Import block metadata.  Each block's name is followed by a name-sized field with its :class:`BlockMetadata`."""
     CARRY_ROW = 15
     """Import a row of the snapshot catalog, which is packed into two name-sized fields."""
     RETAIN = 16
-    """Like PIN, but also exempt the blocks from the upcoming drop of the oldest snapshots.  Needs protocol 14."""
+    """Like PIN, but also keep the pins when the oldest snapshots are next dropped.  Needs protocol 14."""
 
 
 STATUS_VERBS: Final = (Verb.USAGE, Verb.CONDITION, Verb.CATALOG)
@@ -161,7 +164,10 @@ class BlockMetadata(NamedTuple):
 
 
 class StoreHealth(NamedTuple):
-    """A server's health report: its time, its losses that await a scrub, and its last applied ``drop_version``."""
+    """A block server's health report: its clock, and how many data losses it has had that no scrub has repaired yet.
+
+    ``dropped`` is the version of cluster.toml with the last order to drop snapshots that the server has applied.
+    """
 
     now_ns: int
     losses: int

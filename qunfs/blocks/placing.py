@@ -86,12 +86,13 @@ def space_left(quorums: QuorumSystem, told: Sequence[SpaceNotice | None]) -> flo
     if len(told) < quorums.n - quorums.t:  # With so few servers a PUT would wait, not fail.
         return math.inf
     spaces, count = sorted(math.inf if left is None else left.bytes for left in told), copies(quorums)
-    # Each of the ``largest`` emptiest servers takes at most one copy, and the rest share the other copies.
+    # A server holds at most one copy of a block.  So the ``largest`` emptiest servers take one copy each, and the other
+    # servers must have space for the remaining copies.
     return min(sum(spaces[: len(spaces) - largest]) / (count - largest) for largest in range(count))
 
 
 def lack_of_space(quorums: QuorumSystem, told: Sequence[SpaceNotice | None]) -> OSError:
-    """Return the out-of-space error, choosing disk or quota by the notices of the servers with least space."""
+    """Return the out-of-space error, choosing disk or quota by the free-space notices of the fullest servers."""
     least = sorted(filter(None, told), key=lambda left: left.bytes)[: quorums.n - copies(quorums) + 1]
     return error_of(believed_refusal(quorums, [left.refusal for left in least] or [Status.FULL]))
 

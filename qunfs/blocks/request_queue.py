@@ -39,9 +39,9 @@ class Job:
     over: bool = False
     result: Any = None
     awaited_until: float = math.inf
-    """Time until which a direct job waits for a new connection.  Further disconnects do not extend it."""
+    """Time until which a single-server job waits for a new connection.  Further disconnects do not extend it."""
     draw: int = 0
-    """If the servers refuse this PUT, it is retried with this right to their reserved space as its ``verb``."""
+    """The ``Overdraft`` (right to reserved disk space) with which to retry this PUT if the servers refuse it."""
     has_priority: bool = False
     """True to queue the job ahead of all unsent jobs, because other clients may be waiting for it."""
 

@@ -28,7 +28,7 @@ _MARKS_BYTES: Final = FAN_OUT // 8
 
 
 def split(root: bytes) -> tuple[int, bytes]:
-    """Split a root or leaf into its depth, with the STACKED bit if it is a stack, and the name of its top block."""
+    """Split a root or leaf into its tree depth and its top block's name.  STACKED in the depth marks a delta block."""
     return (root[0], root[1:]) if len(root) > NAME_BYTES else (0, root or HOLE)
 
 
@@ -39,17 +39,17 @@ def _join(depth: int, top: bytes) -> bytes:
 
 
 def is_stacked(root: bytes) -> bool:
-    """Return whether a root or leaf names a stack of pieces."""
+    """Return whether a root or leaf names a stack of delta blocks, instead of a tree node or data block."""
     return len(root) > NAME_BYTES and root[0] >= STACKED
 
 
 def stacked(root: bytes, top: bytes) -> bytes:
-    """Return ``root``, which may be a leaf, with the piece named ``top`` as the top of its stack."""
+    """Return ``root``, which may be a leaf, with the delta block named ``top`` as the newest one over its data."""
     return bytes([split(root)[0] | STACKED]) + top
 
 
 async def unstacked(vault: EncryptedStore, root: bytes) -> tuple[bytes, deltas.DeltaStack]:
-    """Split a root or leaf into the root of the data below its stack, and the stack, which may be empty."""
+    """Split a root or leaf into the root of the data under its delta blocks, and their stack, which may be empty."""
     depth, name = split(root)
     if depth < STACKED:
         return _join(depth, name), deltas.DeltaStack(name)
@@ -80,7 +80,10 @@ def _node(below: list[bytes]) -> bytes:
 
 
 def named_by(plain: bytes, depth: int) -> list[tuple[int, bytes]]:
-    """Return the blocks that a node or top piece refers to, in the form of :func:`split`.  May raise Damaged."""
+    """Return the depth and name of each block that a tree node or a stack's newest delta block refers to.
+
+    May raise Damaged.
+    """
     if depth >= STACKED:
         top = deltas.parse(plain)
         return [(depth - STACKED, top.below), *[(0, name) for name in top.earlier]]
@@ -88,7 +91,7 @@ def named_by(plain: bytes, depth: int) -> list[tuple[int, bytes]]:
 
 
 def downwards(deepest: int) -> list[int]:
-    """Return the depth values of nodes and stacks, ordered so that a block comes before all that it can refer to."""
+    """Return the depth values of tree nodes and delta stacks, ordered so that a block precedes all it can refer to."""
     return [one for depth in range(deepest, -1, -1) for one in (depth | STACKED, depth) if one]
 
 
@@ -107,7 +110,7 @@ async def read(vault: EncryptedStore, root: bytes, index: int, start: int, end: 
 
 
 async def name_at(blocks: EncryptedStore | Batch, root: bytes, index: int) -> bytes:
-    """Return the leaf for block ``index``.  The root must not name a stack, here or in the functions below."""
+    """Return the tree's entry for block ``index``.  The root must not name a delta block, here or further below."""
     depth, name = split(root)
     if index >> _BITS * depth:
         return HOLE

@@ -5,7 +5,7 @@ A dump holds metadata and the root hashes of files, but no file data. docs/refer
 * :mod:`qunfs.dump.taking` has ``Dump``, which reads the namespace and writes the file.  Read it first.
 * :mod:`qunfs.dump.copy` holds the objects in a temporary database in between.
 * :mod:`qunfs.dump.reading` and :mod:`qunfs.dump.consistent_read` fill that database by walking the tree, on clusters
-  that are too old to serve a mirror.
+  that are too old for :mod:`qunfs.mirror`.
 * :mod:`qunfs.dump.writing` turns the database into lines, which :mod:`qunfs.dump.lines` encodes and parses.
 * :mod:`qunfs.dump.loading` has ``Load``, which recreates the objects.
 """

@@ -1,8 +1,8 @@
-"""Read a whole tree from a cluster with protocol 12 or 13, whose replicas may be too old to serve a mirror.
+"""Read a whole tree from a cluster with protocol 12 or 13, whose replicas may be too old for :mod:`qunfs.mirror`.
 
 If a round of ctime comparisons finds no change, the copy is a point-in-time view.  Otherwise each object may have been
-read at a different time.  A tree walk misses objects that are moved into a directory that it has already passed, so a
-census first lists the ids of all objects.
+read at a different time.  A tree walk misses objects that are moved into a directory that it has already passed, so the
+ids of all objects are first fetched from the replicas (the *census*).
 
 Adding or removing a name changes the ctime of both the object and the directory.  So where directory entries and
 objects disagree, the changed objects are reread, up to ROUNDS_MAX times.  Objects that are still unreachable are then
@@ -71,7 +71,7 @@ class ConsistentReader:
         return True
 
     async def _reread(self, *queries: str) -> bool:
-        """Reread changed objects and read deferred directories.  Return whether there were any."""
+        """Reread changed objects, and read new directories that the last pass skipped.  Return whether any exist."""
         has_put_off = self._copy.has_put_off()
         return bool(await self._reader.refresh(*queries)) or has_put_off
 
@@ -86,7 +86,8 @@ class ConsistentReader:
         copy.plant()
         await reader.refresh(NAMELESS, MISCOUNTED)  # Most of these objects have simply been removed by now.
         await self._follow_names()
-        for where, name, _ in copy.names_of(State.PUT_OFF):  # These directories were created after the census.
+        # These directories were created after the ids of all objects were listed.
+        for where, name, _ in copy.names_of(State.PUT_OFF):
             copy.rebind(where, name, None)
         copy.excuse()
 

@@ -42,10 +42,10 @@ _STRAYS: Final = f"""
 INSERT OR IGNORE INTO tree SELECT e.obj, e.dir, e.name, ? {_NAMED} AND t.depth >= ? ORDER BY e.dir, e.name
 """
 _COOKIE_END: Final = COOKIE_MAX >> 1
-"""Cookies from this value on are reassigned.  No real directory gets this far, and it leaves space for new cookies."""
+"""Readdir cookies from this value on are reassigned.  No real directory gets this far, and it leaves space for more."""
 
 NEW_DIRECTORIES_MAX: Final = 1024
-"""Maximum number of directories created after the census that one pass reads.
+"""Maximum number of directories that one pass reads although they were created after all ids were listed.
 
 Without a limit, a user could keep a dump from finishing by creating directories forever.
 """
@@ -82,7 +82,8 @@ def _is_valid_entry(name: bytes, entry: Entry) -> bool:
 def _row_of(attributes: fattr3) -> bytes:
     """Pack NFS attributes as a stored attributes row."""
     kind, mode, nlink, uid, gid, size, _, rdev, _, _, atime, mtime, ctime, store, generation = attributes
-    if attributes.loss or attributes.pause_ms:  # Loss and pause notes are not part of a dump.
+    # A dump omits the data-loss flag and the request that writers pause, both kept in rdev.
+    if attributes.loss or attributes.pause_ms:
         rdev = (0, 0)
     holes = attributes.holes
     return Attributes(kind, mode, nlink, uid, gid, size, rdev, atime, mtime, ctime, store, generation, holes).pack()
@@ -96,7 +97,7 @@ class NamespaceCopy(ScanDatabase):
         self.reading = 0
         self.has_census = False
         self._entered = 0
-        """Number of directories missing from the census that this pass has read."""
+        """Number of directories that this pass has read although the initial list of all ids lacks them."""
         for statement in _SCHEMA:
             self._db.execute(statement)
 
@@ -152,7 +153,7 @@ class NamespaceCopy(ScanDatabase):
         super().take_entries(where, via, [pair for pair in entries if _is_valid_entry(*pair)])
 
     def take_cookies(self, where: int, cookies: Sequence[tuple[int, bytes]]) -> None:
-        """Ignore the cookie index, since each entry already has its cookie."""
+        """Ignore the directory's index of readdir cookies, since each entry already has its cookie."""
 
     def take_target(self, obj: int, target: bytes) -> None:
         """Record a symlink's target, or the root hash of a file's replicated contents."""
@@ -266,7 +267,7 @@ class NamespaceCopy(ScanDatabase):
         while True:
             while self._db.execute(_CHILDREN, (depth + 1, depth)).rowcount:
                 depth += 1
-            # These are directories named outside their recorded parent.  An idle, sound namespace has none.
+            # These directories have their entry outside their recorded parent.  An idle, sound namespace has none.
             if not self._db.execute(_STRAYS, (depth + 1, first)).rowcount:
                 return
             first = depth = depth + 1

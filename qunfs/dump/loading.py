@@ -33,9 +33,9 @@ _UPDATES_AT_ONCE: Final = 16
 _OBJECTS_TOGETHER: Final = DEFAULT_LIMITS.objects_per_operation_max
 _BATCH_BYTES: Final = DEFAULT_LIMITS.argument_bytes_max - 256
 _PART_BYTES: Final = 24 * 1024
-"""Size at which an object's entries or extended attributes are split into several pieces.
+"""Size at which an object's entries or extended attributes are split across several updates.
 
-A long attribute value gets a piece of its own.
+A long attribute value gets an update of its own.
 """
 _ENTRY_BYTES: Final = 24
 """Maximum packed size of a directory entry, excluding its name."""
@@ -136,7 +136,7 @@ class _OpenDirectory:
 
 
 class _Batch:
-    """Pieces of objects that share a preferred quorum, to be sent in one update."""
+    """Packed objects, or their last parts, that share a preferred quorum and are sent in one update."""
 
     def __init__(self) -> None:
         self.objects: list[int] = []
@@ -144,7 +144,7 @@ class _Batch:
         self.bytes = 0
 
     def has_room(self, size: int) -> bool:
-        """Return whether another piece of ``size`` bytes fits into this batch."""
+        """Return whether another packed object of ``size`` bytes fits into this batch."""
         return len(self.pieces) < _OBJECTS_TOGETHER and self.bytes + size <= _BATCH_BYTES
 
     def add(self, obj: int, piece: bytes) -> None:
@@ -275,7 +275,7 @@ class Load:
             self._on_progress(f"{self.names}{self._of} names loaded")
 
     async def _finish(self, now: _OpenDirectory, alone: bool = False) -> None:
-        """Send or queue the last piece of a directory."""
+        """Send or queue a directory's attributes and its remaining entries."""
         line = now.line
         line.item.attributes.nlink = 2 + now.subdirectories
         await self._put(line.obj, line.item, line.parent, line.next_cookie, tuple(now.entries), alone)
@@ -283,9 +283,9 @@ class Load:
     async def _put(
         self, obj: int, item: Item, parent: int, next_cookie: int, entries: Any, alone: bool = False
     ) -> None:
-        """Queue an object's last piece in its batch, or with ``alone`` send it at once.
+        """Queue an object, or what remains of it, in the batch for its quorum.  With ``alone``, send it at once.
 
-        Extended attributes that do not fit are sent first, in separate pieces.
+        Extended attributes that do not fit are sent first, in separate updates.
         """
         xattrs, size = list(item.xattrs), sum(len(name) + len(value) for name, value in item.xattrs)
         while size > _PART_BYTES:
@@ -305,7 +305,7 @@ class Load:
         batch.add(obj, piece)
 
     async def _put_part(self, obj: int, xattrs: Any, parent: int, next_cookie: int, entries: Any) -> None:
-        """Send a non-final piece of an object, and wait, since it must arrive before the later pieces."""
+        """Send a non-final part of a large object, and wait, since it must arrive before the later parts."""
         await self._put_batch([obj], [pack((obj, None, b"", xattrs, parent, next_cookie, entries))])
         self._begun.add(obj)
 

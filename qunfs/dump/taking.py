@@ -57,7 +57,7 @@ class Dump:
 
 
 async def fill_copy(copy: NamespaceCopy, mirror: Mirror, keeps_nameless: bool) -> int:
-    """Fill a copy from a mirror.
+    """Fill the database from which a dump is written with the rows of a mirror of the metadata.
 
     With ``keeps_nameless``, link unreachable objects into a separate directory.  Return how many were linked there.
     """

@@ -83,7 +83,7 @@ class LineGenerator:
         ((row, recorded_parent, next_cookie, entries, ctime),) = self._copy.rows(_DIRECTORY_ROW, obj)
         ((count, distinct_cookies, first, last),) = self._copy.rows(_COOKIE_STATS, obj)
         attributes = self._directory(obj, row)
-        # A directory without a ctime changed while it was read page by page, so its inconsistencies are not counted.
+        # A cleared ctime marks a directory that changed while it was read, so its inconsistencies are not counted.
         if not (first >= FIRST_COOKIE and distinct_cookies == count and last < next_cookie <= COOKIE_MAX):
             next_cookie = max(last, FIRST_COOKIE) + count + 1  # Leave space below it for reassigned cookies.
             self.written.mended += ctime is not None

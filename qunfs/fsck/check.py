@@ -123,7 +123,7 @@ class Check:
             )
         lagging = LaggingReplicas(self.core, self.replicas, self.quorums, census)
         unseen = await self._report_possible_losses(book, lagging, census, report)
-        # Skip the unseen objects: synchronising them would destroy versions that only a few replicas hold.
+        # Skip the objects whose newest version a quorum could miss: synchronising them would destroy that version.
         due = await lagging.still(obj for obj in census.due if obj not in unseen)
         before = by_server(due, self.quorums.n)
         if self.repair and due:

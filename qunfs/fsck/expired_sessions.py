@@ -1,6 +1,6 @@
-"""Free the expired duplicate-request rows (receipts and sessions) of idle objects.
+"""Free the expired rows that idle objects still keep for detecting duplicate requests.
 
-Any update of an object deletes such rows, so an idle object that holds many is sent an update.
+Any update of an object deletes such rows (receipts and sessions), so an idle object that holds many is sent an update.
 """
 
 import time
@@ -16,11 +16,11 @@ from qunfs.scan.object_lists import Listing
 from qunfs.scan.walk import SUPERUSER, replies
 
 WORTH_BYTES: Final = 1024
-"""Minimum size of expired rows that justifies an update, which itself adds a version and a row."""
+"""Minimum size of expired duplicate-request rows that justifies an update, which itself adds a version and a row."""
 
 
 async def tidy(core: QueryUpdate, listing: Listing, on_progress: Callable[[str], None]) -> int:
-    """Update each object that holds enough expired rows, acting as root.  Return the number of such objects."""
+    """Update each object that holds enough expired duplicate-request rows, as root.  Return how many there were."""
     ids = listing.present
     untidy: set[int] = set()
     for start in range(0, len(ids), TOGETHER):
@@ -31,7 +31,7 @@ async def tidy(core: QueryUpdate, listing: Listing, on_progress: Callable[[str],
 
 
 async def holding_much(core: QueryUpdate, objects: Sequence[int], now_ns: int) -> list[int]:
-    """Return the objects that hold at least WORTH_BYTES of expired rows."""
+    """Return the objects that hold at least WORTH_BYTES of expired duplicate-request rows."""
     answers = await replies(core, [query_call(SUPERUSER, OUTDATED, obj, now_ns) for obj in objects])
     return [
         obj for obj, reply in zip(objects, answers, strict=True) if reply and reply.ok and reply.result >= WORTH_BYTES

@@ -1,8 +1,8 @@
 """Finalize removed objects that the replicas cannot replace with tombstones by themselves.
 
-There are three cases.  An object removed by an earlier release has no final version.  If a replica that took part in a
-removal is down, another replica must first be sent that removal. And an unlinked file is kept until its last lock claim
-is released, but the claim's holder may have died.
+There are three cases.  An object removed by an earlier release lacks the final version that marks it as unchangeable.
+If a replica that took part in a removal is down, another replica must first be sent that removal. And an unlinked file
+is kept until the last client's claim to its locks is released, but that client may have died.
 """
 
 import time
@@ -28,7 +28,7 @@ _AT_ONCE: Final = 16
 
 
 async def end_removed(core: QueryUpdate, client: int, listing: Listing, on_progress: Callable[[str], None]) -> int:
-    """Finalize the removed objects in ``listing``, and return how many were given a final version."""
+    """Mark the removed objects in ``listing`` as final, so that they can become tombstones.  Return how many were."""
     absent = listing.absent
     ended = 0
     at_once = trio.CapacityLimiter(_AT_ONCE)
@@ -55,7 +55,7 @@ async def end_removed(core: QueryUpdate, client: int, listing: Listing, on_progr
 
 
 async def end_nameless(core: QueryUpdate, client: int, absent: Sequence[int]) -> None:
-    """Query the holders of lock claims on removed files, and revoke the claims of holders that do not reply.
+    """Query the clients that still claim locks on removed files, and revoke the claims of those that do not reply.
 
     A claim is revoked only after KEPT_NS, which is longer than a mount's journal may wait to be sent.  No other client
     wants these locks, so revoking sooner would only discard updates that a stopped mount has queued under them.
@@ -72,7 +72,7 @@ async def end_nameless(core: QueryUpdate, client: int, absent: Sequence[int]) ->
 
 
 async def _views(claims: ClaimClient, files: Sequence[int]) -> list[tuple[int, FileClaims]]:
-    """Return the unlinked files with their lock claims.
+    """Return the unlinked files among ``files``, each with the clients' claims to its locks.
 
     An id of the wrong type fails the whole batch, so the batch is then split in half and retried.
     """

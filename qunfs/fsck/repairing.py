@@ -153,7 +153,7 @@ class Repairs:
         return Reply(got.status)
 
     async def _with_generation(self, attempt: Callable[[int], Awaitable[Reply]]) -> Reply:
-        """Call ``attempt`` with the directory topology's current generation.  Retry if a directory moved meanwhile."""
+        """Call ``attempt`` with the current counter of directory moves.  Retry if a directory moved meanwhile."""
         now = await generation(self._core)
         for _ in range(_ATTEMPTS):
             reply = await attempt(now)

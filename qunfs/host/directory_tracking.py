@@ -17,7 +17,7 @@ _held: dict[Path, int] = {}
 
 
 def hold(run: Path) -> None:
-    """Keep a run directory open until this process exits."""
+    """Keep a cluster's ``DIR/run`` open until this process exits, so that the process can be matched to its cluster."""
     with contextlib.suppress(OSError):  # On failure, the process is identified by its command line instead.
         make_folder(run)
         _held[run] = os.open(run, os.O_PATH | os.O_DIRECTORY)

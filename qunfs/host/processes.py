@@ -31,7 +31,7 @@ START_SECONDS_MAX: Final = 60.0
 """Timeout for a replica to start listening.  It is long because opening a large store takes a while."""
 
 STOP_SECONDS_MAX: Final = 10.0
-"""Time from SIGTERM to SIGKILL.  A replica stops between two commits, so one that takes longer is stuck."""
+"""Time from SIGTERM to SIGKILL.  A replica stops between two disk commits, so one that takes longer is stuck."""
 
 POLL_SECONDS: Final = 0.02
 LINKS_MAX: Final = 40
@@ -44,7 +44,7 @@ LISTENING: Final = "0A"
 """Value of the state column in /proc/net/tcp for a listening socket."""
 
 SERVER_SET: Final = "QUNFS_SERVER_SET"
-"""Environment variable behind --set, which selects a replica's server set during a resize."""
+"""Environment variable behind --set, which selects whether a replica is an old or a new server during a resize."""
 
 NO_METRICS: Final = "QUNFS_NO_METRICS"
 """Environment variable that makes a replica ignore --metrics."""
@@ -189,7 +189,7 @@ def _runs(pid: int) -> bool:
 
 
 def set_to_serve(cluster: "Cluster", server: int) -> "Cluster":
-    """Return the cluster as seen by the server set that this process is to serve.  Raises LocalError.
+    """Return the cluster as seen by this process's set of servers, old or new during a resize.  Raises LocalError.
 
     Unless SERVER_SET names the set, it is the first one that has the server's directory on this machine.
     """

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from qunfs.cluster import Cluster
 
 RELOAD_SECONDS_MAX: Final = 30.0
-"""Timeout for a reload.  A replica checks for SIGHUP between batches, so a slower one is stuck or has a slow disk."""
+"""Timeout for a reload.  A replica checks for SIGHUP between request batches: only a hang or slow disk exceeds it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ def reload(cluster: "Cluster", server: int, seconds_max: float = RELOAD_SECONDS_
     if pid is None:
         return None
     end = time.monotonic() + seconds_max
-    # Wait for a first report, since the replica may have only just started.
+    # Wait for the replica's first report, since it may have only just started.
     before = _await_report(cluster, server, pid, -1, 0, end)
     processes.send_signal(pid, signal.SIGHUP)
     return _await_report(cluster, server, pid, before.reads, cluster.version, end)

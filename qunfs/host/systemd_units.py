@@ -150,7 +150,7 @@ def retire(leaving: Cluster) -> None:
 
 
 def refresh_drop_ins(cluster: Cluster) -> None:
-    """Rewrite the drop-in files from a resize, since disks or servers may have changed.  Raises LocalError."""
+    """Rewrite the unit drop-ins that a resize wrote, since disks or servers may have changed.  Raises LocalError."""
     for one in cluster.sets() if are_installed(cluster) else ():
         for server in servers_with_keys(one):
             if _drop_in(unit := _unit_of(one, server)).exists():
@@ -196,7 +196,7 @@ def _configure(unit: str, cluster: Cluster, server: int) -> None:
 
 
 def _retired(cluster: Cluster) -> list[str]:
-    """Return the units that are tied to a server set that the cluster no longer has."""
+    """Return the units that are tied to a set of servers that a finished or cancelled resize has removed."""
     sets, found = {one.server_set for one in cluster.sets()}, []
     for path in FOLDER.glob(f"{_instance(cluster, '*')}.service.d/{_DROP_IN}"):
         tied = re.search(rf"{processes.SERVER_SET}=(\d+)", path.read_text("utf-8"))

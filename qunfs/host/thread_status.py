@@ -58,7 +58,7 @@ def is_dying(thread: int, proc: Path = PROC) -> bool:
         stat = (proc / str(thread) / "stat").read_bytes().rpartition(b")")[2].split()
     except OSError:
         return False
-    # This thread has exited, so the waiter is another thread that uses a file which this one opened.
+    # This thread has exited, so the caller is really another thread that uses a file which this one opened.
     if stat[0] in _GONE:
         return False
     status, names = status_of(thread, proc), (b"SigPnd", b"ShdPnd", b"SigBlk", b"SigIgn", b"SigCgt")

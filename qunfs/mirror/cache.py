@@ -1,4 +1,4 @@
-"""Keep a mirror in a file between runs.
+"""Keep a mirror, the local SQLite copy of all file system metadata, in a file between runs.
 
 A checksum of the whole file is written after a run has succeeded.  So the file needs neither a journal nor fsync: after
 a crash, damage or an upgrade, the checksum differs and the mirror starts empty.
@@ -18,13 +18,16 @@ from qunfs.mirror.namespace import FORMAT, Mirror
 
 
 def mirror_path(cluster: Cluster) -> Path:
-    """Return the path of this user's mirror file.  It reveals all names and attributes, so it is not shared."""
+    """Return the path of this user's cached copy of all metadata.  It reveals all names, so it is not shared."""
     return cluster.run_directory / f"mirror-{os.geteuid()}.db"
 
 
 @contextmanager
 def cached_mirror(cluster: Cluster, show: Callable[[str], None]) -> Iterator[Mirror]:
-    """Open the cached mirror, or a temporary one if the file is in use or unwritable.  May raise sqlite3.Error."""
+    """Open the cached copy of all metadata, or a temporary one if the file is in use or unwritable.
+
+    May raise sqlite3.Error.
+    """
     path = mirror_path(cluster)
 
     def checksum() -> bytes:

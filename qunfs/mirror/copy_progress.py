@@ -71,7 +71,7 @@ class CopyProgress:
         self.db.commit()
 
     def listers_of(self, obj: int, version: bytes) -> int:
-        """Return the bitmap of the servers that have listed a version which is not yet copied."""
+        """Return the bitmap of the servers whose change feeds list this still uncopied version of an object."""
         query = "SELECT servers FROM listed WHERE id = ? AND version = ?"
         return sum(servers % _WORD for (servers,) in self.db.execute(query, (obj.to_bytes(ID_BYTES), version)))
 
@@ -91,12 +91,15 @@ class CopyProgress:
         return UNCOPIED if row is None else row[0]
 
     def witness(self) -> int:
-        """Return the value that a resize's progress counter on the new servers had at the last :meth:`take_copied`."""
+        """Return the counter value saved by the last :meth:`take_copied`.
+
+        A resize keeps the counter on the new servers, and a lower value there shows that they have lost copied data.
+        """
         count: int = self.db.execute("SELECT count FROM witness").fetchone()[0]
         return count
 
     def take_copied(self, versions: Iterable[tuple[int, bytes]], witness: int) -> None:
-        """Record that these object versions have been copied, together with the value for :meth:`witness`."""
+        """Record that these object versions have been copied, and the new servers' counter value (:meth:`witness`)."""
         rows = [(obj.to_bytes(ID_BYTES), version) for obj, version in versions]
         with self.db:
             self.db.executemany("INSERT OR REPLACE INTO copied VALUES (?, ?)", rows)

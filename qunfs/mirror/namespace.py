@@ -34,11 +34,11 @@ _TOUCH: Final = "UPDATE span SET memo = NULL WHERE first = (SELECT max(first) FR
 _END: Final = b"\xff"
 """A key that sorts after all others, with or without the object id as prefix."""
 _FEW: Final = 16
-"""Number of changes in a pass at or below which further passes would not shorten the pause of updates."""
+"""Number of changed objects at or below which another copy pass would not shorten the final pause of updates."""
 _PASSES_MAX: Final = 8
 _RETRY_S: Final = 1.0
 _UNCONFIRMED_MAX: Final = 2048
-"""Limit on the listed but uncopied versions that are saved for a server, so that a liar cannot fill the file.
+"""Maximum number of a server's uncopied change feed entries that are saved, so that a liar cannot fill the file.
 
 A server that reaches the limit has its feed read from the start in the next run.
 """
@@ -90,7 +90,7 @@ class Mirror(Copier):
                 self._notes.take_listed(server, unconfirmed)
 
     def save(self) -> None:
-        """Write all that the next run needs to continue."""
+        """Write the change feed cursors, totals and other state that the next run needs to continue."""
         lists = []
         for server, cursor in enumerate(self.listener.cursors):
             unconfirmed = self._notes.listed_by(server, _UNCONFIRMED_MAX)
@@ -130,18 +130,18 @@ class Mirror(Copier):
         return self._db.execute("SELECT * FROM row WHERE key >= ? AND key < ? ORDER BY key", (start, stop))
 
     def spans(self) -> list[tuple[bytes, bytes, bytes | None]]:
-        """Return the start, stop and memo of each span.  Together they cover all rows."""
+        """Return the start key, stop key and cached value of each key range.  Together they cover all rows."""
         spans = self._db.execute("SELECT * FROM span ORDER BY first").fetchall() or [(b"", None)]
         stops = [*(first for first, _ in spans[1:]), _END]
         return [(first, stop, memo) for (first, memo), stop in zip(spans, stops, strict=True)]
 
     def set_spans(self, spans: Sequence[tuple[bytes, bytes]]) -> None:
-        """Replace the spans, given the first key and the memo of each."""
+        """Replace the division into key ranges, given the first key of each and the value to cache for it."""
         self._db.execute("DELETE FROM span")
         self._db.executemany("INSERT INTO span VALUES (?, ?)", spans)
 
     def touch(self, keys: Sequence[bytes]) -> None:
-        """Discard the memos of the spans that contain these keys."""
+        """Discard the cached values of the key ranges that contain these keys."""
         if self._db.execute("SELECT 1 FROM span LIMIT 1").fetchall():
             self._db.executemany(_TOUCH, [(key,) for key in keys])
 
@@ -157,7 +157,7 @@ class Mirror(Copier):
                 nursery.start_soon(flush, lease)
 
     async def _catch_up(self, client: Client) -> bool:
-        """Repeat passes while they find fewer and fewer changes.  Return whether the last pass found none."""
+        """Repeat copy passes while they find fewer and fewer changes.  Return whether the last pass found none."""
         before = math.inf
         for _ in range(_PASSES_MAX):
             if not _FEW < (changed := await self.one_pass(client)) < before:
@@ -201,7 +201,7 @@ class Mirror(Copier):
         return is_valid(obj)
 
     async def _read(self, source: Source, objects: Sequence[int], start: Position = FIRST) -> list[Page]:
-        """Read a page of each object, and record its leases.  Skip known tombstones, because querying them is slow."""
+        """Read a page of each object, and record its write-back leases.  Skip known tombstones, as they are slow."""
         reaped = {obj for obj in objects if self._quorums.exceeds_malevolent(self._notes.listers_of(obj, DEAD))}
         pages = await super()._read(source, [obj for obj in objects if obj not in reaped], start)
         for lease in {lease for page in pages for lease in leases_in(page.leases)}:

@@ -56,7 +56,7 @@ class Page(NamedTuple):
     chunks: Any
     size: int
     leases: bytes = b""
-    """The write-back leases to which the object is delegated."""
+    """The write-back leases under which a client may still hold unsent updates of the object."""
 
     def copied_version(self) -> bytes:
         """Return the version to record after the last page.  A removed object never changes again."""
@@ -82,7 +82,10 @@ class Copier(ABC):
         self._quorums, self._notes, self._show = quorums, notes, show
         self.listener = ChangeFeedReader(quorums, notes.take_listed, self.who)
         self._bases: dict[int, bytes] = {}
-        """Map from each large object to the exact version of its copy.  After a crash, ``_notes`` may lag behind."""
+        """Map from each multi-page object to the exact version of its copy.
+
+        The progress database, ``_notes``, is no substitute, because it may lag behind after a crash.
+        """
 
     @abstractmethod
     def _is_wanted(self, obj: int) -> bool:
@@ -97,7 +100,7 @@ class Copier(ABC):
         """Record the versions of objects that have been written completely."""
 
     async def one_pass(self, source: Source, patience_s: float = 0.0, rests: float = 0.0) -> int:
-        """Run one pass, and return the number of objects that had changed."""
+        """Read the change feeds and copy the changed objects once.  Return the number of objects that had changed."""
         await self._listen(source, patience_s, rests)
         candidates, pace, changed = array("Q", self._notes.pending(self._is_due)), Throttle(rests), 0
         for done in range(0, len(candidates), _BATCH):
@@ -158,7 +161,7 @@ class Copier(ABC):
         return page.copied_version() if is_whole else None
 
     async def _patch(self, source: Source, base: bytes, page: Page) -> bool:
-        """Write only the rows that differ between ``base`` and the page's version.  Return False if impossible."""
+        """Write only the rows that differ between version ``base`` and the page's.  Return False if impossible."""
         if not self.uses_differences or page.copied_version() == DEAD:
             return False
         rows = await self._difference(source, page.obj, base, page.version)

@@ -1,7 +1,7 @@
-"""Copy every block from the old block servers to the new ones, with its owner, pin and gc mark (its *promise*).
+"""Copy every block from the old block servers to the new ones, with its quota owner, snapshot pin and gc mark.
 
-The copy uses the servers' block lists, not a list of files.  So it includes blocks that are not committed yet, and
-blocks that only a dump refers to.
+The code calls these three a block's *promise*.  The copy uses the servers' block lists, not a list of files.  So it
+includes blocks that no file refers to yet, and blocks that only a dump refers to.
 """
 
 import errno
@@ -44,7 +44,7 @@ _GONE: Final = placing.error_of(Status.MISSING).args
 _BYTES_PER_S: Final = 8 << 20
 
 BlockReports = Mapping[bytes, Mapping[int, BlockMetadata]]
-"""The owner and pin that each server reports for a block, by block name and then by server."""
+"""The quota owner, pin and gc mark that each old server reports for a block, by block name and then by server."""
 
 
 class _NewHolders(BlockServerGroup):
@@ -131,7 +131,8 @@ class BlockMover:
     async def _require_no_loss(self, is_first: bool, server: int) -> None:
         """Raise OSError if a new server has lost blocks.
 
-        The first pass of a run checks every block, so it first clears the losses from before the run.
+        The first pass of a run checks every block, so it first clears the server's record of losses from before the
+        run.
         """
         if is_first:
             await self._new.blocks.scrubbed(server, self._began_ns[server])
@@ -198,9 +199,9 @@ class BlockMover:
     async def _fetch(self, old: BlockServerGroup, reports: BlockReports) -> dict[bytes, bytes]:
         """Fetch blocks from the old servers, omitting those that were deleted meanwhile or invented by a lying server.
 
-        If a quorum lacks a block, it was not stored recently.  But an older block may be down to its last copy, so the
-        passes before the old servers are sealed also query the servers that listed it.  A block that at most b servers
-        listed must decrypt with the contents key.
+        If a quorum lacks a block, it was not stored recently.  But an older block may be down to its last copy, so all
+        passes but the last, during which clients are blocked, also query the servers that listed it.  A block that at
+        most b servers listed must decrypt with the contents key.
         """
         found = await _get(old.blocks, list(reports))
         missing = [name for name in reports if name not in found]

@@ -23,9 +23,9 @@ from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.scan.walk import SUPERUSER
 
 WITNESS: Final = RESERVED_MAX - 1
-"""Id of a counter at the new servers that is incremented whenever copy progress is recorded in the local notes.
+"""Id of a counter at the new servers that is incremented whenever the local database records copy progress.
 
-If the counter is lower than the notes say, the new servers have lost data.
+If the counter is lower than that database says, the new servers have lost data.
 """
 
 _COUNTER: Final = ((WITNESS, COUNTER_TYPE),)
@@ -58,7 +58,7 @@ class ObjectMover(Copier):
         await self._witness()
 
     async def has_all_arrived(self) -> bool:
-        """Return whether the new servers still hold everything that the notes record as copied."""
+        """Return whether the new servers still hold everything that the local progress database records as copied."""
         (answer,) = await self._new.query(Call("counter.fetch", _COUNTER, NO_ARGUMENT, SUPERUSER))
         return bool(msgpack.unpackb(answer.value) >= self._notes.witness())
 
@@ -78,9 +78,10 @@ class ObjectMover(Copier):
         self._notes.take_copied(copied, await self._witness())
 
     async def _put(self, pages: Sequence[Page]) -> None:
-        """Write pages in one update.  If it is refused, write them one by one.
+        """Write pages of objects to the new servers in one update.  If it is refused, write them one by one.
 
-        An object that is already final at the new servers was fully copied earlier, so its refusal is ignored.
+        An object that the new servers already have as removed for good was fully copied earlier, so its refusal is
+        ignored.
         """
         objects = list(dict.fromkeys(page.obj for page in pages))
         argument = pack([(page.obj, page.start[0], page.stop and page.stop[0], page.chunks) for page in pages])
@@ -97,7 +98,7 @@ class ObjectMover(Copier):
             await self._put([page])
 
     async def _witness(self) -> int:
-        """Increment the WITNESS counter and return its value.  Raise LocalError if the new servers have lost data."""
+        """Increment and return the new servers' progress counter.  Raise LocalError if it shows that they lost data."""
         call = Call("counter.increment", _COUNTER, NO_ARGUMENT, SUPERUSER, WITNESS, everyone=True)
         count: int = msgpack.unpackb(await self._new.update(call))
         if count <= self._notes.witness():

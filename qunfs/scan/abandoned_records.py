@@ -1,4 +1,4 @@
-"""Find the clients that have left abandoned records (*litter*) on the replicas.
+"""Find the clients that have left abandoned records (*litter*) in the replicas' object histories.
 
 These are unfinished updates and repairs, and objects that never held any data.  Each record carries the number of the
 client that sent it.  Each replica's reports are counted separately, and a client is blamed for no more than some
@@ -22,19 +22,19 @@ _CLIENTS_MAX: Final = 4096
 
 
 class AbandonedRecords:
-    """A collector of evidence of abandoned records.  :meth:`by_client` returns the totals."""
+    """A collector of evidence of unfinished or useless updates that clients have left.  See :meth:`by_client`."""
 
     def __init__(self, replicas: Replicas, quorums: QuorumSystem) -> None:
         self._replicas, self._quorums = replicas, quorums
         self._counts: list[Counter[int]] = [Counter() for _ in range(quorums.n)]
         """For each replica, a map from client to the number of empty objects that the replica lists for it."""
         self._examined: list[dict[int, int]] = [{} for _ in range(quorums.n)]
-        """For each replica, a map from object id to the client that abandoned a record in its history."""
+        """For each replica, a map from object id to the client that left an unfinished or invalid update on it."""
         self._suspects: list[defaultdict[int, list[int]]] = [defaultdict(list) for _ in range(quorums.n)]
         """For each replica, a map from client to the objects on which it seems to have left an unfinished update."""
 
     def listed(self, obj: int, listings: Mapping[int, Listed], heard: Sequence[int]) -> None:
-        """Record the evidence in the list entries for an object.  ``heard`` are the replicas that were read."""
+        """Record any sign of an abandoned update in an object's entries in the lists of the replicas ``heard``."""
         for server, (_, lt, present) in listings.items():
             # The object is still at its first version, and is empty.
             if lt.time == 1 and not present and not is_lease_object(obj):
@@ -65,7 +65,7 @@ class AbandonedRecords:
         await self.examine(sorted(objects), servers)
 
     async def examine(self, objects: Sequence[int], servers: Sequence[int]) -> None:
-        """Count the records that are unfinished in two consecutive checks.  After one, they may just be in progress."""
+        """Count the updates that are unfinished in two consecutive checks.  After one, they may just be in progress."""
         for start in range(0, len(objects), TOGETHER):
             batch = objects[start : start + TOGETHER]
             first = await self._unfinished(batch, servers)
@@ -83,7 +83,7 @@ class AbandonedRecords:
         }
 
     def _is_unfinished(self, obj: int, record: Candidate, histories: Histories) -> bool:
-        """Return whether a repairable set of replicas has neither this record nor a successor of it.
+        """Return whether enough replicas (a repairable set) have neither this history record nor a successor of it.
 
         Such a set includes a correct member of every quorum, so no quorum has accepted the record.
         """
@@ -103,7 +103,7 @@ class AbandonedRecords:
                     self._examined[server][obj] = history.head.src.client
 
     def by_client(self) -> dict[int, int]:
-        """Return a map from client number to a lower bound on the objects on which it has abandoned records."""
+        """Return a map from client number to a lower bound on the objects with its unfinished or useless updates."""
         # Take the larger of the two counts, not their sum, because an object may be in both.
         tallies = [counts | Counter(one.values()) for counts, one in zip(self._counts, self._examined, strict=True)]
         found = {}

@@ -1,6 +1,7 @@
 """Query individual replicas for the histories of objects.
 
-A replica's object list shows only the newest version, whereas a history also shows barriers and renewals.
+A replica's object list shows only each object's newest version.  A history also shows the records of repairs: barriers,
+which block older updates, and copies of a version under a newer timestamp.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -37,7 +38,7 @@ class Replicas(Protocol):
         """Return the reply of a server, which may lie, or None if it does not come in time."""
 
     def findings(self) -> list[Finding]:
-        """Return the evidence against servers."""
+        """Return the evidence of misbehaviour that the client has collected against servers."""
 
 
 async def histories_of(
@@ -73,7 +74,10 @@ async def histories_of(
 
 
 def is_at_rest(quorums: QuorumSystem, histories: Histories) -> bool:
-    """Return whether a quorum's histories end in the same non-barrier record (protocol.md, "Settled objects")."""
+    """Return whether no update of an object is half done (protocol.md, "Settled objects").
+
+    That is so if a quorum's histories end in the same record, and it is not the barrier with which a repair begins.
+    """
     holders: dict[Candidate, int] = {}
     for server, history in histories.items():
         holders[history.latest] = holders.get(history.latest, 0) | 1 << server

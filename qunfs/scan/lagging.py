@@ -33,7 +33,7 @@ Due = dict[int, int]
 
 
 class LaggingReplicas:
-    """Rechecks and repairs for the objects on which a :class:`Census` has found replicas to be behind."""
+    """Rechecks and repairs for the objects on which the object lists (:class:`Census`) show replicas to be behind."""
 
     def __init__(self, core: QueryUpdate, replicas: Replicas, quorums: QuorumSystem, census: Census) -> None:
         self._core, self._replicas, self._quorums, self._census = core, replicas, quorums, census

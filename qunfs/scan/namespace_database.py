@@ -92,7 +92,7 @@ class ScanDatabase:
     # ---- Objects to read
 
     def add(self, objects: Iterable[int], via: int) -> None:
-        """Queue objects for reading.  An object that was already reached from the root keeps its ``via``."""
+        """Queue objects found in the directory ``via``.  One already reached from the root keeps its ``via``."""
         self._db.executemany(
             "INSERT INTO object (id, residue, directory, via) VALUES (?, ?, ?, ?) "
             "ON CONFLICT (id) DO UPDATE SET via = excluded.via WHERE via = 0",
@@ -115,7 +115,10 @@ class ScanDatabase:
                 yield after
 
     def pending(self, directories: bool, most: int) -> list[tuple[int, int]]:
-        """Return the id and ``via`` of up to ``most`` unread directories or files, grouped by preferred quorum."""
+        """Return up to ``most`` unread directories or files, grouped by preferred quorum.
+
+        Each is a pair of its id and the directory through which it was reached (``via``).
+        """
         return self.rows(
             "SELECT id, via FROM object WHERE state = 0 AND directory = ? ORDER BY residue LIMIT ?", directories, most
         )

@@ -44,7 +44,7 @@ _DUE_MAX: Final = 100_000
 """Maximum number of objects whose lagging replicas are recorded.  The next check continues with others."""
 
 _UNSEEN_MAX: Final = 10_000
-"""Maximum number of objects to recheck because too few replicas have their newest version."""
+"""Maximum number of objects to recheck because a quorum could miss their newest version."""
 
 _BUSY_S: Final = 0.05
 _PAGE: Final = DEFAULT_LIMITS.roll_entries_max

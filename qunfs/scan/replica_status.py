@@ -23,7 +23,7 @@ class Stage(StrEnum):
     ASKING = "asking"
     """The replica is waiting for a quorum to report what they know about it."""
     ANNOUNCING = "announcing"
-    """The replica is waiting for a quorum to acknowledge its start, and may then have to rebuild."""
+    """The replica is waiting for a quorum to acknowledge its start, and may then have to rebuild its data."""
     REBUILDING = "learning"
     READY = "ready"
 
@@ -39,7 +39,7 @@ class ReplicaStatus:
         self.is_ready, self.is_rebuilding = self.stage is Stage.READY, self.stage is Stage.REBUILDING
         self.is_starting = not (self.is_ready or self.is_rebuilding)
         self.is_unnoted = told.get("unnoted") is True
-        """True if the replica is serving although no quorum has acknowledged how recent its data is."""
+        """True if the replica serves although no quorum has acknowledged its start, and so its data's recency."""
         self.room = next((room for room in Room if room.name.lower() == told.get("room")), Room.ENOUGH)
         self.is_full = self.room is not Room.ENOUGH
         version, digest = self.values.get("file_version"), self.values.get("file_hash")
@@ -67,7 +67,7 @@ class ReplicaStatus:
         self.suspects: list[tuple[int, str, int, int, int]] = _records(told.get("suspects"), int, str, int, int, int)
         """Evidence against other servers, each as server, kind of evidence, count, and first and last time."""
         self.litter: list[tuple[int, int, int]] = _records(told.get("litter"), int, int, int)
-        """Rows of a client, the number of unused ids on which it has abandoned a record, and an expiry time."""
+        """Rows of a client, how many unused object ids it has left an unfinished update on, and an expiry time."""
         self.unsettled = sorted({one for one in _list(told.get("unsettled")) if type(one) is int and one > 0})
         """Objects that the replica cannot rebuild until a client has resolved their half-done updates."""
         self._incarnations = dict(enumerate(map(_list, _list(told.get("lives")))))

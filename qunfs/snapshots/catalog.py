@@ -1,7 +1,7 @@
 """Determine which snapshots exist and when they were taken, from the catalogs of block servers that may lie.
 
-Each block server keeps a catalog with rows of snapshot head, client, time and expiry date.  The client that took a
-snapshot is called its *taker*.
+Each block server keeps a catalog.  A row has the name of a snapshot's header block (its *head*), a client, a time and
+an expiry date.  The client that took a snapshot is called its *taker*.
 """
 
 import json
@@ -32,7 +32,7 @@ SKEW_NS: Final = 600 * 10**9
 
 
 class Head(NamedTuple):
-    """A snapshot's header block, which points to the root of its table.
+    """A snapshot's header block, which points to the root of its metadata table.
 
     The client that took the snapshot wrote these fields, and no server has verified them.
     """
@@ -56,7 +56,7 @@ class Head(NamedTuple):
     unprotected_files: int
     """Number of files with a block that fewer than t+1 servers have pinned."""
     lost_blocks: int
-    """Total number of such unprotected blocks."""
+    """Total number of blocks that fewer than t+1 servers have pinned."""
     after_ns: int = 0
     """Time of the newest future-dated snapshot that existed when this one was taken.  Stored only if nonzero."""
 
@@ -83,7 +83,7 @@ class Head(NamedTuple):
 class Listing(NamedTuple):
     """A snapshot that more than b block servers list, so at least one correct server does.
 
-    A correct server had the head block by ``at_ns``, so the snapshot's contents were fixed by then.
+    A correct server had its header block, ``name``, by ``at_ns``, so the snapshot's contents were fixed by then.
     """
 
     at_ns: int
@@ -101,7 +101,7 @@ class Listing(NamedTuple):
 
 
 class Snapshot(NamedTuple):
-    """A listed snapshot together with its parsed head block."""
+    """A snapshot that the block servers list, together with its parsed header block."""
 
     listing: Listing
     head: Head
@@ -112,7 +112,7 @@ class Snapshot(NamedTuple):
 
     @property
     def until_ns(self) -> int:
-        """Expiry time according to the servers.  Any admin client can extend it beyond the taker's date in the head."""
+        """Expiry time according to the servers.  Any admin client can extend it beyond the date in the header block."""
         return self.listing.until_ns
 
     @property
@@ -122,7 +122,7 @@ class Snapshot(NamedTuple):
 
     @property
     def top(self) -> tuple[int, bytes]:
-        """Depth and block name of the root node of the snapshot's table."""
+        """Depth and block name of the root node of the snapshot's metadata table."""
         return self.head.depth, bytes.fromhex(self.head.top)
 
     def __str__(self) -> str:
@@ -147,7 +147,7 @@ def believed(b: int, catalogs: Mapping[int, Sequence[CatalogRow]]) -> list[Listi
 
 
 def parse_head_untrusted(plain: bytes) -> Head | None:
-    """Parse a decrypted head block, or return None if it is not a valid one."""
+    """Parse a snapshot's decrypted header block, or return None if it is not a valid one."""
     try:
         fields = notices.shaped(Head._field_defaults | json.loads(plain), Head.__annotations__)
     except (ValueError, TypeError, RecursionError):
@@ -175,7 +175,7 @@ class Catalog:
         self.rows: dict[int, list[CatalogRow]] = {}
         """Map from server to the catalog rows in its most recent reply."""
         self.headless: list[Listing] = []
-        """Snapshots that the last call of :meth:`snapshots` found listed, but whose head blocks are lost."""
+        """Snapshots that the last call of :meth:`snapshots` found listed, but whose header blocks are lost."""
         self.now_ns = 0
         """Median of the servers' clocks at the last request.  It is used because this machine's clock may be wrong."""
 
@@ -205,7 +205,8 @@ class Catalog:
     async def snapshots(self, taker: int | None = None, known: Sequence[Snapshot] = ()) -> list[Snapshot]:
         """Return the unexpired snapshots, oldest first, optionally only those taken by the client ``taker``.
 
-        A listed block that is not a valid head is skipped.  The heads of ``known`` snapshots are not read again.
+        A listed block that is not a valid snapshot header is skipped.  The headers of ``known`` snapshots are not read
+        again.
         """
         listings = [one for one in await self.listings() if taker is None or taker in one.takers]
         heads = {one.listing.name: one.head for one in known}
@@ -275,11 +276,12 @@ class Catalog:
             return "is dated in the future"
         cluster = self._holders.blocks.cluster
         clients = {client.index for client in cluster.clients}
-        # An intruder can register a snapshot as if a scrub had copied it, so that no taker is recorded.
+        # An intruder can register a snapshot as if a scrub had copied it, so that no client is recorded as having taken
+        # it.
         entrants = (row.client for rows in self.rows.values() for row in rows if row.head == listing.name)
         if clients.isdisjoint(listing.takers) and not clients.issuperset(listing.takers or entrants):
             return "comes from a removed client"
-        # The taker's catalog rows have expired or are lost.
+        # The catalog rows of the client that took the snapshot have expired or are lost.
         if not listing.takers and cluster.highest_index > len(clients):
             return "may come from a removed client"
         return ""

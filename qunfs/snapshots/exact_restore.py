@@ -56,7 +56,8 @@ class ExactRestore(Restore):
         if place != self._replaced:
             await super()._name(old, place, flags)
             return
-        # Rename the draft before the swap.  If live files ever had a draft's name, a rerun would overwrite them.
+        # Rename the restored tree from its staging name before the swap.  If live files ever had a staging name, a
+        # rerun would overwrite them.
         draft, kept = place._replace(name=self._draft(old)), await self._name_to_keep(place.where, place.name)
         await self._move(draft, kept)
         swapped = await self._service.rename(SUPERUSER, kept.where, kept.name, place.where, place.name, RENAME_EXCHANGE)

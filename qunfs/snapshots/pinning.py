@@ -86,7 +86,7 @@ class SnapshotPinner:
         return len(copies.servers) > self._holders.quorums.t
 
     async def enter(self, name: bytes, sealed: bytes, until_ns: int, at: Container[int], is_copy: bool) -> set[int]:
-        """Store and pin a head block at the servers in ``at``, and add it to their catalogs.
+        """Store and pin a snapshot's header block at the servers in ``at``, and add the snapshot to their catalogs.
 
         Return the servers that refuse to list it.
         """

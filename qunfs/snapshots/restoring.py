@@ -92,7 +92,10 @@ class Destination(NamedTuple):
 
 
 class _DirectoryFrame(NamedTuple):
-    """A directory being restored, as a frame of the traversal stack.  ``obj`` is the live directory or its draft."""
+    """A directory being restored, as a frame of the traversal stack.
+
+    ``obj`` is the live directory, which may still have its temporary name.
+    """
 
     old: int
     obj: int
@@ -281,7 +284,7 @@ class Restore:
         return _DirectoryFrame(old, obj, place, self._old.entries(old))
 
     async def _draft_directory(self, old: int, place: Destination) -> int:
-        """Create a directory's draft, or reuse the one left by an interrupted restore, and return its id."""
+        """Create a directory under its temporary name, or reuse one left by an interrupted restore.  Return its id."""
         draft = self._draft(old)
         made = await self._service.mkdir(SUPERUSER, place.where, draft, _PRIVATE)
         if made.status is not nfsstat3.NFS3ERR_EXIST:
@@ -366,7 +369,10 @@ class Restore:
         return (old, old) not in self._mislinked
 
     async def _link(self, old: int, item: Item, place: Destination, draft: bytes) -> bool:
-        """Create the draft as a hard link to an already restored or surviving file.  Return False if there is none."""
+        """Create the temporary name ``draft`` as a hard link to an already restored or surviving file.
+
+        Return False if there is no such file.
+        """
         if item.attributes.nlink > 1 and old not in self._links and self._is_in_place:
             await self._live.reader.alone(old)
             if (survivor := self._live.item(old)) and not differences(item, survivor) and self._may_link(old):
@@ -401,7 +407,7 @@ class Restore:
         self._check(done.status, place)
 
     async def _name(self, old: int, place: Destination, flags: int) -> None:
-        """Rename a draft to its final name."""
+        """Rename a restored object from its temporary name to its final name."""
         where, name, there = place
         status = (await self._service.rename(SUPERUSER, where, self._draft(old), where, name, flags)).status
         if status is nfsstat3.NFS3ERR_EXIST and not is_directory(old):  # Another process has just created this name.

@@ -37,10 +37,10 @@ async def prolong(survey: ReferenceScan, snapshot: Snapshot, keep_s: float) -> t
 
 
 async def prepare_drop(survey: ReferenceScan, going: Container[bytes]) -> tuple[int, ...]:
-    """Protect the blocks of all snapshots except those whose heads are in ``going``, by sending RETAIN.
+    """Exempt the blocks of all other snapshots from the coming drop of those whose header blocks are in ``going``.
 
-    Return the cutoff time for the drop order by each server's own clock, or 0 for an excluded server.  Raises
-    LocalError.
+    This sends RETAIN.  Return the cutoff time for the drop order by each server's own clock, or 0 for an excluded
+    server.  Raises LocalError.
     """
     holders, catalog = survey.holders, Catalog(survey.holders, survey.seal)
     keeper = await _begin(holders, retain=True)

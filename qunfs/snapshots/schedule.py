@@ -34,7 +34,8 @@ def due_keep_s(cluster: Cluster, own: Sequence[Snapshot], now: float) -> float:
     """Return the retention time for a snapshot taken now, or 0 if none is due.
 
     Only this client's ``own`` snapshots count, or another client could suppress the schedule with forged ones.  Their
-    times come from their heads, because a lying server can shift the listed time of a snapshot that few servers list.
+    times come from their header blocks, because a lying server can shift the listed time of a snapshot that few servers
+    list.
     """
 
     def is_served(every_s: float, keep_s: float) -> bool:

@@ -27,7 +27,7 @@ from qunfs.upkeep.scrubbing import Scrub, ScrubResult
 from qunfs.upkeep.server_group import READ_TOGETHER, Copies
 
 OWN_ROWS: Final = KEPT_MAX
-"""Number of catalog rows that a scrub keeps free for its client's own snapshots.
+"""Number of rows in a server's snapshot catalog that a scrub keeps free for its client's own snapshots.
 
 Otherwise, copies of forged snapshots could use up the rows that the client needs for scheduled ones.
 """
@@ -36,7 +36,7 @@ _CLOCK_SKEW_NS: Final = DEFAULT_LIMITS.client_time_window_ns
 """Allowed clock skew.  A snapshot that expires within this time may already have expired at some server."""
 _CROWDED: Final = "its catalog is full, perhaps of forged snapshots, or it has just dropped some"
 _TABLE_DEPTH_OFFSET: Final = 0x100
-"""Offset added to the depth of a snapshot table's node, to distinguish it from a node of a file's block tree."""
+"""Offset added to the depth of a node of a snapshot's metadata table, to distinguish it from a file's tree node."""
 
 Block = tuple[int, bytes]
 """A block's depth in its tree, and its name."""
@@ -133,7 +133,8 @@ class _SnapshotScrubber:
     async def _visit(self, snapshot: Snapshot) -> tuple[int, bool]:
         """Scrub the blocks of a snapshot that have not been visited yet.
 
-        Return how many of them are lost or unreadable, and whether all table nodes among them are intact.
+        Return how many of them are lost or unreadable, and whether all nodes of the metadata table among them are
+        intact.
         """
         self._add(
             [(0, snapshot.listing.name), (_TABLE_DEPTH_OFFSET + snapshot.head.depth, bytes.fromhex(snapshot.head.top))]
@@ -213,7 +214,7 @@ class _SnapshotScrubber:
 
 
 def _children_of(plain: bytes, depth: int) -> list[Block]:
-    """Return the blocks that a table node or file tree node points to.  Raise OSError if the node is malformed."""
+    """Return the blocks that a node of a metadata table or file tree points to.  Raise OSError if it is malformed."""
     if depth < _TABLE_DEPTH_OFFSET:
         return tree.named_by(plain, depth)
     keys, values, _ = parse_node_untrusted(plain, depth - _TABLE_DEPTH_OFFSET)

@@ -32,7 +32,7 @@ Row = tuple[bytes, bytes]
 
 ID_BYTES: Final = 8
 DEPTH_MAX: Final = 48
-"""Maximum depth of a table.  It suffices because each level has at most half as many nodes as the one below."""
+"""Maximum depth of the table's tree.  It suffices, as each level has at most half as many nodes as the one below."""
 _CUT_BITS: Final = 6
 """Number of hash bits that select a node boundary.  On average, one key in 64 ends a node."""
 _ROWS_MIN: Final = 16
@@ -141,7 +141,7 @@ class TableView:
         try:
             return next((value for _, value in self.scan(key, key + b"\0")), None)
         except _NotFetched:
-            # Return a dummy entry, so that one run of a listing finds all missing nodes.
+            # Return a dummy directory entry, so that one run of a directory listing finds all unfetched nodes.
             if key.startswith(ENTRY_ROWS):
                 return _NO_ENTRY
             raise
@@ -196,7 +196,8 @@ class SnapshotReader:
         answers: dict[int, bytes] = {}
         fetched_bytes = 0
         missing: list[tuple[int, bytes]] = []
-        held: dict[tuple[int, bytes], Node] = {}  # Keep nodes here, as the cache may evict them before the last run.
+        # Keep nodes here, as the cache may evict them before the queries are last retried.
+        held: dict[tuple[int, bytes], Node] = {}
 
         def node(depth: int, name: bytes) -> Node:
             if (found := held.get((depth, name)) or self._cache.get((depth, name))) is None:

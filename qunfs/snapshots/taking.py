@@ -1,8 +1,9 @@
-"""Take a snapshot: update the mirror, store its table, pin all blocks, and only then add the head to the catalogs.
+"""Take a snapshot of the file system.
 
-This order ensures that a listed snapshot is fully pinned, even if the process is killed at any point.  An unchanged
-leaf of the table is neither rebuilt nor pinned again if it belongs to an earlier snapshot of this mirror that expires
-no sooner than the new one.
+The steps are to update the local copy of all metadata (the *mirror*), store it as a tree of blocks (the *table*), pin
+all blocks, and only then add the header block to the block servers' catalogs.  This order ensures that a listed
+snapshot is fully pinned, even if the process is killed at any point.  An unchanged leaf of the table is neither rebuilt
+nor pinned again if it belongs to an earlier snapshot of this mirror that expires no sooner than the new one.
 """
 
 import sqlite3
@@ -53,13 +54,16 @@ _MOMENT_S: Final = 60.0
 
 
 class _Leaf(NamedTuple):
-    """A leaf of an earlier table.  The snapshot ``head`` pins the leaf and its files' blocks until ``until_ns``."""
+    """A leaf block of an earlier snapshot's metadata table.
+
+    That snapshot, whose header block is ``head``, pins the leaf and its files' blocks until ``until_ns``.
+    """
 
     name: bytes
     head: bytes
     until_ns: int
     drops: bytes
-    """Digest of each block server's latest snapshot drop at the time when the leaf was pinned."""
+    """Digest of the last order to drop snapshots that each block server had applied when the leaf was pinned."""
 
     def is_pinned(self, until_ns: int, drops: bytes, listed: set[bytes]) -> bool:
         """Return whether a new snapshot that expires at ``until_ns`` can rely on this leaf's existing pins."""
@@ -72,7 +76,7 @@ class SnapshotResult:
 
     snapshot: Snapshot
     new_bytes: int
-    """Size of the table's newly stored nodes, counting one copy of each."""
+    """Size of the newly stored blocks of the snapshot's metadata table, counting one copy of each."""
     unprotected: list[str]
     """Paths of up to ``_SHOWN_MAX`` files with blocks that could not be pinned at enough servers."""
     left_out: dict[int, str]
@@ -111,7 +115,8 @@ class SnapshotCreator:
         try:
             with cached_mirror(cluster, self._show_progress) as mirror:
                 return await self._from_mirror(mirror)
-        except* sqlite3.Error:  # The mirror's disk may be full, so fall back to a temporary mirror.
+        # The disk with the cached copy of the metadata may be full, so fall back to a temporary copy.
+        except* sqlite3.Error:
             pass
         if self._taken is not None:
             return self._taken
@@ -150,7 +155,7 @@ class SnapshotCreator:
             return await self._store_copy(copy, await settling.run(still_s), settling.set_aside)
 
     async def _store_mirror(self, mirror: Mirror) -> SnapshotResult:
-        """Store a consistent mirror's rows unchanged, and record the table's leaves for reuse by the next snapshot."""
+        """Store a point-in-time copy of the metadata as it is, and record its leaf blocks for the next snapshot."""
         builder, until_ns, conditions = TableBuilder(self._seal), self._until_ns(), self._keeper.conditions
         drops = sha256(repr(sorted((server, one.dropped) for server, one in conditions.items())).encode()).digest()
         listed = {one.name for one in await Catalog(self._holders, self._survey.seal).listings()}
@@ -215,14 +220,14 @@ class SnapshotCreator:
         return len(self._unstored) >= NAMES_MAX // 2 or self._unstored_bytes >= _UNSTORED_BYTES_MAX
 
     def _seal(self, plain: bytes) -> bytes:
-        """Encrypt a table node, queue it for storing, and return its block name."""
+        """Encrypt a node of the snapshot's metadata table, queue it for storing, and return its block name."""
         sealed = self._survey.seal.seal(plain)
         self._unstored[name := name_of(sealed)] = sealed
         self._unstored_bytes += len(sealed)
         return name
 
     async def _store_nodes(self, until_ns: int) -> None:
-        """Pin the queued table nodes, upload those with too few copies, and pin the uploaded ones again."""
+        """Pin the queued metadata blocks, upload those with too few copies, and pin the uploaded ones again."""
         found = await self._keeper.pin(list(self._unstored), until_ns)
         short = [copies for copies in found if len(copies.servers) < placing.copies(self._holders.quorums)]
         for copies in short:
@@ -254,7 +259,7 @@ class SnapshotCreator:
             self._survey.progress("blocks pinned", done, total)
 
     async def _enter(self, head: Head) -> Snapshot:
-        """Store the head block, add it to the servers' catalogs, and return the listed snapshot."""
+        """Store the snapshot's header block, add it to the servers' catalogs, and return the listed snapshot."""
         head = head._replace(after_ns=await Catalog(self._holders, self._survey.seal).future_ns())
         sealed = self._survey.seal.seal(head.pack())
         name = name_of(sealed)

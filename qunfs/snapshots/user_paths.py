@@ -37,7 +37,8 @@ async def locate(
             raise LocalError(f"{text!r} is ambiguous here; give the path from the file system's root, beginning with /")
         return literal
     service, (obj, path) = MetadataService(trees[0], cluster.n, secrets.randbits), mounted
-    while obj != ROOT:  # The directory of -o subdir may have been renamed since it was mounted.
+    # The directory that was mounted with -o subdir may have been renamed since, so find its current path.
+    while obj != ROOT:
         parent = (await service.find(SUPERUSER, obj, b"..")).object
         names = [name for name, one in (await list_directory(service, parent)).items() if one == obj] if parent else []
         if not names:

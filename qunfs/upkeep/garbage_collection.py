@@ -1,9 +1,9 @@
 """Garbage collection: delete the blocks that no file refers to.
 
-A new root consists of blocks of the old root and blocks that were put recently: at most FRESH_NS ago, and at most half
-the cluster's grace period ago.  A PUT clears a block's garbage mark.  So once a block has stayed marked for the grace
-period, no file can gain a reference to it.  If a scan that *begins* after that finds no reference, the block is garbage
-for good.
+A file's new version consists of blocks of its old version and blocks that were put recently: at most FRESH_NS ago, and
+at most half the cluster's grace period ago.  A PUT clears a block's garbage mark.  So once a block has stayed marked
+for the grace period, no file can gain a reference to it.  If a scan that *begins* after that finds no reference, the
+block is garbage for good.
 
 All times are on the clock of the server that stores the block.  It does not matter who made a mark, so collectors need
 no lock.
@@ -25,7 +25,7 @@ from qunfs.upkeep.server_group import left_out_lines
 
 REGISTER: Final = "contents/pinned"
 NOTICE: Final = {"bytes": int}
-"""Fields of the notice from which ``qunfs status`` shows the space that only snapshots used at the last gc."""
+"""Fields of the published gc result, from which ``qunfs status`` shows the space that only snapshots used."""
 _FAR_FUTURE_NS: Final = 1 << 62
 
 
@@ -83,7 +83,7 @@ async def collect(survey: ReferenceScan, grace_ns: int, dry_run: bool = False) -
 
 
 def _require_that_no_node_returns(survey: ReferenceScan) -> None:
-    """Raise LocalError if a tree node is missing while some servers are excluded.
+    """Raise LocalError if a node of a file's hash tree is missing while some block servers are excluded from this run.
 
     An excluded server may have the last copy of the node, in which case the file can still be saved.
     """

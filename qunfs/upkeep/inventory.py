@@ -1,8 +1,8 @@
 """A temporary database of the blocks that files refer to, kept on disk to bound memory use.
 
-A block is recorded once for each depth at which it occurs.  So a tree whose children are all identical costs one node
-per level, and a block that is data in one file still has its children followed where it is a node of another file.  The
-top of a stack of pieces has its own depth value (``tree.split``).
+A block is recorded once for each depth at which it occurs in a file's hash tree.  So a tree whose children are all
+identical costs one node per level, and a block that is data in one file still has its children followed where it is a
+node of another file.  The newest block of a stack of delta blocks has its own depth value (``tree.split``).
 """
 
 # ruff: noqa: S608 - only constant table names are interpolated into statements
@@ -45,7 +45,7 @@ class Inventory(ScanDatabase):
         self.take_blocks([name], depth, HOLE)
 
     def take_local(self, obj: int) -> None:
-        """Record a file whose contents are in a client's contents folder."""
+        """Record a file whose contents are in a client's local contents folder, and not on the block servers."""
         self._db.execute("INSERT OR IGNORE INTO local VALUES (?)", (obj,))
 
     def take_unsettled(self, obj: int) -> None:
@@ -65,7 +65,7 @@ class Inventory(ScanDatabase):
         self._db.execute("INSERT OR IGNORE INTO lost SELECT name, depth FROM block WHERE name = ?", (name,))
 
     def take_bad_node(self, name: bytes, depth: int) -> None:
-        """Record that a block is unusable at one depth.  It may still be valid data in another file."""
+        """Record that a block is unusable as a tree node of this depth.  It may still be valid data in another file."""
         self._db.execute("INSERT OR IGNORE INTO lost VALUES (?, ?)", (name, depth))
 
     def ids(self, table: str, together: int = _IDS_TOGETHER) -> Iterator[list[int]]:

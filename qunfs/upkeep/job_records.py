@@ -1,7 +1,8 @@
-"""Read and write the shared state of the gc and scrub jobs, in the registers ``upkeep/gc`` and ``upkeep/scrub``.
+"""Read and write the shared state of the gc and scrub jobs.
 
-These records avoid duplicate runs and report the outcome of the last one.  Data safety does not depend on them, because
-any number of runs may overlap.
+It is kept in two registers (small named values that the replicas store), ``upkeep/gc`` and ``upkeep/scrub``.  These
+records avoid duplicate runs and report the outcome of the last one.  Data safety does not depend on them, because any
+number of runs may overlap.
 """
 
 import os
@@ -20,7 +21,7 @@ from qunfs.upkeep.schedule import JobRecord, minute_or
 
 _SHAPE: Final = {"since": int, "has_run": bool, "took_s": int, "failures": int, "trouble": str, "runner": str}
 _RACE_S: Final = 2.0
-"""Time to wait after claiming a job, within which a competing machine will have written its claim too."""
+"""Time to wait after recording this process as a job's runner, within which a competitor will have done so too."""
 
 
 async def read(registers: Registers, job: str) -> JobRecord | None:
@@ -40,7 +41,7 @@ async def read(registers: Registers, job: str) -> JobRecord | None:
 
 
 async def current(registers: Registers, job: str, client: str) -> JobRecord:
-    """Return a job's record.  If there is none, start the first period now."""
+    """Return a job's scheduling record.  If there is none, create one that counts the job's interval from now."""
     record = await read(registers, job) or JobRecord(int(time.time()))
     if not record.at and is_keeper(registers.cluster.client(client)):
         await write(registers, job, client, record)
@@ -60,7 +61,7 @@ async def note_end(registers: Registers, job: str, client: str, began: float, tr
 
 
 async def claim(registers: Registers, job: str, client: str, every_s: float) -> tuple[JobRecord, bool]:
-    """Try to claim a job if it is due.  Return its record, and whether this process should run it now."""
+    """Try to become the runner of a job that is due.  Return its record, and whether this process should run it now."""
     record = await current(registers, job, client)
     if record.due(every_s) > time.time():
         return record, False

@@ -30,7 +30,7 @@ log = logging.getLogger("qunfs.mount")
 
 MARKS: Final = "garbage"
 _MARKS_MAX: Final = 200_000
-"""Maximum number of marks, which take about 20 MB during a run.  Further garbage waits for a later run."""
+"""Maximum number of files marked as garbage, which take about 20 MB during a run.  Others wait for a later run."""
 _BATCH_SIZE: Final = 64
 _PAUSE_RATIO: Final = 4
 """Ratio of pause time to working time, which throttles a run."""
@@ -55,7 +55,7 @@ async def keep_clean(core: QuClient, folder: Path) -> None:
 
 
 def _last_run_end(folder: Path) -> float:
-    """Return the time at which the last run ended, or the mtime of the folder's ownership file if none has run."""
+    """Return when the last collection ended, or if none has run, the mtime of the file naming the folder's cluster."""
     try:
         return (folder / MARKS).stat().st_mtime
     except FileNotFoundError:

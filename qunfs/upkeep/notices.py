@@ -1,4 +1,4 @@
-"""Status notices: signed JSON objects that are published in registers.
+"""Status notices: signed JSON objects that are published in registers, the small named values that replicas store.
 
 Any client with write access can write any register, and a read does not reveal the writer.  So a notice starts with its
 own signature, over the register's name and the JSON text.  The signing client may still be lying.
@@ -21,7 +21,10 @@ Notice = dict[str, Any]
 
 
 async def post(registers: Registers, name: str, client: str, fields: Mapping[str, Any]) -> None:
-    """Sign a notice and write it to a register, adding the fields ``client`` and ``at``.  May raise QunfsError."""
+    """Sign a status notice and store it on the replicas under ``name``, adding the fields ``client`` and ``at``.
+
+    May raise QunfsError.
+    """
     text = json.dumps({"client": client, "at": int(time.time()), **fields}).encode()
     await registers.write(name, registers.signatures.sign(_signed(name, text)) + text)
 
@@ -29,14 +32,14 @@ async def post(registers: Registers, name: str, client: str, fields: Mapping[str
 async def read(
     registers: Registers, name: str, shape: Mapping[str, type], defaults: Mapping[str, Any] | None = None
 ) -> Notice | None:
-    """Return the notice in a register, or None if the register was never written.
+    """Return the status notice that the replicas store under ``name``, or None if none was ever written.
 
     Return an empty dictionary unless the notice is authentic and has the fields and types in ``shape``.  ``defaults``
     supplies the fields that earlier releases did not write.
     """
     try:
         value = await registers.read(name)
-    except Unsettled:  # This happens, for example, after the writer's keys were replaced.
+    except Unsettled:  # No valid value could be read, for example because the writer's keys were replaced.
         return {}
     if value is None:
         return None

@@ -1,8 +1,9 @@
 """Heartbeat records that make running mounts and NFS servers visible to every machine.
 
-Each client has the registers ``mounts/NAME/0``, ``mounts/NAME/1`` and so on.  A mount takes the first one that no other
-mount is using, so readers can stop at the first that was never written.  If two mounts take the same register, the
-loser notices and takes another.  A mount writes nothing when it exits, because a record expires unless it is renewed.
+They are kept in registers, the small named values that the replicas store.  Each client has ``mounts/NAME/0``,
+``mounts/NAME/1`` and so on.  A mount takes the first one that no other mount is using, so readers can stop at the first
+that was never written.  If two mounts take the same register, the loser notices and takes another.  A mount writes
+nothing when it exits, because a record expires unless it is renewed.
 """
 
 import logging
@@ -24,7 +25,7 @@ from qunfs.upkeep.notices import Notice
 
 RENEW_S: Final = 30.0
 LOOK_S: Final = 2.0
-"""Polling interval: important changes are published, and a newly taken register is verified, within this time."""
+"""Polling interval. Within it, a mount publishes urgent status changes, and rechecks a newly taken record slot."""
 AGE_MAX_S: Final = 120.0
 PLACES: Final = 64
 OPEN_FILES: Final = "open files"
@@ -39,7 +40,7 @@ log = logging.getLogger("qunfs.mount")
 
 
 async def publish(cluster: Callable[[], Cluster], record: Callable[[], MountRecord]) -> None:
-    """Keep a mount's record published in a register until cancelled.  Log failures and retry."""
+    """Keep a mount's status record published on the replicas until cancelled.  Log failures and retry."""
     while True:
         pause_s = RENEW_S
         try:
@@ -101,19 +102,19 @@ def is_here(cluster: Cluster, notice: Notice) -> bool:
 
 
 def suspects_to_tell(suspects: Iterable[Mapping[str, Any]]) -> list[Notice]:
-    """Return a limited number of suspected servers in the form for a notice, proven liars first."""
+    """Return a limited number of servers suspected of faults, as fields of a status record, proven liars first."""
     gravest = sorted(suspects, key=lambda one: not one["proof"])[:_SUSPECTS_MAX]
     return [notices.shaped({**one, "first": int(one["first"]), "last": int(one["last"])}, _SUSPECT) for one in gravest]
 
 
 def suspects_in(notice: Notice, n: int) -> list[Notice]:
-    """Return the well-formed, plausible entries in a notice's list of suspected servers."""
+    """Return the well-formed, plausible entries in a status record's list of servers suspected of faults."""
     told = [notices.shaped(one, _SUSPECT) for one in notice["suspects"][:_SUSPECTS_MAX]]
     return [one for one in told if one and one["server"] < n and notices.is_past(max(one["first"], one["last"]))]
 
 
 async def _find_place(registers: Registers, client: str, own: Notice, last: int | None) -> int:
-    """Return the number of a register that is free or already this mount's, trying ``last`` first."""
+    """Return the number of a status record slot that is free or already this mount's, trying ``last`` first."""
     for place in range(PLACES) if last is None else (last, *range(PLACES)):
         there = await _record_at(registers, client, place)
         if not there or all(there[name] == own[name] for name in _IDENTITY):

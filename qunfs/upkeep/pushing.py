@@ -1,7 +1,7 @@
-"""Push: move the files of a contents folder to the block servers.
+"""Push: move the files of a client's local contents folder to the block servers.
 
-For each file, a push stores the blocks, then sets the root, and only then deletes the local copy.  So it can be killed
-at any point and run again.
+For each file, a push stores the blocks, then sets the file's root hash at the replicas, and only then deletes the local
+copy.  So it can be killed at any point and run again.
 """
 
 import errno
@@ -88,7 +88,7 @@ class _AnchorFile:
         _expect(held.status)
 
     async def remove(self) -> None:
-        """Remove the anchor file, including one left by a killed push."""
+        """Remove the temporary file that protects the stored blocks from gc, including one left by a killed push."""
         await self._service.remove(SUPERUSER, ROOT, self._name)
         self._obj = 0
 
@@ -198,7 +198,7 @@ class _Push:
         _expect((await self._service.push(SUPERUSER, obj, attributes.ctime, draft.base.root, stored, holes)).status)
 
     async def _store_blocks(self, draft: Draft, size: int) -> int:
-        """Store a draft's blocks, and return how many holes that adds."""
+        """Store a draft's blocks on the block servers, and return how many holes (all-zero blocks) that adds."""
         try:
             version = await draft.store(size, cached=False)
         except OSError as error:

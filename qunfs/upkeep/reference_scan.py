@@ -36,7 +36,7 @@ _SETTLED_TOGETHER: Final = 16
 Progress = Callable[[str, int, int], None]
 """Progress callback, given a label, the number done and the total. With a total of 0, only the label is shown."""
 OnFile = Callable[[int, fattr3, bytes], None]
-"""Callback that is given a file's id, attributes and root."""
+"""Callback that is given a file's id, its attributes and the root hash of its contents."""
 
 
 @dataclass(slots=True)
@@ -49,9 +49,9 @@ class ReferenceScan:
     inventory: Inventory
     progress: Progress
     lacks_nodes: bool = False
-    """True if a file refers to a tree node that no server has returned."""
+    """True if a file's hash tree has a node that no block server has returned."""
     litter: dict[int, int] = field(default_factory=dict)
-    """Map from client number to a lower bound on the objects on which that client has abandoned records."""
+    """Map from client number to a lower bound on the objects on which it has left unfinished or useless updates."""
     absent: MutableSequence[int] = field(default_factory=lambda: array("Q"))
     """Ids of removed objects that the replicas still list."""
     _has_seen_loss: bool = False
@@ -74,17 +74,18 @@ class ReferenceScan:
         self.litter = census.litter.by_client()
 
     async def find_blocks(self, settle: bool = False) -> None:
-        """Record the roots of all files, and all blocks reachable from them.
+        """Record the root hashes of all files, and all blocks reachable from them.
 
-        The children of a lost or malformed node are not recorded, since readers cannot reach them either.
+        The children of a lost or malformed tree node are not recorded, since readers cannot reach them either.
         """
         await self.find_files(self._note, settle)
-        # Read the local files again: a concurrent push may have moved blocks from its anchor file to one of them.
+        # Read the files with local contents again.  A concurrent push to the block servers may have moved blocks from
+        # the temporary file that protects them to one of these files.
         await self._read_files("local", self._note)
         await self.read_trees()
 
     async def hurt(self, most: int) -> list[int]:
-        """Return the ids of the files that still lack a block when their roots are read again.
+        """Return the ids of the files that still lack a block when their root hashes are read again.
 
         The second read is needed because a file may have changed, and its old blocks been collected, since the first.
         """
@@ -98,7 +99,7 @@ class ReferenceScan:
             return present.hurt(most)
 
     async def read_trees(self) -> None:
-        """Record all blocks that are reachable from the roots in the inventory."""
+        """Record all blocks that are reachable from the root hashes in the inventory."""
         done = 0
         for depth in tree.downwards(self.inventory.depth()):
             for names in self.inventory.names(READ_TOGETHER, depth):
@@ -133,8 +134,9 @@ class ReferenceScan:
     async def _settle(self, servers: Sequence[int]) -> None:
         """Complete or cancel all half-done updates (protocol.md, "Settled objects").
 
-        Otherwise a killed client's commit could be missed by one quorum and be completed by another days later.  Each
-        object is checked twice, and agreement in the replicas' object lists counts as the first check.
+        Otherwise a killed client's update of a file's root hash could be missed by one quorum and be completed by
+        another days later.  Each object is checked twice, and agreement in the replicas' object lists counts as the
+        first check.
         """
         self.inventory.take_unsettled(TOPOLOGY)
         self.inventory.note_listed([TOPOLOGY])
@@ -142,10 +144,10 @@ class ReferenceScan:
             await self._bring_to_rest(table, servers)
 
     async def _bring_to_rest(self, table: str, servers: Sequence[int]) -> None:
-        """Settle each object in an inventory table whose histories show that an update may be half done.
+        """Complete or cancel the update of each object in an inventory table whose histories show it may be half done.
 
-        This includes directories: a commit may be part of a group of updates, and a repair of the directory hides that
-        on its files.
+        This includes directories: the update of a file's root hash may be part of a group of updates, and a repair of
+        the directory hides that on its files.
         """
         quorums, done, total = self.holders.quorums, 0, self.inventory.count(table)
         for page in self.inventory.ids(table, TOGETHER):

@@ -15,7 +15,7 @@ class JobRecord(NamedTuple):
     """The scheduling state of one job.  Times are seconds since the epoch."""
 
     since: int
-    """Start of the current period: the end of the last successful run, or else the time of the first check."""
+    """Time from which the job's interval counts: the end of the last successful run, or else the first check."""
     at: int = 0
     """Time at which the record was written."""
     has_run: bool = False
@@ -36,9 +36,9 @@ class JobRecord(NamedTuple):
         return self.since + every_s
 
     def hurried(self, every_s: float) -> float:
-        """Return the shorter period to use while disk space or a quota is exhausted.
+        """Return the shorter interval between runs to use while disk space or a quota is exhausted.
 
-        A shortage may persist, so the period is only shortened until runs take a tenth of the time.
+        A shortage may persist, so the interval is only shortened until runs take a tenth of the time.
         """
         return min(every_s, max(_HURRIED_S, 10 * self.took_s))
 

@@ -26,7 +26,7 @@ NOTICE: Final = {
     "suspects": list,
     "damaged_snapshots": int,
 }
-"""Fields of the notice from which ``qunfs status`` shows the result of the last scrub."""
+"""Fields of the published scrub result, from which ``qunfs status`` shows the outcome of the last scrub."""
 _BYTES_PER_S_MIN: Final = 1 << 20
 """Minimum rate at which a server must accept new copies in order not to count as lagging."""
 
@@ -118,7 +118,7 @@ class Scrub:
         return lost
 
     async def _doubtful(self, names: Sequence[bytes]) -> list[bytes]:
-        """Count the blocks that the servers' claims suffice for, and return the names of those that must be read."""
+        """Tally the blocks that enough servers claim to have, and return the names of the others, to be read."""
         doubtful = []
         for copies in await self._holders.claims(names):
             is_there = len(copies.servers) > self._holders.quorums.b
