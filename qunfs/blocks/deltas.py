@@ -57,7 +57,7 @@ def parse(plain: bytes) -> DeltaBlock:
     """Decode a delta block.  Raise Damaged if it is malformed."""
     end = len(plain) - len(_END)
     if end <= NAME_BYTES or not plain.endswith(_END) or plain[NAME_BYTES] >= PIECES_MAX:
-        raise Damaged("a piece is malformed")
+        raise Damaged("a delta block is malformed")
     at = NAME_BYTES + 1 + plain[NAME_BYTES] * NAME_BYTES
     earlier = [plain[start : start + NAME_BYTES] for start in range(NAME_BYTES + 1, at, NAME_BYTES)]
     runs: list[Run] = []
@@ -66,7 +66,7 @@ def parse(plain: bytes) -> DeltaBlock:
         at += _RUN.size + length
         runs.append((offset, plain[at - length : at]))
     if at != end:
-        raise Damaged("a piece is malformed")
+        raise Damaged("a delta block is malformed")
     return DeltaBlock(plain[:NAME_BYTES], earlier, runs)
 
 
@@ -74,11 +74,11 @@ def stack_of(names: Sequence[bytes], plains: Sequence[bytes]) -> DeltaStack:
     """Build a stack from the names and plaintexts of all its delta blocks.  Raise Damaged if it is invalid."""
     sizes = [len(plain) for plain in plains]
     if sum(sizes) > STACK_BYTES_MAX:
-        raise Damaged("a stack of pieces is too large")
+        raise Damaged("a stack of delta blocks is too large")
     pieces = [parse(plain) for plain in plains]
     patches = patches_of(run for piece in pieces for run in piece.runs)
     if len(patches) > BLOCKS_MAX:
-        raise Damaged("a stack of pieces changes too many blocks")
+        raise Damaged("a stack of delta blocks changes too many blocks")
     return DeltaStack(pieces[-1].below, names, sizes, pieces[-1].runs, patches)
 
 
