@@ -19,11 +19,14 @@ from qunfs.scan.object_lists import list_namespace
 from qunfs.scan.replica_status import HELD, ReplicaStatus
 
 BURIAL_PASSES: Final = 3
-"""Maximum reaping passes: one to close the object, one to confirm that a quorum has, and one for late replicas."""
+"""Maximum passes that turn removed objects into tombstones.
+
+One closes the object to updates, one confirms that a quorum has done so, and one is for late replicas.
+"""
 _POLL_S: Final = 0.1
 _REPLY_TIMEOUT_S: Final = 2.0
 _TIMEOUT_S_MIN: Final = 5.0
-"""The shortest timeout.  It must exceed a replica's pause between two rewrites."""
+"""The shortest timeout.  It must exceed a replica's pause between two rewrites of its database."""
 _TIMED_OUT: Final = "takes longer than --wait allows, and continues in the background"
 
 
@@ -80,7 +83,7 @@ class MaintenanceRunner:
         return [{key: int(one[key]) for key in HELD if key in one} for one in values]
 
     async def look(self) -> None:
-        """Refresh the replicas' statuses, except for replicas that have never replied."""
+        """Refresh the replicas' statuses, except for those that were skipped without ever having replied."""
         servers = {*self.statuses, *self._remaining()}
         for server, answer in enumerate(await answers_of(self._core, servers, _REPLY_TIMEOUT_S)):
             if answer:
@@ -120,7 +123,7 @@ class MaintenanceRunner:
         await self._run_on(server, Chore.REWRITE, on_status)
 
     async def _run_on_all(self, chore: Chore, doing: str) -> None:
-        """Run a task on all replicas, b+1 at a time, because it delays requests and b replicas may never finish.
+        """Run a maintenance task on all replicas, b+1 at a time: it delays requests, and b replicas may never finish.
 
         Once all unfinished replicas could be Byzantine, they get a deadline: the time elapsed so far, plus the timeout.
         """
@@ -162,7 +165,7 @@ class MaintenanceRunner:
             self.left[server] = str(why)
 
     async def _begin(self, server: int, chore: Chore) -> ReplicaStatus:
-        """Request a task until the replica acknowledges it, and return the replica's status."""
+        """Request a maintenance task until the replica acknowledges it, and return the replica's status."""
         until = trio.current_time() + _TIMEOUT_S_MIN / 2
         while (status := await self._ask(server, chore)).count("chore") != chore:
             if trio.current_time() > until:
@@ -196,6 +199,6 @@ def _require_able(chore: Chore, status: ReplicaStatus) -> None:
     """Raise _Skipped if the replica would postpone the task."""
     if not status.is_ready:
         raise _Skipped("is rebuilding" if status.is_rebuilding else "is starting")
-    # Reaping needs less free space, because it frees pages within the database file.
+    # Turning removed objects into tombstones needs less free space, as it frees pages within the database file.
     if status.room is Room.NONE if chore is Chore.BURY else status.is_full:
         raise _Skipped("has too little free space on its disk; free some there")

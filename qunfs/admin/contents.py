@@ -80,7 +80,7 @@ async def impatient(blocks: BlockClient, wait: float) -> AsyncIterator[None]:
 
 
 async def note_success(cluster: Cluster, client: str, job: str, began: float) -> None:
-    """Record a manual gc or scrub as if upkeep had run it.  If this fails, the next run merely comes sooner."""
+    """Record a manual gc or scrub as if the upkeep scheduler had run it.  On failure, its next run comes sooner."""
     with trio.move_on_after(_POST_S), suppress(QunfsError):
         async with open_registers(cluster, client=client) as registers:
             await job_records.note_end(registers, job, client, began)
@@ -89,7 +89,7 @@ async def note_success(cluster: Cluster, client: str, job: str, began: float) ->
 async def post_scrub(
     blocks: BlockClient, client: str, done: scrubbing.ScrubResult, quick: bool, warn: Callable[[str], None]
 ) -> None:
-    """Publish the result of a scrub in a register, where ``qunfs status`` reads it."""
+    """Publish a scrub's result for ``qunfs status``, in a register (a small shared value on the replicas)."""
     findings, now = blocks.findings(), time.time_ns()
     for held in done.servers:
         if held.trouble == scrubbing.WITHHOLDS:
@@ -105,7 +105,7 @@ async def post_scrub(
 
 
 async def post_collected(cluster: Cluster, client: str, done: garbage_collection.GcResult) -> None:
-    """Publish how many bytes only snapshots retain, in a register where ``qunfs status`` reads it."""
+    """Publish for ``qunfs status`` how many bytes only snapshots retain, in a shared register on the replicas."""
     with trio.move_on_after(_POST_S), suppress(QunfsError):
         async with open_registers(cluster, client=client) as registers:
             await notices.post(registers, garbage_collection.REGISTER, client, {"bytes": done.pinned_bytes(cluster.b)})
@@ -121,7 +121,7 @@ async def check_copies(core: QuClient, client: str, repair: bool, show: Callable
 
 
 def require_replicated(cluster: Cluster) -> None:
-    """Raise LocalError unless the cluster has replicated contents, which snapshots need."""
+    """Raise LocalError unless file contents are replicated on block servers, which snapshots need."""
     if not cluster.replicates_contents:
         where = shlex.quote(str(cluster.directory))
         raise LocalError(

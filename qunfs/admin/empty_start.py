@@ -1,8 +1,8 @@
 """Decide whether a server may start without its data.
 
 Such a server is rebuilt from a quorum of the others, and counts as faulty until then.  If too many start empty, none
-can be rebuilt, and their old data is no longer accepted, even if its disk was merely unmounted.  Unlike
-:mod:`qunfs.health.guard`, this check must let a new cluster start.
+can be rebuilt, and their old data is no longer accepted, even if its disk was merely unmounted.  Unlike the check
+before stopping a server (:mod:`qunfs.health.guard`), this one must let a new cluster start.
 """
 
 import shlex
@@ -48,7 +48,7 @@ def require_may_start_empty(loaded: Cluster, empty: Sequence[int]) -> list[int]:
 
 
 def require_spare(loaded: Cluster, fresh: Sequence[int], others: Sequence[int]) -> None:
-    """Raise LocalError if no quorum remains when ``fresh`` servers start empty while ``others`` are not ready."""
+    """Raise LocalError if no quorum remains when ``fresh`` servers start without data and ``others`` are not ready."""
     if _can_do_without(loaded, [*fresh, *others]):
         return
     who, limit = named("server", fresh), f"and the cluster tolerates {loaded.t} without data at a time"

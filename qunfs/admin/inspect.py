@@ -30,9 +30,9 @@ class ObjectReport(NamedTuple):
     obj: int
     histories: dict[int, ReplicaHistory]
     answers: dict[int, bytes]
-    """The attributes at each replica's newest version; empty for an object outside the namespace."""
+    """The object's attributes in each replica's newest version of it; empty unless it is a file system object."""
     silent: dict[int, str]
-    """The reason why each remaining replica returned no history."""
+    """The reason why each remaining replica returned no history of the object."""
 
 
 async def look_at(core: QuClient, client: Client, target: int | bytes) -> ObjectReport:
@@ -96,7 +96,7 @@ class _DirectQuerier:
 
 
 def _without_leases(result: QueryResult) -> QueryResult:
-    """Strip the leases from an answer, ignoring any updates that their holders have queued."""
+    """Strip the list of leases from a query's answer, ignoring any updates that the lease holders have not yet sent."""
     if result.code is not Code.DELEGATED or len(result.answer) < 2:
         return result
     return result._replace(answer=split_leases(result.answer)[2])

@@ -15,7 +15,7 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
 
 ANSWER_S: Final = 3.0
-"""The timeout for a holder to report its exact locks."""
+"""Timeout for a mount or an NFS server to report exactly which locks it holds."""
 _POLL_S: Final = 0.1
 _PAGE_BYTES: Final = 256 * 1024
 _FILES_PER_BATCH: Final = 256
@@ -38,7 +38,7 @@ class LockAdmin:
         self._service, self._claims, self._clients, self._on_progress = service, claims, clients, on_progress
         self._files = 0
         self._claimed: dict[int, bytes] = {}
-        """Map from the id of each file that has lock claims to one of its paths."""
+        """Map from the id of each file on which some client has reserved lock ranges (claims) to one of its paths."""
 
     async def below(self, path: bytes) -> list[Row]:
         """Return the locks and waiters of a file, or of all files in a tree."""
@@ -82,7 +82,7 @@ class LockAdmin:
         return obj, b"".join(b"/" + name for name in names)
 
     async def _scan(self, directory: int, path: bytes, directories: list[tuple[int, bytes]]) -> None:
-        """Record the files in a directory that have lock claims, and append its subdirectories to ``directories``."""
+        """Record the files in a directory that may be locked, and append its subdirectories to ``directories``."""
         cookie = 0
         while True:
             page = await self._service.readdir(SUPERUSER, directory, cookie, COOKIE_VERIFIER, _PAGE_BYTES)
@@ -100,7 +100,10 @@ class LockAdmin:
             cookie = page.entries[-1].cookie
 
     async def _narrowed_claims(self, obj: int) -> list[tuple[Claim, bool]]:
-        """Ask holders to narrow their claims to their real locks.  Return each claim, and whether it got a reply."""
+        """Ask lock holders to narrow their claims (reserved byte ranges) to the locks that they really hold.
+
+        Return each claim, and whether its holder has replied.
+        """
         (view,) = await self._claims.look_at([obj], SUPERUSER)
         asked = [(await self._claims.ask(obj, claim, SUPERUSER)).named(claim.name) for claim in view.claims]
         numbers = {claim.name: claim.asked for claim in asked if claim is not None}

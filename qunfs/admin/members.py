@@ -1,4 +1,4 @@
-"""Apply membership changes to a running cluster: the checks beforehand, and the order of the reloads.
+"""Apply changes of servers, clients or keys to a running cluster: the checks beforehand, and the order of reloads.
 
 A server whose keys change is unreachable until it and its peers use the same cluster.toml.  So clients reload first,
 and work without that server.  The other replicas follow, and that server comes last, when all peers know its new keys.
@@ -66,7 +66,7 @@ def await_mounts(cluster: Cluster, server: int | None, seconds_min: float) -> li
     def is_behind(record: MountRecord) -> bool:
         return record.file_version < cluster.version or server in record.unreached
 
-    began, names = time.monotonic(), {client.name for client in cluster.clients}  # Removed clients never use the file.
+    began, names = time.monotonic(), {client.name for client in cluster.clients}  # Removed clients never reload.
     while True:
         behind = [record for record in mounts.records(cluster) if record.client in names and is_behind(record)]
         waited = time.monotonic() - began

@@ -1,7 +1,7 @@
-"""Find this machine's mounts and their contents folders, and report the updates that they have not sent.
+"""Find this machine's mounts and their contents folders (local data directories), and report unsent updates.
 
 Nothing here sends a request to a mount, which might block.  ``umount`` and ``serve`` load this module at start-up, so
-functions import the cluster file and the file layer only when they need them.
+functions import :mod:`qunfs.cluster` and :mod:`qunfs.vfs` only when they need them.
 """
 
 import os
@@ -61,12 +61,12 @@ def trace_address(mountpoint: Path, pid: int) -> str:
 
 
 def source_naming(contents: Path) -> str:
-    """Encode the contents folder as a mount source, which stays in the mount table if the mount is killed."""
+    """Encode a mount's local data directory as its source name, which stays in the mount table if it is killed."""
     return _SOURCE + quote(os.fsencode(contents))
 
 
 def folder_named_at(mountpoint: Path) -> Path | None:
-    """Return a mount's contents folder, or None.  The mount source names that folder or the cluster directory."""
+    """Return a mount's local data directory, or None.  Its source in the mount table names that or the cluster's."""
     mountpoint = followed(mountpoint)
     source = mounts.source_at(mountpoint) or ""
     if source.startswith(_SOURCE):
@@ -83,7 +83,7 @@ def folder_named_at(mountpoint: Path) -> Path | None:
 
 
 def left_in(folder: Path) -> str | None:
-    """Return a warning if an unmounted contents folder holds unsent updates."""
+    """Return a warning if the local data directory of an ended mount holds updates that were never sent."""
     from qunfs.vfs.journal import NAME, JournalFile
 
     if not os.path.isfile(folder / NAME):
@@ -111,7 +111,7 @@ def unmount_warning(folder: Path) -> str | None:
 def unsent_updates(
     cluster: "Cluster", running: Sequence[mounts.MountRecord], killed: Sequence[mounts.MountRecord]
 ) -> Iterator[str]:
-    """Yield a warning for each known contents folder that has unsent updates and no running mount."""
+    """Yield a warning for each contents folder (a mount's data directory) with unsent updates and no running mount."""
     folders = {followed(cluster.contents_directory(client.name)) for client in cluster.clients}
     folders |= {followed(Path(record.contents)) for record in killed}
     folders -= {followed(Path(record.contents)) for record in running}
@@ -119,7 +119,7 @@ def unsent_updates(
 
 
 def hand_over(folder: Path, cluster: "Cluster") -> Path:
-    """Assign a contents folder to a cluster, and return the folder's real path.  Raises LocalError."""
+    """Assign a mount's data directory (contents folder) to a cluster, and return its real path.  Raises LocalError."""
     from qunfs.vfs import store_ownership
     from qunfs.vfs.content_store import ContentStore, FolderInUse
 

@@ -44,9 +44,9 @@ def discard(cluster: Cluster, server: int, force: bool) -> Path | None:
 async def await_ready(
     core: QuClient, quorums: QuorumSystem, server: int, show: Callable[[str], None]
 ) -> tuple[int, dict[int, int]]:
-    """Wait until a server has rebuilt, and repair the half-updated objects that it cannot resolve by itself.
+    """Wait until a server has rebuilt its data, and repair the half-updated objects that it cannot resolve by itself.
 
-    Return the number of objects rebuilt, and the number of abandoned objects for each client.
+    Return the number of objects rebuilt, and for each client the number of objects with updates that it has abandoned.
     """
     rebuilt, heard = 0, trio.current_time()
     litter, others = AbandonedRecords(core, quorums), [other for other in range(quorums.n) if other != server]

@@ -1,7 +1,7 @@
-"""Run the steps of a resize: copy, seal, finish, open, check (docs/internals/resize.md).
+"""Move a cluster to new servers: copy, seal the old ones, finish the copy, open the new ones, and check snapshots.
 
-Marker files beside the resize keys record the steps that cannot be repeated, so a resize can resume after a crash at
-any point.
+Sealed servers refuse all clients.  Marker files in ``DIR/resize`` record the steps that cannot be repeated, so a resize
+can resume after a crash at any point.  See docs/internals/resize.md.
 """
 
 import fcntl
@@ -50,9 +50,9 @@ from qunfs.upkeep.scrubbing import ScrubResult
 from qunfs.upkeep.server_group import CONNECT_S, BlockServerGroup, left_out_lines
 
 _SEALING: Final = "sealing"
-"""Marker file written before sealing.  Once it exists, old servers may be sealed."""
+"""Marker file written before the old servers are sealed (closed to clients).  Once it exists, they may be."""
 _DECIDED: Final = "decided"
-"""Marker file written when the copy is complete.  Once it exists, new servers may be open."""
+"""Marker file written when the copy is complete.  Once it exists, new servers may be open to clients."""
 _OPENED: Final = "opened"
 """Marker file written once clients can work with the new servers."""
 
@@ -60,7 +60,7 @@ _SLEEP_RATIO: Final = 1.0
 """Ratio of sleep time to work time in a copy pass, which throttles it while mounts are active."""
 _PASSES_MAX: Final = 12
 _FEW_CHANGES: Final = 200
-"""Number of changes in a pass below which the old servers are sealed for the final pass."""
+"""Number of changes in a copy pass below which the old servers are closed to clients for the final pass."""
 _PATIENCE_S: Final = 10.0
 _SEALED_PATIENCE_S: Final = 0.1
 _FOLLOWING_S: Final = 1.5
@@ -78,14 +78,17 @@ class OperatorActionNeeded(LocalError):
 
 
 class _Connections(NamedTuple):
-    """The connections to one set of servers, made with one resize key."""
+    """The connections to the old or the new servers, made with one of the resize command's client keys."""
 
     core: QuClient
     blocks: BlockClient | None
 
 
 def require_no_registers(status: ClusterStatus) -> None:
-    """Raise LocalError if any server has user registers.  One report suffices: some variants use only one server."""
+    """Raise LocalError if a server reports read/write registers of users' programs, which a resize cannot move.
+
+    One report suffices, because some kinds of register use only one server.
+    """
     if holders := status.those(lambda one: one.count("users_registers")):
         raise LocalError(
             f"programs have written registers at {named('server', holders)}, and a resize cannot move them; "
@@ -122,17 +125,17 @@ class ResizeRun:
         self.client: str | None = None
         """Name of the client that checks the snapshots at the new servers."""
         self.pause_s: float | None = None
-        """Duration of the pause for clients, or None unless this run saw all of it."""
+        """Time for which clients were blocked during the switch, or None unless this run saw all of it."""
         self.is_unchecked = False
         """True if the snapshot check was skipped or overridden, so snapshots may lack blocks that old servers have."""
         self._sealed_at: float | None = None
 
     def makes_clients_wait(self) -> bool:
-        """Return whether clients may be blocked: the old servers may be sealed, and the new ones not yet open."""
+        """Return whether clients may be blocked: the old servers may refuse them before the new ones admit them."""
         return self._has_reached(_SEALING) and not self._has_reached(_OPENED)
 
     def may_cancel(self) -> bool:
-        """Return whether cancelling is still safe, because no new server can have been opened."""
+        """Return whether cancelling the resize is still safe, because no new server can have admitted clients."""
         return self._old.resize_directory.exists() and not self._has_reached(_DECIDED)
 
     def run(self) -> Cluster:
@@ -141,7 +144,7 @@ class ResizeRun:
         if not self._has_reached(_SEALING):
             reload_replicas(self._old, 0.0, self._show)
             self._require_ready()
-        # The new servers are still closed, so any data that they have lost can be copied again.
+        # The new servers do not admit clients yet, so any data that they have lost can be copied again.
         elif self._has_reached(_DECIDED) and _has_switched(self._old) is False:
             for step in (_OPENED, _DECIDED):
                 (self._old.resize_directory / step).unlink(missing_ok=True)
@@ -157,13 +160,13 @@ class ResizeRun:
         switched = resizing.end(self._old.directory, switch=True)
         try:
             self._clean_up(switched, self._old)
-        except LocalError as error:  # The switch is committed, so there is nothing to resume or to cancel.
+        except LocalError as error:  # cluster.toml names the new servers, so nothing is left to resume or cancel.
             self._say(f"fix this, and then run qunfs reload: {error}")
         return switched
 
     def cancel(self) -> Cluster:
         """Cancel the resize, delete the new servers' directories here, and return the cluster with the old servers."""
-        # Ask the servers too: this directory may be a copy from before the switch.
+        # Ask the servers too: this cluster directory may be a copy from before the switch to the new servers.
         if not self.may_cancel() or _has_switched(self._old):
             raise LocalError("the switch has begun, so clients may be using the new servers; run this without --cancel")
         back = resizing.end(self._old.directory, switch=False)
@@ -178,7 +181,7 @@ class ResizeRun:
     # ---- Steps
 
     async def _move(self) -> None:
-        """Copy all data to the new servers, unless an earlier run has done so, and then open them."""
+        """Copy all data to the new servers, unless an earlier run has done so, and then open them to clients."""
         with closing(CopyProgress(str(self._old.resize_directory / "notes.db"))) as notes:
             async with _connected(self._new, "copy") as new:
                 objects = ObjectMover(self._old.quorums, new.core, notes, self._show, self._old.protocol)
@@ -232,7 +235,10 @@ class ResizeRun:
                 rests, before = rests if 2 * count < before else 0.0, count
 
     async def _open(self) -> None:
-        """Connect to all new servers with the open key.  The final cluster.toml opens any that are unreachable now."""
+        """Open the new servers to clients, by connecting with the "open" key.
+
+        Any that are unreachable now open when they get the final cluster.toml.
+        """
         new, opened = self._new, list[int]()
 
         async def call(server: int) -> None:
@@ -255,7 +261,7 @@ class ResizeRun:
         return await check_snapshots(self._old, self.client, self._show, self._say)
 
     def _clean_up(self, stays: Cluster, leaves: Cluster) -> None:
-        """Delete the resize keys, reload the server set that stays, and retire the set that leaves."""
+        """Delete the resize command's keys, reload the servers that stay, and retire those that leave."""
         shutil.rmtree(stays.resize_directory, ignore_errors=True)
         try:
             reload_replicas(stays, 0.0, self._show)
@@ -270,7 +276,7 @@ class ResizeRun:
         keys.replace(self._old.resize_directory / step, "")
         sync_directory(self._old.resize_directory)
 
-    # ---- Preconditions for sealing
+    # ---- Preconditions for closing the old servers to clients
 
     def _start_new_servers(self) -> None:
         """Start this machine's new servers, with the same ``--durability`` as its old ones."""
@@ -300,7 +306,7 @@ class ResizeRun:
         self._require(steps, not (what_is_missing(now.old) or what_is_missing(now.new)))
 
     def _require(self, steps: Sequence[str], may_be_forced: bool) -> None:
-        """Raise :exc:`OperatorActionNeeded` if any steps remain, unless ``force`` is set and may override them."""
+        """Raise :exc:`OperatorActionNeeded` if the operator has ``steps`` to take, unless ``force`` overrides them."""
         if steps and not (self.force and may_be_forced):
             raise OperatorActionNeeded(steps)
         for step in steps:
@@ -309,7 +315,7 @@ class ResizeRun:
 
 @asynccontextmanager
 async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> AsyncIterator[_Connections]:
-    """Connect to a server set with a resize key.  Raises LocalError in the block if operations wait too long."""
+    """Connect to old or new servers with the resize command's client ``key``.  Raises LocalError after long waits."""
     cluster = as_key(cluster, key)
     core = QuClient(cluster, key, REGISTRY, OBJECTS_KEPT)
     core.use_view(View.REPLICAS)
@@ -330,7 +336,10 @@ async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> As
 
 
 class _OldBlockServers(BlockServerGroup):
-    """The old block servers, used however few reply, so that one missing block does not leave the others unpinned."""
+    """The old block servers, as a source for the snapshot scrub.
+
+    They are used however few reply, so that one missing block does not leave the other snapshot blocks unprotected.
+    """
 
     def require_enough(self) -> None:
         pass
@@ -341,7 +350,8 @@ async def check_snapshots(
 ) -> list[str]:
     """Scrub the snapshots at the new servers, and return the operator's steps before the old ones may be retired.
 
-    The switch does not wait for slow servers, and one of those may be the only correct server with a block or its pin.
+    The switch to the new servers does not wait for slow old ones, and one of those may be the only correct server with
+    a block or its pin (the promise to keep it for a snapshot).
     """
     old, new = cluster.sets()
     source = _OldBlockServers(BlockClient(as_key(old, "seal")))
@@ -387,13 +397,13 @@ def _by_host(cluster: Cluster, servers: Sequence[int]) -> list[tuple[str, list[i
 
 
 def as_key(cluster: Cluster, name: str) -> Cluster:
-    """Return the cluster with one resize key as its only client.  Such a client never reloads cluster.toml."""
+    """Return the cluster with the resize key ``name`` as its only client.  Such a client never reloads cluster.toml."""
     assert cluster.resize is not None
     return replace(cluster, clients=tuple(key for key in cluster.resize.keys if key.name == name), stamp=None)
 
 
 class ResizeReadiness:
-    """The health of the old and new servers before sealing, queried with the copy key."""
+    """The health of a resize's old and new servers, checked before the old ones are closed to clients."""
 
     def __init__(self, cluster: Cluster) -> None:
         old, new = (collect_servers(as_key(one, "copy"), "copy") for one in cluster.sets())
@@ -401,7 +411,7 @@ class ResizeReadiness:
         self._faults = {"old": guard.obstacles(old, guard.Action.RESIZE), "new": guard.faults(new, guard.Action.JOIN)}
 
     def steps(self) -> Iterator[str]:
-        """Yield the steps that the operator must take before the servers are sealed, each with its machine."""
+        """Yield the operator's steps that must precede closing the old servers to clients, each with its machine."""
         cluster = self.old.cluster
         where, file = shlex.quote(str(cluster.directory)), cluster.directory / FILE_NAME
         for host, some in _by_host(self.new.cluster, self.new.silent()):
@@ -415,7 +425,7 @@ class ResizeReadiness:
             yield f"bring {file} to {host}, and run there for old {named('server', some)}: qunfs reload DIR"
         for host, some in _by_host(cluster, sorted(set(self.old.silent()).difference(behind))):
             yield f"start old {named('server', some)} on {host}, or see why there is no answer: qunfs up DIR"
-        if behind:  # These servers cannot yet report which clients lack the file.
+        if behind:  # These servers cannot yet report which clients lack the new cluster.toml.
             yield f"bring {file} to all machines with clients"
         for age, status in (("old", self.old), ("new", self.new)):
             faults = [one for one in self._faults[age] if one.server in status.replicas]

@@ -1,7 +1,8 @@
-"""Report scan results: clients that abandon objects ("litter"), and files that have lost bytes.
+"""Report scan results: clients that leave unfinished updates on unused object ids ("litter"), and data loss.
 
-Only a scan of all files finds lost bytes. fsck and upkeep therefore save their list in ``DIR/run/lost-bytes.json``, and
-status queries the replicas about those files alone.  A register would disclose the paths to every client.
+Only a scan of all files finds those that have lost bytes.  fsck and upkeep therefore save their list in
+``DIR/run/lost-bytes.json``, and status queries the replicas about those files alone.  Storing the list in a shared
+register on the replicas would disclose the paths to every client.
 """
 
 import json
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
 
 
 FILES_SHOWN: Final = 10
-"""Maximum number of files that status and upkeep's log list by name."""
+"""Maximum number of files with data loss that ``qunfs status`` and upkeep's log list by name."""
 _BYTES_MAX: Final = 64 << 20
 _REMEDY: Final = "rewrite or remove it; to keep the remaining data: cp -p FILE NEW && mv NEW FILE"
 _NO_NAME: Final = "so it cannot be renamed or linked"
@@ -47,7 +48,7 @@ _OTHER_CAUSE: Final = ("io-error", f"storing them has failed, {_NO_NAME}")
 
 
 def litter_objects(cluster: Cluster, litter: Mapping[int, int]) -> list[dict[str, int | str | None]]:
-    """Return each client's count of abandoned objects in ``--json`` form.  A removed client has no name."""
+    """Return, in ``--json`` form, on how many objects each client has abandoned updates.  Removed ones have no name."""
     names = {client.index: client.name for client in cluster.clients}
     return [
         {"client": index, "name": names.get(index), "objects": count} for index, count in _without_resize_keys(litter)
@@ -55,12 +56,12 @@ def litter_objects(cluster: Cluster, litter: Mapping[int, int]) -> list[dict[str
 
 
 def _without_resize_keys(litter: Mapping[int, int]) -> list[tuple[int, int]]:
-    """Return (client index, count) pairs without the resize keys, whose copies of removed objects look abandoned."""
+    """Return (client index, count) pairs, except for a resize's keys: its copies of removed objects look abandoned."""
     return [(index, count) for index, count in litter.items() if index < FIRST_KEY]
 
 
 def litter_lines(cluster: Cluster, litter: Mapping[int, int]) -> list[str]:
-    """Return a report line for each client that has abandoned objects."""
+    """Return a report line for each client that has left unfinished updates on unused objects."""
     names, lines = {client.index: client.name for client in cluster.clients}, []
     for index, count in _without_resize_keys(litter):
         left = f"has abandoned records on at least {counted(count, 'object')}"
@@ -72,7 +73,7 @@ def litter_lines(cluster: Cluster, litter: Mapping[int, int]) -> list[str]:
 
 
 def littering(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
-    """Return the clients that b+1 replicas report for recently abandoning many objects.
+    """Return the clients that, according to b+1 replicas, have recently abandoned updates on many unused object ids.
 
     Each client index maps to the highest count that b+1 replicas confirm.
     """
@@ -85,7 +86,7 @@ def littering(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
 
 
 def littering_lines(cluster: Cluster, litter: Mapping[int, int]) -> list[str]:
-    """Return two report lines for each client that abandons many objects: the problem, and the remedy."""
+    """Return two report lines for each client that abandons updates on many object ids: problem and remedy."""
     lines = []
     for one in litter_objects(cluster, litter):
         remove = shlex.join(["qunfs", "client", "remove", str(cluster.directory), str(one["name"])])

@@ -1,4 +1,4 @@
-"""Start and stop this machine's servers, and the upkeep process that runs beside them."""
+"""Start this machine's servers, and start and stop the upkeep process (gc, scrub, snapshots) that runs beside them."""
 
 import fcntl
 import logging
@@ -103,9 +103,9 @@ def has_lost_data(directory: Path, server: int) -> str:
 
 
 def start_upkeep(cluster: Cluster, metrics: str | None = None) -> str | None:
-    """Start upkeep, unless it is running or contents are local. Return a warning if it cannot start.
+    """Start the upkeep process (gc, scrub and snapshots), unless it is running or file contents are not replicated.
 
-    Upkeep serves its metrics on the port that follows the replicas' metrics ports.
+    Return a warning if it cannot start.  It serves its metrics on the port that follows the replicas' metrics ports.
     """
     if not cluster.replicates_contents:
         return None
@@ -127,7 +127,7 @@ def stop_upkeep(cluster: Cluster) -> None:
     """Stop upkeep, and wait until it has exited.  Raises LocalError."""
     systemd_units.control_upkeep(cluster, "stop")
     if (pid := upkeep_pid(cluster)) is not None:
-        # Kill its children too.  A job may safely be interrupted at any point.
+        # Kill its children too.  A gc, scrub or snapshot may safely be interrupted at any point.
         processes.send_signal(-pid, signal.SIGKILL)
         processes.wait_gone([pid], processes.STOP_SECONDS_MAX)
 

@@ -42,7 +42,7 @@ def run_as(
 
     async def run() -> T | None:
         result: T | None = None
-        # Do not follow a resize, because scans rely on one fixed set of servers.
+        # Do not switch to new servers after a resize, because scans rely on one fixed set of servers.
         opened = open_client(loaded, name, REGISTRY, OBJECTS_KEPT, view, follows=False)
         async with opened as core, trio.open_nursery() as nursery:
             nursery.start_soon(cancel_on_signal, nursery.cancel_scope, signal.SIGINT, signal.SIGTERM)
@@ -60,7 +60,7 @@ def run_as(
 async def read_root(
     core: QuClient, service: MetadataService, who: Credentials, seconds: float, show: Callable[[str], None]
 ) -> nfsstat3:
-    """Read the root's attributes, showing the reason for any delay.  Raises LocalError after ``seconds``."""
+    """Read the root directory's attributes, showing the reason for any delay.  Raises LocalError after ``seconds``."""
 
     async def give_up() -> None:
         with trio.move_on_after(seconds):

@@ -67,7 +67,7 @@ class Releases:
         return [one for one in self.programs if one.newest_protocol < PROTOCOL]
 
     def against_finishing(self) -> Iterator[str]:
-        """Yield a phrase for each server or client that a switch to this program's protocol could lock out."""
+        """Yield a phrase for each server or client that may be locked out if the cluster's protocol is raised."""
         for server in self.status.silent():
             yield f"server {server} does not answer ({self.status.cause(server)})"
         for server in self.old_servers():

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 NOTICED_SECONDS: Final = 1.5
 """Time within which running clients notice a changed cluster.toml.  Mounts also report the version that they use."""
 RECONNECT_SECONDS: Final = 0.5
-"""Pause between the reloads of two replicas, so that a client that the first disconnected can reconnect."""
+"""Pause between two replicas' reloads of cluster.toml, so that a client that the first disconnected can reconnect."""
 
 
 def directory_and(first: str, second: str | None) -> tuple[Path, str]:

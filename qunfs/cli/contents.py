@@ -217,7 +217,7 @@ def push(
 
 
 def _load_replicated(directory: Path, client: str | None, changes: bool) -> tuple["Cluster", str]:
-    """Return the cluster and the name of a client with root rights.  Raise LocalError if contents are local."""
+    """Return the cluster and the name of a client with root rights.  Raise LocalError unless data is replicated."""
     from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
 

@@ -28,7 +28,10 @@ def run(
     work: Callable[[ReferenceScan, MetadataService], Awaitable[T]],
     source: Cluster | None = None,
 ) -> T:
-    """Connect as ``client``, call ``work`` with a ``ReferenceScan``, and return its result, or report and exit."""
+    """Connect as ``client``, and return the result of ``work``, which gets a scanner of files and their blocks.
+
+    On failure, print the reason and exit.
+    """
     # Delay progress for longer when it goes to a log, which keeps every line.
     with working(1, PROGRESS_LINES_EVERY_S, _BAR_AFTER_S) as show:
 

@@ -28,7 +28,7 @@ def print_table(heads: Sequence[str], rows: Iterable[Sequence[int | str]]) -> No
 
 
 def tell_litter(cluster: "Cluster", litter: Mapping[int, int]) -> None:
-    """Print the clients that have left abandoned records on the replicas."""
+    """Print the clients that have left unfinished updates on unused objects."""
     for line in litter_lines(cluster, litter):
         print(line)
 

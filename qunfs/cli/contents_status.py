@@ -1,4 +1,4 @@
-"""The sections of ``qunfs status`` that are shown only for a cluster with replicated contents."""
+"""The sections of ``qunfs status`` that are shown only if file contents are replicated on block servers."""
 
 import shlex
 import time
@@ -83,7 +83,7 @@ class ContentsStatus:
         return sum(min(entry, reported[-1 - b]) for entry in reported) * self.cluster.n // len(reported) // self.copies
 
     def tell_of_blocks(self) -> None:
-        """Print the block servers, quotas and upkeep."""
+        """Print the block servers, the clients' quotas, the last scrub and gc, and the snapshots."""
         rows, where = self.servers(), shlex.quote(str(self.cluster.directory))
         heads = ("block server", "address", "state", "blocks", "used", "free")
         print("", *columns(heads, map(_cells, rows), texts=3, needed=6), sep="\n")

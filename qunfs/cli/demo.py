@@ -120,7 +120,7 @@ def _run(
     files: int,
     transactions: int,
 ) -> None:
-    """Run PostMark or its replay with the faults, and print the tables.  Raise LocalError if the result is wrong."""
+    """Run PostMark, or its replay without a mount, with faults.  Print the results; raise LocalError if wrong."""
     from qunfs.bench.workloads.postmark import postmark
     from qunfs.bench.workloads.postmark.mounted import check
     from qunfs.cli.demo_faults import FaultInjector

@@ -110,7 +110,7 @@ def _print_summary(written: "DumpStats", is_snapshot: bool) -> None:
 def _output(name: str) -> Iterator[BinaryIO]:
     """Open the dump's output.  A regular file is written under a temporary name, and renamed only on success."""
     if name == "-":
-        # Use a separate file object.  After a broken pipe, data left in sys.stdout would fail again at exit.
+        # Use a separate file object.  After a broken pipe, flushing data left in sys.stdout would fail again at exit.
         with open(sys.stdout.fileno(), "wb", closefd=False) as file:
             yield file
         return

@@ -1,4 +1,4 @@
-"""``qunfs handover``: transfer ownership of a contents folder to another cluster."""
+"""``qunfs handover``: transfer a contents folder (a client's local file data) to another cluster."""
 
 from pathlib import Path
 from typing import Annotated

@@ -1,4 +1,4 @@
-"""``qunfs inspect``: show each replica's history of one object."""
+"""``qunfs inspect``: show each replica's history (its latest accepted updates) of one object."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""Classify an object's histories by the protocol's rules, and format the result for ``qunfs inspect``."""
+"""Classify the replicas' histories of an object by the Q/U protocol's rules, and format them for ``qunfs inspect``."""
 
 from collections.abc import Iterator
 from typing import Any, Final
@@ -59,7 +59,7 @@ def _record(obj: int, record: Candidate, holders: int) -> JsonObject:
 def _classify_record(
     quorums: QuorumSystem, record: Candidate, holders: int, proof: Proof, newest: Candidate | None
 ) -> JsonObject:
-    """Classify a record by the replicas that hold it, and give the reason.  ``holders`` is a bit mask of replicas."""
+    """Classify an entry of an object's history by the replicas that hold it (a bit mask), and give the reason."""
     held = f"held by {holders.bit_count()} of {quorums.n}"
     if newest is not None and record.lt < newest.src:
         name, reason = "superseded", "a later version is established"
@@ -79,7 +79,7 @@ def _classify_record(
 
 
 def _state(quorums: QuorumSystem, sight: ObjectReport, server: int, newest: Candidate | None) -> JsonObject:
-    """Return the state of one replica relative to the newest established version, with the reason."""
+    """Return a replica's state relative to the object's newest quorum-accepted (established) version, and why."""
     history = sight.histories.get(server)
     if history is None:
         state, reason = "silent", sight.silent[server]
@@ -97,7 +97,7 @@ def _state(quorums: QuorumSystem, sight: ObjectReport, server: int, newest: Cand
 
 
 def _is_contradicted(quorums: QuorumSystem, sight: ObjectReport, server: int) -> bool:
-    """Return whether more than b replicas gave a different answer than ``server`` for the same version.
+    """Return whether more than b replicas gave other attributes than ``server`` for the same version of the object.
 
     A replica that refused the query has an empty answer, which is not compared.
     """
@@ -108,7 +108,10 @@ def _is_contradicted(quorums: QuorumSystem, sight: ObjectReport, server: int) ->
 
 
 def _next_step(quorums: QuorumSystem, sight: ObjectReport, proof: Proof) -> JsonObject:
-    """Return what a client would do next, by classifying the histories of the most preferred quorum that replied."""
+    """Return what a client would do next with the object: update it, or repair it with a barrier or a copy.
+
+    This classifies the histories of the first quorum, in a client's order of preference, whose replicas all replied.
+    """
     order = [server for server in _order(quorums, sight.obj) if server in sight.histories]
     if lacking := quorums.lacking(mask_of(order)):
         return {"kind": None, "view": [], "reason": f"a quorum needs {lacking} more of the replicas"}
@@ -138,7 +141,7 @@ def lines(told: JsonObject) -> Iterator[str]:
 
 
 def _table(told: JsonObject) -> Iterator[str]:
-    """Yield a table with a row per record and a column per replica, split into parts if it is too wide."""
+    """Yield a table with a row per history entry and a column per replica, split into parts if it is too wide."""
     records = told["records"]
     rows = [("record", "kind", "builds on", "class")]
     rows += [(one["timestamp"], one["kind"], one["conditioned_on"] or "-", one["class"]) for one in records]

@@ -76,7 +76,7 @@ def plain_errors(program: str, exit_code: int) -> Iterator[None]:
     open_standard_streams()
     accept_any_text()
     logging.getLogger("qunfs").addHandler(logging.NullHandler())  # Only daemons write a log.
-    # This logger bypasses the null handler, so that every process prints its warnings to standard error.
+    # The cluster.toml parser's logger bypasses the null handler, so every process prints its warnings to stderr.
     logging.getLogger("qunfs.cluster.tables").propagate = False
     try:
         try:

@@ -105,9 +105,9 @@ def _split_options(options: list[str], sloppy: bool) -> tuple[dict[str, str], li
 
 
 def _await_predecessor(request: MountRequest) -> None:
-    """Wait for the daemons of earlier, unmounted mounts that used the same contents folder.
+    """Wait for the daemons of earlier, unmounted mounts that used the same local data directory.
 
-    umount(8) may return before the daemon has released that folder.
+    umount(8) may return before the daemon has released that directory.
     """
     ending = [
         record.pid

@@ -75,7 +75,7 @@ def not_done(error: BaseException, failed: int) -> int:
 
 
 def finished(result: T | None) -> T:
-    """Return the result of ``run_as``, or raise KeyboardInterrupt if it was interrupted."""
+    """Return the result of ``run_as``, or raise KeyboardInterrupt if it is None, which means a signal stopped it."""
     if result is None:
         raise KeyboardInterrupt
     return result

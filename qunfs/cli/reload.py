@@ -48,7 +48,7 @@ def reload(
     if is_overruled:
         say(f"{cluster.directory / FILE_NAME} is version {cluster.version} now: bring it to all other machines")
     running = take_over(cluster)
-    # Record the version only now.  If the replicas refuse the file, going back to the old one must remain possible.
+    # Record cluster.toml as accepted only now.  If the replicas refuse it, going back must remain possible.
     fork_check.remember(cluster)
     if not running and not is_overruled:
         raise LocalError(f"{cluster.directory}: no replica runs on this machine; those that start read the file anyway")

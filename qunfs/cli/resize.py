@@ -142,7 +142,7 @@ def _require_same(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addres
 
 
 def _report_no_resize(cluster: "Cluster") -> None:
-    """Report that no resize is needed, and remove the keys left by a resize that was killed just before it exited."""
+    """Report that no resize is needed, and remove the temporary keys of one that was killed just before it exited."""
     from qunfs.cluster import FILE_NAME, changing
     from qunfs.health.view import level_of
 
@@ -191,7 +191,7 @@ def _print_plan(cluster: "Cluster", quorums: "QuorumSystem", status: "ClusterSta
     objects = median_count("live_objects") + median_count("dead_objects") + median_count("tombstones")
     needed_bytes = (
         median_count("bytes_used") * cluster.n // cluster.quorums.q
-    )  # Each new server gets all objects, not only its share.
+    )  # Each new server gets all objects, not only one quorum's share.
     say(f"from {level_of(cluster)} to b={quorums.b}, t={quorums.t} ({counted(quorums.n, 'new server')})")
     needs = f"about {size(needed_bytes)} for {objects:,} objects"
     if cluster.replicates_contents:
@@ -239,7 +239,7 @@ def _run(run: "ResizeRun", cluster: "Cluster", line: ProgressLine) -> "Cluster":
 
 
 def _report_end(before: "Cluster", ended: "Cluster", run: "ResizeRun") -> None:
-    """Print the result of a finished or cancelled resize and the remaining steps, and move servers to their units."""
+    """Print the result of a finished or cancelled resize and the next steps, and restart new servers under systemd."""
     from qunfs.cluster import FILE_NAME
     from qunfs.health.view import level_of
     from qunfs.host import systemd_units

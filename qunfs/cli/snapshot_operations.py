@@ -88,7 +88,7 @@ def prolong(
 
 
 def prepare_drop(cluster: Cluster, client: str | None, wait: float, going: list[Snapshot]) -> tuple[int, ...]:
-    """Protect the snapshots that are not being dropped, and return the block servers' clocks for the drop order."""
+    """Protect the blocks of the snapshots that stay, and return the block servers' clocks for the order to drop."""
     work = partial(retention.prepare_drop, going={one.listing.name for one in going})
     return _without_replicas(cluster, snapshot_client(cluster, client, changes=True), wait, work)
 

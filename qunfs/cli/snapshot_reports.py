@@ -83,7 +83,7 @@ def tell_listed(cluster: Cluster, found: Sequence[Snapshot], before_s: float | N
 
 
 def _warn_of_unconfirmed_times(snapshots: Sequence[Snapshot]) -> None:
-    """Warn about snapshots whose own timestamp is earlier than the listed one, as happens after replacing servers."""
+    """Warn about snapshots that claim to be older than the block servers can confirm, as after replacing servers."""
     for one in snapshots:
         if one.claimed_ns < one.listing.at_ns - _LATE_NS * bool(one.listing.takers or one.until_ns > one.head.until_ns):
             tell(f"{one.id} says that it is from {moment_text(one.claimed_ns)}; the servers cannot vouch for that")

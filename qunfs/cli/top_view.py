@@ -30,7 +30,7 @@ from qunfs.host import mounts
 from qunfs.scan.replica_status import ReplicaStatus
 
 _COLLECT_EVERY_S: Final = 15.0
-"""Interval between polls of block servers and registers.
+"""Interval between full health checks, which also poll the block servers and the records of gc and scrub.
 
 A poll opens new connections, which would distort the rates if it happened at every refresh.
 """
@@ -147,7 +147,7 @@ def _frame(view: ClusterView, before: _Sample, now: _Sample) -> Iterator[str]:
     yield ""
     rows = [_replica(server, before.status, now.status, seconds) for server in range(now.status.cluster.n)]
     yield from columns(["replica", "state", *_REPLICA_RATES], rows, texts=2, needed=4)
-    if view.resize is None:  # Otherwise the view may be of the other set of servers.
+    if view.resize is None:  # During a resize, the health check may have queried the other set of servers.
         view = replace(view, status=now.status, mounts=list(now.records.values()))
     for line in problem_lines(problems(view)):
         yield from wrapped(line)

@@ -70,7 +70,7 @@ def _up(
     metrics: str | None,
     with_upkeep: bool,
 ) -> None:
-    """Start this machine's replicas of one server set (a resize has two).  With ``with_upkeep``, also start upkeep."""
+    """Start this machine's replicas (in a resize, the old or the new).  ``with_upkeep`` also schedules gc and scrub."""
     from qunfs.admin.servers import has_lost_data, of_this_machine, start, start_upkeep
     from qunfs.daemons.loopback_check import loopback_warnings
     from qunfs.host import processes

@@ -60,7 +60,7 @@ def _add_server(archive: tarfile.TarFile, cluster: Cluster, server: int) -> None
 
 
 def _add_keys(archive: tarfile.TarFile, cluster: Cluster, own: Path, keys: Path) -> None:
-    """Add the key files in ``keys`` to the archive, placing them in the principal's directory ``own``."""
+    """Add the key files in ``keys`` to the archive, under ``own``, the directory of their server or client."""
     place = own.relative_to(cluster.directory)
     _add(archive, str(place.parent), 0o755, None)
     _add(archive, str(place), 0o700, None)

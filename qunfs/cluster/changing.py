@@ -63,7 +63,7 @@ def enable_contents(directory: Path | str, key_file: Path | None = None) -> Clus
 
 
 def raise_protocol(directory: Path | str) -> Cluster:
-    """Raise the cluster's protocol to the newest of this release, if it is older, and return the cluster."""
+    """Raise the protocol number in cluster.toml to this release's newest, if it is lower, and return the cluster."""
     with _changing(directory) as cluster:
         return cluster if cluster.protocol == PROTOCOL else commit(cluster, protocol=PROTOCOL)
 
@@ -99,7 +99,7 @@ def set_schedule(
 def drop_snapshots(directory: Path | str, time_s: int, clocks_ns: tuple[int, ...] = ()) -> Cluster:
     """Order the block servers to drop the snapshots taken since ``time_s``, and return the changed cluster.
 
-    With ``clocks_ns``, the order is to drop the snapshots taken before ``time_s`` instead.
+    If the block servers' clock readings ``clocks_ns`` are given, drop the snapshots taken before ``time_s`` instead.
     """
     with _changing(directory) as cluster:
         version = next_version(cluster, cluster, *fork_check.others(cluster).values()).version
@@ -186,8 +186,8 @@ def rotate_server(
 def overrule(directory: Path | str) -> Cluster:
     """Commit cluster.toml as the successor of all versions that this machine has accepted, even if it is a fork.
 
-    The newest of those versions is kept as ``cluster.toml.overruled``.  Its quorums or genesis may differ, so that a
-    mistaken edit can be undone.  Return the changed cluster.
+    The newest of those versions is kept as ``cluster.toml.overruled``.  Its quorums or genesis (the root directory's
+    initial attributes) may differ, so that a mistaken edit can be undone.  Return the changed cluster.
     """
     with locked(directory) as cluster:
         for old in list(fork_check.others(cluster).values())[:1]:
@@ -243,9 +243,9 @@ def locked(directory: Path | str) -> Iterator[Cluster]:
 
 @contextlib.contextmanager
 def _new_keys(cluster: Cluster, own: Path, pinned_der: bytes | None = None) -> Iterator[Path]:
-    """Yield an empty staging directory for a principal's new keys, and install them after the block has committed.
+    """Yield an empty staging directory for new keys, and install them once the ``with`` block has run ``commit``.
 
-    ``pinned_der`` is the principal's current certificate, if it has one.
+    ``own`` is the server's or client's directory, and ``pinned_der`` is its current certificate, if it has one.
     """
     made = [directory for directory in (own.parent, own) if not directory.exists()]
     for directory in made:
@@ -260,7 +260,7 @@ def _new_keys(cluster: Cluster, own: Path, pinned_der: bytes | None = None) -> I
         give_to_owner(fresh)
         yield fresh
     except BaseException:
-        if load(cluster.directory).version == cluster.version:  # Clean up only if nothing was committed.
+        if load(cluster.directory).version == cluster.version:  # Clean up only if cluster.toml was not replaced.
             shutil.rmtree(fresh, ignore_errors=True)
             for directory in reversed(made):
                 with contextlib.suppress(OSError):

@@ -22,7 +22,7 @@ _Table = dict[str, Any]
 def changes(old: Cluster, new: Cluster, *, brief: bool = False) -> list[str]:
     """Return every change, as phrases that complete "the new file ...".  Orders to drop snapshots come first.
 
-    ``brief`` leaves out the settings of added members, ``history`` and ``retired_index``.
+    ``brief`` leaves out the settings of added servers and clients, ``history`` and ``retired_index``.
     """
     before, after = _settings(old), _settings(new)
     if brief:

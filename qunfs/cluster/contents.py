@@ -1,4 +1,4 @@
-"""Set up replicated contents: ports for the block servers, and the encryption key, which only clients have."""
+"""Set up replication of file contents: the block servers' ports, and the encryption key that only clients have."""
 
 import contextlib
 import os
@@ -52,13 +52,13 @@ def _block_port(server: Server, taken: set[tuple[str, int]]) -> int:
 
 
 def give_key(home: Path, key: bytes) -> None:
-    """Write the contents key to the client directory ``home``.  Raises OSError."""
+    """Write the key that encrypts file contents to the client directory ``home``.  Raises OSError."""
     keys.replace(home / CONTENTS_KEY, key.hex() + "\n")
     sync_directory(home)
 
 
 def any_key(cluster: Cluster) -> bytes:
-    """Return the contents key from any client on this machine that has it.  Raises LocalError."""
+    """Return the key that encrypts file contents, from any client on this machine that has it.  Raises LocalError."""
     for client in cluster.clients:
         with contextlib.suppress(LocalError):
             return cluster.contents_key(client.name)

@@ -1,4 +1,4 @@
-"""Choose the client and the user that a command acts as."""
+"""Choose the client (an identity in cluster.toml), and the uid and gid, that a command acts as."""
 
 import os
 

@@ -28,7 +28,7 @@ _TOKEN: Final = re.compile(
 )
 """Strings, comments, brackets and line ends, which suffice to find where a statement of valid TOML ends."""
 _OPTIONAL_TABLES: Final = ("times", "snapshots")
-"""Tables that are generated only while one of their settings differs from its default."""
+"""TOML tables that qunfs writes only while one of their settings differs from its default."""
 
 _Key = tuple[str | int, ...]
 """A table's identity, which stays the same across versions of the file."""
@@ -68,7 +68,7 @@ def edited(saved: bytes, old: Cluster, new: Cluster) -> bytes:
         result = encoded_like(saved, _merge(_sections(text, old), _sections(before, old), _sections(after, new)))
         if text_of(parse(new.directory / FILE_NAME, result)) == after:
             return result
-    # An unusual layout, such as members in inline tables, must neither block a change nor alter its meaning.
+    # An unusual layout, such as clients in inline tables, must neither block a change nor alter its meaning.
     comments = _comments_lost(text, before)
     return encoded_like(saved, after + (comments and f"\n# Comments from version {old.version}:\n{comments}"))
 
@@ -126,13 +126,13 @@ def _sections(text: str, cluster: Cluster) -> dict[_Key, _Section]:
 
 def _key_of(section: _Section, cluster: Cluster) -> _Key:
     index = [str(value) for key, value in section.values.items() if usual_key(key) == "index"]
-    if section.name in ("server", "resize.server"):  # A new server keeps its comments when the resize ends.
+    if section.name in ("server", "resize.server"):  # A new server of a resize keeps its comments afterwards.
         return "server", cluster.sets()[0 if section.name == "server" else -1].server_set, *index
     return (section.name, *index) if section.name in ("client", "resize.key") else (section.name,)
 
 
 def _merge(user: dict[_Key, _Section], old: dict[_Key, _Section], new: dict[_Key, _Section]) -> str:
-    """Return the user's text with the differences between two generated files applied to it."""
+    """Return the user's cluster.toml, with the differences between the generated ``old`` and ``new`` applied to it."""
     texts = {key: str(section) for key, section in user.items()}
     anchor: _Key = ("",)
     for key, wanted in new.items():

@@ -110,7 +110,7 @@ def parse(path: Path, saved: bytes, stamp: Stamp | None = None) -> Cluster:
     try:
         return _cluster_of(Table(path, "", fields), stamp)
     except LocalError:
-        # Retry with exact key spellings: a user's annotation such as Version = "spring" has always been allowed.
+        # Retry, ignoring users' own annotations such as Version = "spring", which have always been allowed.
         with contextlib.suppress(LocalError):
             return _cluster_of(Table(path, "", fields, exact=True), stamp)
         raise
@@ -123,7 +123,7 @@ def _cluster_of(top: Table, stamp: Stamp | None) -> Cluster:
     servers = _load_servers(top, replicated)
     quorums = top.quorums(len(servers))
     root = top.table("genesis")
-    has_sets = protocol >= RESIZING  # Before this protocol, server_set and resize are only a user's annotations.
+    has_sets = protocol >= RESIZING  # Older protocols treat server_set and resize as a user's annotations.
     server_set = top.integer("server_set", 1, VERSION_MAX) if has_sets and top.has("server_set") else 1
     old = ServerSet(server_set, quorums, servers)
     cluster = Cluster(
@@ -174,7 +174,7 @@ def _load_resize(table: Table, old: ServerSet, replicated: bool) -> Resize:
 
 
 def _load_protocol(top: Table) -> int:
-    """Return the file's protocol.  Read it first, because a newer protocol may explain any other error in the file."""
+    """Return the protocol number of cluster.toml.  Read it first: a newer protocol may explain any other error."""
     protocol = top.integer("protocol", FIRST, PROTOCOL_END - 1) if top.has("protocol") else FIRST
     if protocol > PROTOCOL:
         raise ProgramTooOld(
@@ -185,7 +185,7 @@ def _load_protocol(top: Table) -> int:
 
 
 def _is_replicated(top: Table) -> bool:
-    """Return whether contents are replicated.  Raises LocalError if ``format`` or the key does not match that."""
+    """Return whether file contents are replicated.  Raises LocalError if ``format`` or ``key_fingerprint`` differs."""
     replicated = top.has("contents") and top.choice("contents", CONTENTS) == "replicated"
     if replicated and not top.has("key_fingerprint"):
         raise top.error("contents", "set by the command that also creates the key (qunfs contents enable)")

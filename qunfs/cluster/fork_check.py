@@ -25,14 +25,14 @@ TAKEN: Final = f"{FILE_NAME}.taken"
 
 
 def take(cluster: Cluster, server: int | None = None) -> Cluster:
-    """Validate a cluster with :func:`checked`, and record it as accepted, before a process starts to use it."""
+    """Validate cluster.toml with :func:`checked`, and record it as accepted, before a process starts to use it."""
     cluster = checked(cluster)
     remember(cluster, server)
     return cluster
 
 
 def checked(cluster: Cluster) -> Cluster:
-    """Return the cluster, after checking that it descends from all versions that this machine has accepted.
+    """Return the cluster, after checking that its cluster.toml descends from every version accepted on this machine.
 
     If the check fails and the file has changed meanwhile, check the new file instead.  Raises LocalError for an
     outdated or forked file.
@@ -78,7 +78,7 @@ def require_follows(new: Cluster, old: Cluster, kept: Path | None = None) -> Non
 
 
 def others(cluster: Cluster) -> dict[Path, Cluster]:
-    """Return the accepted versions on this machine that differ from ``cluster``, by path and newest first."""
+    """Return this machine's saved copies of cluster.toml that differ from ``cluster``, by path and newest first."""
     seen, found = {text_of(cluster).encode()}, {}
     for path in (_path(cluster, server) for server in (None, *range(cluster.n))):
         if not os.access(path, os.R_OK, effective_ids=True):  # There is no copy yet, or it is another user's.
@@ -97,7 +97,7 @@ def others(cluster: Cluster) -> dict[Path, Cluster]:
 
 
 def remember(cluster: Cluster, server: int | None = None) -> None:
-    """Record a version as accepted by this machine, and by ``server`` if given.  A write error is not fatal."""
+    """Save cluster.toml as accepted by this machine, and by ``server`` if given.  A write error is not fatal."""
     text = text_of(cluster)
     for path in dict.fromkeys((_path(cluster, server), _path(cluster, None))):
         try:
@@ -111,7 +111,7 @@ def remember(cluster: Cluster, server: int | None = None) -> None:
 
 
 def _is_as_new(path: Path, cluster: Cluster, text: str) -> bool:
-    """Return whether a saved copy is this version, or a descendant that another process has accepted meanwhile."""
+    """Return whether a saved cluster.toml is this version, or a descendant that another process accepted meanwhile."""
     saved = read(path)
     if saved == text.encode():
         return True

@@ -1,10 +1,11 @@
 """The hash chain that links the versions of cluster.toml.
 
-A file lists the hashes of all its ancestors, so that a machine may skip versions.  A command also lists the version
-that it writes.  A user who edits that file and increments its version has therefore already named the predecessor.
+A file lists the hashes of all its ancestors, so that a machine may skip versions.  A file written by a qunfs command
+also lists its own hash.  A user who edits that file and increments its version has therefore already named the
+predecessor.
 
-The hash covers the members, their rights, the protocol and the non-default times, but not the file's text.  It guards
-against mistakes, and is not a signature.
+The hash covers the servers, the clients and their rights, the protocol number and the non-default ``[times]`` and
+``[snapshots]`` settings, but not the file's text.  It guards against mistakes, and is not a signature.
 """
 
 import hashlib
@@ -45,7 +46,7 @@ def link_of(cluster: Cluster) -> Link:
 def next_version(members: Cluster, *predecessors: Cluster) -> Cluster:
     """Return the cluster ``members`` with a version number and history that follow all ``predecessors``."""
     links = sorted({link for one in predecessors for link in (*one.history, link_of(one))})
-    # Never lower the protocol, because data in the newer format may already be stored.
+    # Never lower the protocol number, because data in the newer format may already be stored.
     protocol = max(one.protocol for one in (members, *predecessors))
     new = replace(members, version=links[-1][0] + 1, retired_index=0, protocol=protocol)
     if (highest := max(one.highest_index for one in predecessors)) > new.highest_index:
@@ -54,14 +55,17 @@ def next_version(members: Cluster, *predecessors: Cluster) -> Cluster:
 
 
 def is_altered(cluster: Cluster) -> bool:
-    """Return whether a file contradicts its own history, as after a partial copy or an edit without a new version."""
+    """Return whether cluster.toml contradicts its own list of hashes.
+
+    That happens after a partial copy, or an edit without a new version number.
+    """
     return (
         bool(cluster.history) and cluster.history[-1][0] >= cluster.version and link_of(cluster) != cluster.history[-1]
     )
 
 
 def follows(new: Cluster, old: Cluster) -> bool:
-    """Return whether ``new`` is the same version as ``old`` or descends from it, as far as their histories show."""
+    """Return whether the cluster.toml ``new`` is ``old`` or descends from it, as far as their hash chains show."""
     link = link_of(old)
     if new.version < old.version or new.protocol < old.protocol:
         return False

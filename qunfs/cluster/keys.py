@@ -8,7 +8,7 @@ from typing import Final
 from qunfs.base.paths import creating, give_to_owner, replacing
 
 PRIVATE: Final = ("mac.key", "key.pem", "cert.pem")
-"""Names of a principal's key files.  The certificate identifies the set, so it comes last."""
+"""Names of a server's or client's key files.  The certificate marks a set as complete, so it comes last."""
 
 
 def new_certificate(directory: Path, common_name: str) -> bytes:

@@ -42,11 +42,11 @@ def create(
 ) -> Cluster:
     """Create a cluster's keys, certificates and cluster.toml in a new or empty directory.
 
-    ``levels`` replaces ``b`` and ``t`` with a recursive threshold quorum system: the tolerated (malevolent, faulty)
-    members of each level, outermost first.  ``addresses`` are the servers' (host, port) pairs, by default free loopback
-    ports.  ``clients`` is a list of names, or a count for client-1, client-2 and so on.  ``genesis`` defaults to a root
-    directory that is created now, with mode 0o755, and owned by the current user.  ``contents`` is "local" or
-    "replicated".
+    ``levels`` replaces ``b`` and ``t`` with a quorum system of nested groups of servers: the tolerated (malevolent,
+    faulty) members at each level of nesting, outermost first.  ``addresses`` are the servers' (host, port) pairs, by
+    default free loopback ports.  ``clients`` is a list of names, or a count for client-1, client-2 and so on.
+    ``genesis`` is the root directory's initial attributes: by default created now, with mode 0o755, and owned by the
+    current user.  ``contents`` is "local" or "replicated".
 
     Raises LocalError if the directory is in use or an argument is invalid.
     """

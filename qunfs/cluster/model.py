@@ -36,7 +36,7 @@ ID_MAX: Final = 2**32 - 2
 """The largest uid or gid; 2^32-1 means "no change" to chown(2)."""
 
 FRESH: Final = "new"
-"""Subdirectory of a principal's directory in which new keys are staged until they replace the old ones."""
+"""Subdirectory of a server's or client's directory in which new keys are staged until they replace the old ones."""
 
 CONTENTS_KEY: Final = "contents.key"
 """File in each client's directory with the key that encrypts replicated contents."""
@@ -44,9 +44,9 @@ RESERVE_BYTES: Final = 256 << 20
 """Default free space that block servers leave on a disk.  A replica starts to refuse updates only at 32 MiB."""
 
 KEY_NAMES: Final = ("copy", "seal", "open")
-"""Names of the three keys of a resize, which only the resize command holds."""
+"""Names of the three TLS keys with which only the resize command copies data, seals old servers and opens new ones."""
 FIRST_KEY: Final = 2**32 - len(KEY_NAMES)
-"""Client index of the first resize key.  The resize keys use the highest possible indexes."""
+"""Client index of the first key in ``KEY_NAMES``.  These keys act as clients with the highest possible indexes."""
 
 Rights = Literal["rw", "ro"]
 Squash = Literal["none", "root", "all"]
@@ -66,7 +66,7 @@ class Server:
     certificate_der: bytes
     mac_public: bytes
     block_port: int = 0
-    """Port of the server's block server, or 0 with local contents."""
+    """Port of the server's block server, or 0 if file contents are not replicated."""
     replacement: bytes = b""
     """Random tag that changes whenever the server is replaced, so that data from before is not accepted as its own."""
 
@@ -93,7 +93,7 @@ class Client:
     quota_bytes: int | None = None
     """Maximum bytes of replicated contents that the client may store, not counting redundant copies."""
     moves: bool = False
-    """True only for the keys of a resize, which servers treat as clients."""
+    """True only for the pseudo-clients with which ``qunfs resize`` moves the cluster to new servers."""
 
     @property
     def granted(self) -> admission.Rights:
@@ -122,7 +122,7 @@ class ServerSet:
 
 @dataclass(frozen=True, slots=True)
 class Resize:
-    """A move in progress from one set of servers to another, with the three keys that servers treat as clients."""
+    """A move in progress from one set of servers to another, with the pseudo-clients that perform its three steps."""
 
     old: ServerSet
     new: ServerSet
@@ -136,12 +136,15 @@ class Resize:
 
 
 def resize_key(index: int, name: str, certificate_der: bytes) -> Client:
-    """Return the client entry for a resize key.  It is read-only, unless a server's gate grants it more."""
+    """Return the pseudo-client for one step of a resize.  It is read-only, unless ``ResizeGate`` grants it more."""
     return Client(index, name, certificate_der, "ro", moves=True)
 
 
 def label_of(server_set: int, server: int) -> str:
-    """Return the label in the names of a server's directory, log and pid file.  Two sets may share a machine."""
+    """Return the label in the names of a server's directory, log and pid file.
+
+    It includes the number of the server set, because a resize's old and new servers may share a machine.
+    """
     return str(server) if server_set == 1 else f"{server_set}.{server}"
 
 
@@ -172,10 +175,10 @@ class Cluster:
     stamp: Stamp | None = field(default=None, compare=False, repr=False)
     """Stat fields of cluster.toml when it was read, used to detect changes."""
     key_fingerprint: bytes | None = None
-    """Fingerprint of the key that encrypts replicated contents, or None with local contents."""
+    """Fingerprint of the key that encrypts replicated file contents, or None if they are not replicated."""
     reserve_bytes: int = RESERVE_BYTES
     history: tuple[Link, ...] = ()
-    """The ancestors of this version, oldest first.  It includes this version, unless that was made by hand."""
+    """Numbers and hashes of the earlier versions of cluster.toml, oldest first, and of this one unless hand-edited."""
     retired_index: int = 0
     """Highest index of a removed client, if that exceeds the indexes of all current clients."""
     times: Times = DEFAULT_TIMES
@@ -183,7 +186,7 @@ class Cluster:
     protocol: int = FIRST
     """The cluster's protocol number.  Servers send and store only its formats, even if they support a later one."""
     server_set: int = 1
-    """Number of the server set that ``quorums`` and ``servers`` describe."""
+    """Number of the set of servers that ``quorums`` and ``servers`` describe.  Each resize creates a new set."""
     resize: Resize | None = None
 
     def with_set(self, number: int) -> "Cluster":
@@ -215,7 +218,7 @@ class Cluster:
 
     @cached_property
     def limits(self) -> Limits:
-        """The protocol limits for replicas and clients, adjusted to this cluster's times and protocol."""
+        """The protocol limits for replicas and clients, adjusted to this cluster's ``[times]`` and protocol number."""
         limits = replace(DEFAULT_LIMITS, rest_after_s=self.times.rest_after_s, bury_after_s=self.times.bury_after_s)
         return replace(limits, commit_within_s=self.times.gc_grace_s / 2, protocol=self.protocol)
 
@@ -223,7 +226,7 @@ class Cluster:
     def highest_index(self) -> int:
         """The highest index that any client has ever had.
 
-        Indexes are never reused, because cached answers, leases, quotas and blame are keyed by them.
+        Indexes are never reused, because cached answers, leases, quotas and records of misbehaviour are keyed by them.
         """
         return max(self.retired_index, *(client.index for client in self.clients))
 
@@ -257,7 +260,7 @@ class Cluster:
         return self.server_directory(server) / "data"
 
     def registers_directory(self, server: int) -> Path:
-        """Return the directory of a server's registers.  It exists once a register has been written."""
+        """Return the directory of a server's read/write registers (small shared values), created by the first write."""
         return self.data_directory(server) / "registers"
 
     def types_directory(self, server: int) -> Path:
@@ -284,7 +287,7 @@ class Cluster:
         return None if own is None else own / "blocks.run"
 
     def contents_key(self, name: str | None = None) -> bytes:
-        """Return a client's copy of the contents key.  Raises LocalError if it is missing or is the wrong key."""
+        """Return a client's copy of the key that encrypts file contents.  Raises LocalError if missing or wrong."""
         path = self.client_directory(self.client(name).name) / CONTENTS_KEY
         key = read_key(path)
         if fingerprint_of(key) != self.key_fingerprint:
@@ -292,7 +295,7 @@ class Cluster:
         return key
 
     def contents_directory(self, name: str) -> Path:
-        """Return the default contents folder for a client's mounts."""
+        """Return the default directory in which a client's mounts keep local file data (the contents folder)."""
         return self.client_directory(name) / "contents"
 
     def listen_host(self, server: int) -> str:
@@ -309,7 +312,7 @@ class Cluster:
         if is_loopback(host) or not has_files:
             return is_loopback(host)
         listens_on = self.listen_host(server)
-        # Later sets are created on a machine that is already in use, so resolve their host names.
+        # The servers of a resize are created on a machine that is already in use, so resolve their host names.
         return any(map(_may_be_local, [listens_on] if self.server_set == 1 else _addresses_of(listens_on)))
 
     def client(self, name: str | None = None) -> Client:
@@ -328,7 +331,7 @@ class Cluster:
 
     @cached_property
     def peers(self) -> PeerDirectory:
-        """The directory that maps certificates to servers and clients."""
+        """The lookup table that maps certificates to servers and clients."""
         servers = {Peer("server", server.index): server.certificate_der for server in self.servers}
         callers = (*self.clients, *(self.resize.keys if self.resize else ()))
         clients = {Peer("client", client.index): client.certificate_der for client in callers}
@@ -355,9 +358,9 @@ class Cluster:
     def pair_keys(self, server: int) -> dict[int, bytes]:
         """Return the 32-byte MAC keys that a server shares with each server, by index.
 
-        That includes a key with itself, because it authenticates its own histories too.  Each key is derived by X25519
-        and then HKDF-SHA-256, bound to the cluster and to both ends.  Raises LocalError if ``mac.key`` is missing, is
-        accessible to other users, or does not belong to the server.
+        That includes a key with itself, because it authenticates its own object histories too.  Each key is derived by
+        X25519 and then HKDF-SHA-256, bound to the cluster and to both ends.  Raises LocalError if ``mac.key`` is
+        missing, is accessible to other users, or does not belong to the server.
         """
         from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
         from cryptography.hazmat.primitives.hashes import SHA256
@@ -408,7 +411,7 @@ class Cluster:
 
 
 def keys_directory(own: Path, pinned_der: bytes) -> Path:
-    """Return the directory with a principal's current keys.
+    """Return the directory with the current keys of the server or client whose certificate is ``pinned_der``.
 
     That is ``own``, or its staging directory if a key change was interrupted after cluster.toml had been replaced.
     """
@@ -425,7 +428,7 @@ def _holds(directory: Path, pinned_der: bytes) -> bool:
 
 
 def read_key(path: Path, may_be_pipe: bool = False) -> bytes:
-    """Read the contents key from a private file.  Raises LocalError."""
+    """Read the key that encrypts file contents from a private file.  Raises LocalError."""
     with contextlib.suppress(ValueError):
         if len(key := bytes.fromhex(_read_private(path, may_be_pipe))) == 32:
             return key

@@ -1,8 +1,8 @@
-"""Decide which clients a server admits during a resize (docs/internals/resize.md).
+"""Decide which clients a server admits during a resize, a move to new servers (docs/internals/resize.md).
 
-The first connection with the *seal* key closes an old server to all clients, and the first with the *open* key opens a
-new server to them.  A marker file beside the server's keys records this, so it survives a restart and the loss of the
-data.
+``qunfs resize`` connects with special client keys.  The first connection with the *seal* key closes an old server to
+all clients, and the first with the *open* key opens a new server to them.  A marker file beside the server's keys
+records this, so it survives a restart and the loss of the data.
 """
 
 import os
@@ -21,7 +21,7 @@ CLOSED: Final = "it waits for the end of a resize"
 
 
 class ResizeGate:
-    """Admission control for one process.  A replica and its block server each have one, and share the marker file."""
+    """Admission control during a resize.  A replica and its block server each have one, and share the marker file."""
 
     def __init__(self, cluster: Cluster, server: int) -> None:
         self._cluster, self._server = cluster, server
@@ -39,9 +39,9 @@ class ResizeGate:
         return f"{SEALED}, and clients need version {resize.new.number} of {FILE_NAME} or later to continue"
 
     def let_in(self, peer: Peer) -> bool:
-        """Seal or open the server if ``peer`` is the key for that, and return whether ``admitted`` changed.
+        """Close an old server to clients, or open a new one, if ``peer`` has the resize command's key for that.
 
-        Raises OSError.
+        Return whether ``admitted`` changed.  Raises OSError.
         """
         resize = self._cluster.resize
         if resize is None:
@@ -53,7 +53,7 @@ class ResizeGate:
         return self.admitted != before
 
     def _callers(self) -> dict[int, Client]:
-        """Return the clients and resize keys that are admitted at this stage of the resize, by index."""
+        """Return the clients and the resize command's pseudo-clients that are admitted at this stage, by index."""
         resize, callers = self._cluster.resize, self._cluster.clients
         if resize is not None and self._cluster.is_new_set:
             opened = (*callers, resize.copy) if self._note().exists() else (replace(resize.copy, rights="rw"),)
@@ -63,7 +63,7 @@ class ResizeGate:
         return {client.index: client for client in callers}
 
     def _remove_cancelled_seals(self) -> None:
-        """Delete the markers of cancelled resizes.  ``opened-for-N`` stays, as proof that it is too late to cancel."""
+        """Delete cancelled resizes' marker files.  ``opened-for-N`` stays, to prove that it is too late to cancel."""
         resize = self._cluster.resize
         current = self._cluster.version if resize is None else resize.new.number
         for note in self._cluster.server_directory(self._server).glob("sealed-for-*"):

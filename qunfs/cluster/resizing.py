@@ -44,7 +44,7 @@ def addresses_for(cluster: Cluster, quorums: QuorumSystem, given: Sequence[Addre
 
 
 def begin(directory: Path, quorums: QuorumSystem, given: Sequence[Address] | None = None) -> Cluster:
-    """Add a new server set and the three resize keys to cluster.toml, and return the changed cluster."""
+    """Add the new servers and the resize command's three client keys to cluster.toml, and return the cluster."""
     with locked(directory) as cluster:
         cluster = fork_check.checked(cluster)
         if cluster.resize is not None:
@@ -75,7 +75,7 @@ def end(directory: Path, *, switch: bool) -> Cluster:
 
 
 def _new_server(cluster: Cluster, number: int, index: int, address: Address) -> Server:
-    """Create a new server's directory with its keys, and copy the object types of a local old server into it."""
+    """Create a new server's directory with its keys, and copy a local old server's user-defined types into it."""
     own = _make_empty_directory(cluster.directory / "servers" / label_of(number, index))
     certificate_der = new_certificate(own, common_name(cluster.identity, Peer("server", index)))
     server = Server(index, *address, certificate_der, new_mac_key(own))
@@ -93,7 +93,7 @@ def _new_key(cluster: Cluster, index: int, name: str) -> bytes:
 
 
 def _make_empty_directory(folder: Path) -> Path:
-    """Create an empty private directory, deleting any leftover from a command that failed before its commit."""
+    """Create an empty private directory, deleting any leftover of a command that failed to write cluster.toml."""
     shutil.rmtree(folder, ignore_errors=True)
     if not folder.parent.exists():
         folder.parent.mkdir(mode=0o755)

@@ -1,4 +1,4 @@
-"""Signatures for self-verifying data, made with the Ed25519 keys of the clients' certificates."""
+"""Signatures on the values that clients store in registers, made with the Ed25519 keys of their certificates."""
 
 from typing import Final
 

@@ -10,7 +10,7 @@ from qunfs.cluster.times import time_text
 from qunfs.protocol.model.errors import LocalError
 
 KEPT_MAX: Final = 400
-"""Maximum number of snapshots that a schedule may retain, so that a scrub can register them all at a new server."""
+"""Maximum number of snapshots that a schedule may retain, so that a scrub can add them all to a new block server."""
 
 
 class ScheduleRule(NamedTuple):
@@ -32,7 +32,7 @@ class DropOrder(NamedTuple):
     version: int
     time_s: int
     clocks_ns: tuple[int, ...] = ()
-    """Only for a drop before ``time_s``: each server's clock when preparation began, or 0 if it took no part."""
+    """Only for a drop before ``time_s``: each block server's clock when the drop was prepared, or 0 if absent."""
 
     def covers(self, old: "DropOrder") -> bool:
         """Return whether this order makes the earlier order ``old`` redundant."""
@@ -50,7 +50,7 @@ class Snapshots:
 
     @property
     def drop_version(self) -> int:
-        """The version of cluster.toml with the latest drop order, or 0."""
+        """The version of cluster.toml with the latest order to drop snapshots, or 0."""
         return self.drops[-1].version if self.drops else 0
 
     def with_drop(self, drop: DropOrder) -> "Snapshots":

@@ -11,7 +11,7 @@ def successor(cluster: Cluster) -> Cluster:
     """Reload cluster.toml, check that it may succeed ``cluster``, record it as accepted, and return it.
 
     Raises LocalError if the file is older or a fork, or changes a setting on which all running processes must agree.
-    The result has the same server set, unless a resize has retired that set.
+    The result describes the same set of servers as ``cluster``, unless a resize has retired those.
     """
     new = fork_check.checked(load(cluster.directory)).with_set(cluster.server_set)
     path = new.directory / FILE_NAME
@@ -36,7 +36,7 @@ def require_same_key(new: Cluster, old: Cluster) -> None:
 
 
 def renewed_servers(old: Cluster, new: Cluster) -> list[int]:
-    """Return the indexes of the servers whose keys differ between two versions."""
+    """Return the indexes of the servers whose keys differ between two versions of cluster.toml."""
     return [
         one.index
         for one, other in zip(old.servers, new.servers, strict=True)

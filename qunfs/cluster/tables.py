@@ -1,4 +1,4 @@
-"""Typed, validated access to the tables of cluster.toml, tolerant of case and spacing in keys."""
+"""Typed, validated access to the TOML tables of cluster.toml, tolerant of case and spacing in keys."""
 
 import logging
 import re
@@ -34,7 +34,7 @@ KEYS: Final = {
     "resize": ("server_set", "b", "t", "server", "key"),
     "key": ("index", "certificate"),
 }
-"""The known keys of each kind of table."""
+"""The known keys of each kind of TOML table in cluster.toml; "" is the top level."""
 REMEDY: Final = "correct it or restore the file"
 LEVELS_MAX: Final = 3
 _FAULTS_MAX: Final = 64
@@ -187,7 +187,7 @@ class Table:
         return tuple(sorted(drops))
 
     def quorums(self, n: int) -> QuorumSystem:
-        """Return the quorum system for ``n`` servers, from either ``b`` and ``t`` or ``levels``, but never both."""
+        """Return the quorum system for ``n`` servers, from ``b`` and ``t`` or from nested ``levels``, never both."""
         nested = self.has("levels")
         levels = self._levels() if nested else [(self.integer("b", 0, _FAULTS_MAX), self.integer("t", 0, _FAULTS_MAX))]
         try:

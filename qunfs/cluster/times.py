@@ -12,7 +12,10 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 _UNITS_S: Final = {"d": 86400, "h": 3600, "m": 60, "s": 1}
 _MAY_BE_OFF: Final = ("gc_every", "scrub_every")
 SAFE_GRACE_S: Final = 3600
-"""Shortest safe gc grace period.  It exceeds the longest delay from storing blocks to their commit, plus clock skew."""
+"""Shortest safe time for gc to keep unreferenced blocks.
+
+It exceeds the longest delay from storing a file's blocks to recording them in its metadata, plus clock skew.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +87,7 @@ def parse_times(text: str) -> Times:
         if f"{key}_s" in given:
             raise LocalError(f"--times: {key} is given twice; give it once")
         try:
-            # keep_max=6M surely means months, and six minutes would lose snapshots.  Accept it only in existing files.
+            # keep_max=6M surely means months, and six minutes would lose snapshots.  Only cluster.toml may say that.
             given[f"{key}_s"] = parse_period(value) if key == "keep_max" else parse_setting(key, value)
         except LocalError as error:
             raise LocalError(f"--times: {key}: {error}") from None

@@ -10,7 +10,7 @@ from qunfs.cluster.successor import has_changed, successor
 from qunfs.protocol.model.errors import LocalError
 
 LOOK_S: Final = 1.0
-"""Maximum interval between checks of the file, and the delay before a refused file is read again."""
+"""Maximum interval between checks of cluster.toml, and the delay before a refused file is read again."""
 
 
 class ConfigWatcher:
@@ -23,14 +23,14 @@ class ConfigWatcher:
         self._refused = self._logged = ""
 
     def is_due(self, current: Cluster) -> bool:
-        """Return whether the file has changed and the retry delay after a refusal has passed."""
+        """Return whether cluster.toml has changed, and the retry delay after refusing an earlier one has passed."""
         return has_changed(current) and time.monotonic() >= self._retry_at
 
     def reload(self, current: Cluster, *, ordered: bool = False) -> str | None:
-        """Switch to the current file, and return None, or the reason for refusing it.
+        """Switch to the current cluster.toml, and return None, or the reason for refusing it.
 
-        Unless the reload was ``ordered``, a refusal is logged only once, when it first repeats: the file may have been
-        half copied.
+        Unless the operator ``ordered`` the reload, a refusal is logged only once, when it first repeats: the file may
+        have been half copied.
         """
         try:
             new = successor(current)

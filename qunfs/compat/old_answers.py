@@ -1,4 +1,4 @@
-"""The second release's helper for parsing the answers of queued updates."""
+"""The second release's helper for parsing the results of updates that a write-back mount had queued."""
 
 from qunfs.nfs.calls import parse_answer
 

@@ -47,13 +47,13 @@ def taking_means(new: Function, /, *args: Any, **kwargs: Any) -> Any:
 
 
 def classify(new: Function, /, quorums: Any, view: Any, established: Any = None, *, proof: Any = None) -> Any:
-    """Call ``classify``, converting a proof that is given as a set of records into a ``Proof``."""
+    """Call Q/U's ``classify``, converting a set of history records known to be established into a ``Proof``."""
     given = established if proof is None else proof
     return new(quorums, view, given if isinstance(given, Proof) else Proof(set(given)))
 
 
 def page(new: Function, /, *args: Any, **kwargs: Any) -> Any:
-    """Accept the old four-argument call, which had no list of damaged objects."""
+    """Return a page of a replica's object list.  The old four-argument call had no list of damaged objects."""
 
     def old(rows: Any, waiting: Any, after: int, most: int) -> Any:
         return new(rows, waiting, (), after, most)
@@ -62,10 +62,10 @@ def page(new: Function, /, *args: Any, **kwargs: Any) -> Any:
 
 
 def accept(new: Function, /, *args: Any, **kwargs: Any) -> Any:
-    """Accept the old call, whose last parameter was ``conditioned``, the records that the update was conditioned on.
+    """Accept the old call, whose last parameter was ``conditioned``, the history records that the update builds on.
 
-    They are passed as ``follows``.  Except for a barrier, raises TypeError if they are not the records at
-    ``record.cur``.
+    They are passed as ``follows``.  Except for a barrier (a record that only blocks competing updates), raises
+    TypeError if they are not the records at ``record.cur``.
     """
 
     def old(store: Any, own: Any, record: Any, redo: Any, answer: bytes, conditioned: Any) -> Any:
@@ -86,7 +86,7 @@ def means(new: Function, /, *args: Any, **kwargs: Any) -> Any:
 
 
 def job(new: Function, /, *args: Any, **kwargs: Any) -> Any:
-    """Accept the old positional order, in which ``bases`` directly followed ``answer``, where a flag is now."""
+    """Create an object sync job.  In the old positional order, ``bases`` followed ``answer``, where a flag is now."""
     place = _JOB_FIELDS.index("bases")
     if len(args) > place and not isinstance(args[place], bool):
         return new(**_by_name(_JOB_FIELDS, args, kwargs))
@@ -169,7 +169,7 @@ def taking_answers(new: Function, /, loaded: Any, *args: Any, **kwargs: Any) -> 
 
 
 def suspects(new: Function, /, loaded: Any, records: Any, rows: Any, others: Any = ()) -> Any:
-    """Accept the old argument order, with the cluster first and the status rows after the records."""
+    """Accept the old argument order, with the cluster first and the replicas' status rows after the mount records."""
     return new(_status(loaded, rows), records, others)
 
 

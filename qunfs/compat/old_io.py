@@ -63,7 +63,7 @@ class Handle(open_file.Handle):
 
 
 class KernelCaches(page_cache.KernelCaches):
-    """``KernelCaches`` with the separate tables of sizes and of grown files that earlier releases had."""
+    """The record of what the kernel caches, with earlier releases' separate tables of sizes and of grown files."""
 
     def __init__(self, void: Void, inodes: Inodes) -> None:
         super().__init__(void, inodes)
@@ -158,7 +158,7 @@ class FileIO:
 
     @property
     def contents(self) -> Any:
-        """The file layer's contents object, which the current ``AttributeWriter`` needs."""
+        """The object that reads and writes file data, which the current ``AttributeWriter`` needs."""
         return self._contents
 
     async def know(self, file: OpenFile, credentials: Credentials) -> None:
@@ -250,7 +250,7 @@ class ReplicatedIO(FileIO):
 
 
 class Roots(root_hashes.RootCommitter):
-    """The old ``Roots``, which takes a function to invalidate kernel attributes, and tracks the page cache."""
+    """The old committer of files' root hashes, which invalidates kernel attributes and tracks the page cache."""
 
     _kernel: KernelCaches
 

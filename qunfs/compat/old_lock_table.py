@@ -73,11 +73,11 @@ class LockTable:
         return [waiter for waiters in self._waiting.values() for waiter in waiters]
 
     def obstacle(self, wanted: Lock) -> Lock | None:
-        """Return a lock or offer that conflicts with ``wanted``, or None."""
+        """Return a lock, held or offered to a waiter, that conflicts with ``wanted``, or None."""
         return next(filter(wanted.excludes, self._claims(wanted.obj)), None)
 
     def lock(self, wanted: Lock) -> bool:
-        """Acquire a lock unless there is a conflict, and return whether it was acquired.  Raises Full."""
+        """Acquire a lock unless there is a conflict, and return whether it was acquired.  Raises QuotaExceeded."""
         self._accept_touched(wanted)
         if self.obstacle(wanted):
             return False
@@ -85,12 +85,12 @@ class LockTable:
         return True
 
     def unlock(self, span: Lock) -> None:
-        """Release a byte range.  Raises Full if splitting a lock in two would exceed the quota."""
+        """Release a byte range.  Raises QuotaExceeded if splitting a lock in two would exceed the quota."""
         self._accept_touched(span)
         self._change(span, list(_without(self._held.get(span.obj, ()), span)))
 
     def wait(self, wanted: Lock, wording: bytes) -> None:
-        """Queue a request that :meth:`lock` has just refused.  A retransmission keeps its place.  Raises Full."""
+        """Queue a request that :meth:`lock` has refused.  A retransmission keeps its place.  Raises QuotaExceeded."""
         if waiter := self.waiter_for(wanted):
             waiter.lock, waiter.wording = wanted, wording
             return
@@ -104,7 +104,7 @@ class LockTable:
         return next((one for one in waiters if one.lock._replace(origin=wanted.origin) == wanted), None)
 
     def accept(self, waiter: Waiter) -> None:
-        """Turn an offer into a lock if it is still open.  The client relies on the lock, so quotas are not checked."""
+        """Turn a pending offer to a waiter into a lock.  The client relies on the lock, so quotas are not checked."""
         if waiter.is_offered:
             self._dequeue(waiter)
             self._store(waiter.lock, _with(self._held.get(waiter.lock.obj, ()), waiter.lock))
@@ -137,7 +137,7 @@ class LockTable:
         return [waiter for waiter in self._waiting.get(obj, ()) if waiter.is_offered]
 
     def _accept_touched(self, span: Lock) -> None:
-        """Accept the owner's open offers that overlap ``span``.
+        """Turn the locks that were offered to the owner of ``span``, and overlap it, into held locks.
 
         The owner's next call may overtake its reply to an offer, and the late reply must then have no effect.
         """

@@ -67,7 +67,7 @@ class _Turn:
 
 
 class NoReopenings:
-    """A no-op ``Reopenings`` for mounts with local contents, where no other client can extend an open file."""
+    """A no-op ``Reopenings`` for mounts whose file data is local, so that no other client can extend an open file."""
 
     def __init__(self, void: Callable[[int], None]) -> None:
         self.void: Final = void
@@ -89,7 +89,7 @@ class Reopenings:
         self._sizes, self._void, self._nursery = sizes, void, nursery
         self._turns: dict[int, _Turn] = {}
         self._missed: OrderedDict[int, tuple[int, bytes]] = OrderedDict()
-        """Map from a thread to the directory and name at which its retry seems to have ended."""
+        """Map from a thread to the directory and name whose failed lookup seems to have ended the retry of its open."""
 
     def void(self, obj: int) -> None:
         """Invalidate a file's attributes in the kernel, now or after the pending retry of its open.
@@ -102,7 +102,7 @@ class Reopenings:
             self._void(obj)
 
     def looks_up(self, place: tuple[int, bytes], thread: int) -> bool:
-        """Return whether a lookup needs fresh attributes, because the open's one retry was spent on something else."""
+        """Return whether a lookup needs fresh attributes, as the kernel's one ESTALE retry of the open is used up."""
         if self._missed.pop(thread, None) == place:  # The kernel looks a name up twice if it had the name cached.
             remember(_retrying, thread, True)
         return thread != 0 and thread in _retrying and not self._turns_of(thread)
@@ -156,9 +156,9 @@ class Reopenings:
             self._end(turn)
 
     def _end(self, turn: _Turn) -> None:
-        """Finish a retry, and record the kernel's size as certain unless the file was written meanwhile.
+        """Finish the retry of an open, and record the kernel's file size as certain unless it was written meanwhile.
 
-        A write on this mount also makes the kernel discard replies, and cannot be deferred.
+        A write on this mount also makes the kernel discard the attributes in replies, and cannot be deferred.
         """
         obj, was_written = turn.file.object, turn.file.dirty or turn.file.changes != turn.changes
         del self._turns[obj]

@@ -13,7 +13,7 @@ from qunfs.vfs.replication import BlockAccess
 
 
 class _ReserveClient(NamedTuple):
-    """A block client wrapper whose puts may use the servers' reserved space, as far as ``draw`` permits."""
+    """A block client wrapper whose puts may exceed a quota or use reserved disk space, as far as ``draw`` permits."""
 
     client: BlockClient
     draw: Overdraft
@@ -30,7 +30,7 @@ class _ReserveClient(NamedTuple):
 async def block_access(
     cluster: Cluster, client: str, cache_bytes: int = DISK_BYTES
 ) -> AsyncIterator[tuple[BlockClient | None, BlockAccess | None]]:
-    """Yield a running block client and the file layer's access to it, or (None, None) with local contents.
+    """Yield a running block client and its wrapper for :mod:`qunfs.vfs`, or (None, None) if data is not replicated.
 
     Both stay usable until the ``with`` block exits, even if it is cancelled.  Raises LocalError.
     """

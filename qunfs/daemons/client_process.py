@@ -1,4 +1,4 @@
-"""Code shared by mount and NFS server processes: signals, the wait for a quorum, and the status record."""
+"""Code shared by mount and NFS server processes: signals, the wait for a quorum, and the file that status reads."""
 
 import dataclasses
 import logging
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from qunfs.driver.client import QuClient
 
 RECORD_SECONDS: Final = 1.0
-"""Interval between updates of the status record, and so the delay until status shows why operations are waiting."""
+"""Interval between updates of the record that ``qunfs status`` reads, and so its delay in showing stalls."""
 
 log = logging.getLogger("qunfs.mount")
 Announce = Callable[..., None]
@@ -44,7 +44,8 @@ Announce = Callable[..., None]
 def client_daemon(cluster: Cluster, announce: Announce) -> Iterator[Throttle]:
     """Wrap the ``trio.run`` of a mount or an NFS server.
 
-    Set up logging, reduce an exception group to one error for the user, and remove the status record on exit.
+    Set up logging, and reduce an exception group to one error for the user.  On exit, remove the process's record for
+    ``qunfs status``.
     """
     throttle = log_to_standard_error()
     directory_tracking.hold(cluster.run_directory)
@@ -86,10 +87,10 @@ async def keep_record(
     blocks: "BlockClient | None" = None,
     metrics: str | None = None,
 ) -> None:
-    """Keep the process's status record up to date with its waits, suspected servers and counters.
+    """Keep the process's record for ``qunfs status`` up to date: stalled operations, suspected servers and counters.
 
-    ``own`` returns the rest of the record.  The client logs its waits itself.  With replicated contents, the record is
-    also published to other machines.  ``metrics`` is the address at which to serve it to Prometheus.
+    ``own`` returns the rest of the record.  The client logs stalled operations itself.  With replicated contents, the
+    record is also published to other machines.  ``metrics`` is the address at which to serve it to Prometheus.
     """
     latest, page = own(), None
     if metrics is not None:
@@ -182,7 +183,7 @@ def _log_suspects(findings: Sequence[Finding], logged: set[tuple[int, Ground, bo
 async def await_quorum(
     core: "QuClient", service: MetadataService, client: str, seconds: float, announce: Announce
 ) -> None:
-    """Read the root from the replicas before serving, so that a mount without a quorum fails instead of hanging."""
+    """Read the root directory before serving, so that a mount without a quorum fails instead of hanging."""
     fork_check.take(core.cluster)
     uid, gid = os.getuid(), os.getgid()
     try:

@@ -34,16 +34,19 @@ class ConfigVersionTracker:
         self._core = core
         self._versions: dict[int, int] = {}
         self._judged: set[tuple[int, Ground, tuple[int, ...]]] = set()
-        """The findings of disagreement that have already triggered a status query."""
+        """The MAC disputes between servers that have already triggered a status query."""
         self._caught_up: set[tuple[int, int]] = set()
-        """The (server, version) pairs already reconciled.  Each counts once, or a liar could keep erasing evidence."""
+        """The (server, cluster.toml version) pairs whose MAC disputes were forgiven.
+
+        Each pair counts only once, or a liar could keep erasing the evidence against it.
+        """
         self._warned_version = 0
         self._next_poll = -math.inf
 
     async def judged(self, findings: Sequence[Finding]) -> list[Finding]:
-        """Return the findings, with those that differing keys could explain marked as unproven.
+        """Return the evidence against servers, marking as unproven any that differing keys could explain.
 
-        Call this about once a second.  It queries the replicas when a poll is due, or when a new disagreement appears.
+        Call this about once a second.  It queries the replicas when a poll is due, or when a new MAC dispute appears.
         """
         new = {(f.server, f.ground, f.others) for f in findings if f.ground in _DISAGREEMENTS} - self._judged
         if new or trio.current_time() >= self._next_poll:
@@ -61,7 +64,7 @@ class ConfigVersionTracker:
         return finding._replace(proof=False, text=finding.text + why)
 
     async def _poll(self) -> None:
-        """Poll the replicas' versions, reconcile those that have caught up, and warn if our own file is outdated."""
+        """Poll the replicas' cluster.toml versions, forgive MAC disputes of updated ones, and warn if ours is old."""
         cluster = self._core.cluster
         reached = set(range(cluster.n)).difference(self._core.unreached())
         status = ClusterStatus(cluster, await answers_of(self._core, reached, _REPLY_TIMEOUT_S))

@@ -109,8 +109,8 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         block_access(request.cluster, request.client, _cache_bytes(request)) as (blocks, access),
         trio.open_nursery() as nursery,
     ):
-        # Do not spread objects over quorums with write-back: a chain of updates ends where the preferred quorum
-        # changes.
+        # With write-back, do not spread objects over different preferred quorums: queued updates are sent as one batch
+        # only while their preferred quorum stays the same.
         spreads = options.delegations is not Mode.ASYNC
         service = MetadataService(core, request.cluster.n, secrets.randbits, spreads=spreads)
         nursery.start_soon(stop_on_signals, nursery.cancel_scope, "unmounting")

@@ -8,7 +8,7 @@ READY: Final = "ready"
 FAILED: Final = "failed"
 WAITING: Final = "waiting"
 NOTE: Final = "note"
-"""Keyword for an informational message about a working mount."""
+"""Keyword for a notice or warning that the parent prints for the user."""
 ANY_PATH: Final = "surrogateescape"
 """Encoding error handler that lets reports contain paths that are not UTF-8."""
 

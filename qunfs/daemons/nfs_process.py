@@ -179,7 +179,7 @@ def _bounds() -> ConnectionLimits:
 
 
 async def _contents(request: NfsRequest) -> ContentStore:
-    """Open the contents folder.  If it is in use, wait in standby mode, or else raise LocalError."""
+    """Open the local data directory.  If another process uses it, wait in standby mode, or else raise LocalError."""
     has_logged = False
     while True:
         try:
@@ -204,7 +204,7 @@ async def _maintain(
     blocks: BlockClient | None,
     record: mounts.MountRecord,
 ) -> None:
-    """Run the background tasks of a live (non-snapshot) server: update its status record and clean its folder."""
+    """Run the background tasks of a live (non-snapshot) server: publish its status, and delete stale local files."""
 
     def own() -> mounts.MountRecord:
         return replace(

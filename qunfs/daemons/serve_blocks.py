@@ -1,4 +1,7 @@
-"""The block server process.  Its replica starts it with the cluster directory, label, durability and parent pid."""
+"""The block server process.
+
+Its replica starts it with the cluster directory, the server's index (or SET.INDEX), the durability and its own pid.
+"""
 
 import signal
 import socket

@@ -56,7 +56,7 @@ def _is_number(word: str) -> bool:
 
 
 class _BlockServerLauncher:
-    """The replica's block server, which is started as soon as the cluster has replicated contents."""
+    """The starter of a replica's block server, which runs as soon as the cluster replicates file contents."""
 
     def __init__(self, request: ServeRequest, line: socket.socket | None = None) -> None:
         self._request, self._line = request, line
@@ -138,7 +138,8 @@ def be_replica(request: ServeRequest) -> int:
         if not empty_start.has_data(cluster, request.server):
             has_lost_data = empty_start.require_may_start_empty(cluster, [request.server])
             if has_lost_data and cluster.replicates_contents:
-                cluster.blocks_marker(request.server).touch()  # The marker may have been lost with the same disk.
+                # Recreate the marker that shows that this server has had blocks: it may have been on the lost disk.
+                cluster.blocks_marker(request.server).touch()
         _load_types(cluster, request.server)
         for warning in loopback_warnings(cluster, [request.server]):
             logging.getLogger("qunfs.server").warning("%s", warning)
@@ -148,7 +149,7 @@ def be_replica(request: ServeRequest) -> int:
         blocks = _BlockServerLauncher(request, metrics.blocks.far_end if metrics else None)
 
         def on_service(started: "Service") -> None:
-            # Record the file only now that the data and keys are known to match it.
+            # Record cluster.toml as accepted only now that the data and keys are known to match it.
             fork_check.remember(started.cluster, request.server)
             if metrics:
                 metrics.follow(started)

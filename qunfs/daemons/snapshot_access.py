@@ -41,7 +41,7 @@ class OpenedSnapshot:
     blocks: BlockClient
     access: BlockAccess
     folder: Path
-    """A temporary contents folder.  The client's own holds current local files, which are not part of the snapshot."""
+    """A temporary data directory.  The client's own holds current local files, which are not part of the snapshot."""
 
     def __str__(self) -> str:
         return f"snapshot {self.snapshot}" if self.snapshot else "all snapshots"
@@ -52,8 +52,8 @@ class OpenedSnapshot:
         return self.snapshot is not None and all(one.id != self.snapshot.id for one in self.listed)
 
     async def run(self, record: mounts.MountRecord) -> None:
-        """Poll the snapshot catalog, and keep the status record up to date, until cancelled."""
-        # Use a separate client, so that status does not report a waiting poll as a waiting read.
+        """Poll the snapshot catalog, and keep the record for ``qunfs status`` up to date, until cancelled."""
+        # Use a separate block client, so that status does not report a stalled catalog poll as a stalled file read.
         poller = BlockClient(self.blocks.cluster, record.client)
         poller.follows = True
         async with poller.running(), trio.open_nursery() as nursery:

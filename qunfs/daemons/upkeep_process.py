@@ -33,26 +33,26 @@ from qunfs.upkeep.schedule import JOBS, JobRecord, minute_or
 log = logging.getLogger("qunfs.upkeep")
 
 _CHECK_INTERVAL_MAX_S: Final = 600.0
-"""Maximum interval between checks of a job, and so the delay in noticing new settings or other machines' runs."""
+"""Maximum interval between checks whether a job is due, and so the delay in noticing new settings or others' runs."""
 _QUOTA_CHECK_S: Final = 60.0
-"""Interval between checks of gc while any client has a quota, so that gc runs soon after one is used up."""
+"""Interval between checks whether gc is due while any client has a quota, so that gc runs soon after one is used up."""
 _TICK_S: Final = 2.0
 _WITHOUT_REPLICAS_MAX_S: Final = 60.0
 """Time without local replicas after which upkeep exits.  It is longer than a replica's restart takes."""
 
 
 class _Job:
-    """The schedule and last known record of one upkeep job."""
+    """The schedule and last known outcome of one upkeep job: gc, scrub or snapshot."""
 
     def __init__(self, cluster: Cluster, client: str, name: str) -> None:
         self._run_directory, self._client, self.name = cluster.run_directory, client, name
         self.every_s, self._seen = period_of(cluster, name), cluster.stamp
         self.record = JobRecord(int(time.time()))
         self.is_stuck = False
-        """True if the last check of the job failed, which the job's record cannot show."""
+        """True if the last attempt to check whether the job is due failed, which ``record`` cannot show."""
 
     def follow(self) -> None:
-        """Check the job periodically, for ever.  The first check is delayed, so that a short-lived cluster skips it."""
+        """Run the job whenever it is due, for ever.  The first check is delayed, so a short-lived cluster skips it."""
         wait_s = minute_or(self.every_s)
         while True:
             self._sleep(wait_s)
@@ -90,7 +90,7 @@ class _Job:
         return False
 
     def _check(self) -> bool:
-        """Check the job in a child process, which runs it if it is due.  Return whether the child reported a record."""
+        """Start a child process that runs the job if it is due.  Return whether the child reported the job's state."""
         try:
             words = [str(directory_tracking.now(self._run_directory).parent), self._client, self.name, str(os.getpid())]
             command = [sys.executable, "-m", "qunfs.daemons.upkeep_run", *words]

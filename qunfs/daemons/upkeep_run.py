@@ -1,4 +1,4 @@
-"""Upkeep's child process: check one job, run it if it is due, and print its period and record for the parent."""
+"""Upkeep's child process: run one job (gc, scrub or snapshot) if it is due, and print its state for the parent."""
 
 import json
 import logging
@@ -59,9 +59,10 @@ T = TypeVar("T")
 
 
 def look(cluster: Cluster, client: str, job: str) -> JobRecord:
-    """Run a job if it is due and this client can claim it, and return the job's record afterwards.
+    """Run gc, scrub or a snapshot if it is due, and return the record of the job's last run.
 
-    Raises QunfsError, possibly in a group, if the record cannot be read or written.
+    A gc or scrub runs only if this client can claim it before another does.  Raises QunfsError, possibly in a group, if
+    the record cannot be read or written.
     """
     every_s = period_of(cluster, job)
     if math.isinf(every_s):
@@ -124,9 +125,10 @@ def _has_losses(cluster: Cluster, client: str) -> bool:
 
 
 def _snapshot_if_due(cluster: Cluster, client: str, every_s: float) -> JobRecord:
-    """Take a snapshot if one is due, and return the job's record.
+    """Take a snapshot if one is due, and return the record of the job's last run.
 
-    The record is derived from the snapshot catalog and not from a register, which any admin client could write.
+    The record is derived from the snapshot catalog.  Other jobs keep theirs in a shared register on the replicas, which
+    any admin client could overwrite.
     """
 
     async def list_own() -> list[Snapshot]:
@@ -167,7 +169,7 @@ async def _require_same_file(core: QuClient) -> None:
     """Raise LocalError if b+1 replicas use a different version of cluster.toml.
 
     With an older file, gc could ignore a longer grace period.  With a newer one, it could apply a shorter grace period
-    than commits still rely on.
+    than writers rely on between storing blocks and recording them in a file's metadata.
     """
     status = ClusterStatus(core.cluster, await answers_of(core, range(core.cluster.n), PATIENCE_S))
     others = status.those(lambda one: one.file_version not in (None, core.cluster.version))
@@ -190,7 +192,7 @@ async def _collect(survey: ReferenceScan, shortage: Shortage, last: JobRecord) -
     done = await collect(survey, int(grace_s * 1e9))
     client = next(one.name for one in survey.core.cluster.clients if one.index == survey.core.index)
     await post_collected(survey.core.cluster, client, done)
-    # Do this only once per period: a shortage of space makes gc run far more often.
+    # Look for nameless objects only once per gc period: a shortage of space makes gc run far more often.
     if time.time() // times.gc_every_s != last.since // times.gc_every_s:
         await end_nameless(survey.core, survey.core.index, survey.absent)
     freed, waiting = sum(one.deleted_bytes for one in done.servers), sum(one.waiting_bytes for one in done.servers)

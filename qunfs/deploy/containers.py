@@ -23,7 +23,7 @@ _ABOUT: Final = {
 
 
 def compose(cluster: Cluster, image: str, client: str | None = None) -> Deployment:
-    """Return Compose files that run all servers and upkeep on a local bridge network.  Raises LocalError."""
+    """Return Compose files that run all servers, and gc and scrub, on a local bridge network.  Raises LocalError."""
     directory, owner, subnet = plain(cluster.directory.resolve()), cluster.directory.stat(), _subnet(cluster)
     servers, steps = "", ["docker compose up -d"]
     for server in cluster.servers:

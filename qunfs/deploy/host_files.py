@@ -85,7 +85,10 @@ def logrotate(cluster: Cluster) -> Deployment:
 
 
 def _timers(values: dict[str, str]) -> dict[str, str]:
-    """Return services and timers for gc and scrub.  Upkeep needs none, but set-up scripts for old releases use them."""
+    """Return systemd services and timers for gc and scrub.
+
+    ``qunfs upkeep`` schedules those jobs itself, but set-up scripts for old releases use these units.
+    """
     files, prefix = {}, values["prefix"]
     for job, when in _TIMERS.items():
         options = f"{job.upper()}_OPTIONS"
@@ -118,7 +121,7 @@ def _values(cluster: Cluster, servers: list[int], client: str, prefix: str) -> d
         "client": client,
         "contents": plain(contents),
         "other_disks": "".join(f' "{plain(disk)}"' for disk in disks),
-        # The "-" lets a disk be missing, as after a resize.
+        # systemd's "-" prefix lets a disk be missing, as after a move to new servers.
         "writable_disks": "".join(f' "-{plain(disk)}"' for disk in disks),
         "program": _program(),
         "local_servers": "".join(f" {prefix}-server@{server}.service" for server in servers),

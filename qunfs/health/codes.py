@@ -15,7 +15,7 @@ class Severity(IntEnum):
 
 
 class Impact(Flag):
-    """The roles in which a server with a problem cannot be relied on."""
+    """The duties that a server with a problem cannot be relied on for: quorums, metadata, blocks or configuration."""
 
     NONE = 0
     VOTES = auto()

@@ -1,4 +1,4 @@
-"""Collect a view of the cluster.  Independent queries run concurrently, so that their timeouts do not add up."""
+"""Query the servers for a :class:`ClusterView`.  Independent queries run concurrently, so timeouts do not add up."""
 
 import time
 from contextlib import suppress
@@ -56,20 +56,20 @@ def collect(cluster: Cluster, client: str | None = None, seconds: float = 0.0, p
 
 
 def collect_servers(cluster: Cluster, client: str | None = None, seconds: float = 0.0) -> ClusterView:
-    """Return the part of :func:`collect` that needs no quorum, for one server set.  This is enough for the guard."""
+    """Return the part of :func:`collect` that needs no quorum: enough to decide whether a server may be stopped."""
     view = ClusterView(ClusterStatus(cluster, ()), time.time())
     _fill(view, direct_queries.keys_here(cluster, client), seconds, None)
     return view
 
 
 def new_servers(cluster: Cluster, client: str | None = None, seconds: float = 0.0) -> ClusterStatus:
-    """Return the status of the new servers of a resize.  They reply to a client only after the switch."""
+    """Return the status of the new servers of a resize.  They reply to ordinary clients only once they take over."""
     new = cluster.sets()[-1]
     return direct_queries.status_as(new, new.client_tls(client), range(new.n), seconds)
 
 
 def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | None) -> None:
-    """Query the servers, and fill in ``view``.  If ``client`` is None, skip the registers and the snapshot checks."""
+    """Query the servers, and fill in ``view``.  Without ``client``, skip job and mount records, and snapshot checks."""
     cluster, seconds = view.cluster, seconds or direct_queries.TIMEOUT_S
     if view.probe and cluster.client(client).rights != "rw":
         raise LocalError(f"{client} may only read: check with a --client that may write")
@@ -77,7 +77,7 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
     def ask_replicas() -> None:
         if not view.status.replicas:
             view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
-        # Query again: a client that seems cut off may have been exiting.
+        # Query again: a client that seems connected to only some replicas may have been exiting.
         if any(cut_off(view.status)) and not view.probe:
             view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
 
@@ -97,7 +97,7 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
             try:
                 with trio.move_on_after(seconds):
                     await _inspect_snapshots(view, client, listings)
-            except* QunfsError:  # A missing root or a resize causes this, and those are reported as other problems.
+            except* QunfsError:  # A missing root directory or a resize causes this; both are reported anyway.
                 pass
 
     try:
@@ -112,7 +112,7 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
 
 
 def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> dict[int, BlockServerStatus]:
-    """Ask each block server for its usage, losses and snapshots."""
+    """Ask each block server for its disk usage, its number of lost blocks, and its snapshots."""
     verbs, question = messages.STATUS_VERBS, messages.pack_question()
 
     def parse(server: int, payload: bytes) -> Any:
@@ -142,7 +142,7 @@ async def _inspect_snapshots(view: ClusterView, client: str, listings: list[List
     blocks.fail_fast()
 
     async def head_of(listing: Listing) -> Head | None:
-        with suppress(OSError):  # A scrub reports snapshots whose head block is lost.
+        with suppress(OSError):  # A scrub reports snapshots whose descriptor (head) block is lost.
             return parse_head_untrusted(seal.open((await blocks.get([listing.name]))[0]))
         return None
 
@@ -161,10 +161,10 @@ async def _inspect_snapshots(view: ClusterView, client: str, listings: list[List
 
 
 async def _read_records(cluster: Cluster, client: str, seconds: float, found: RegisterRecords, is_check: bool) -> None:
-    """Read the registers with the scrub, gc, upkeep and mount records into ``found``.
+    """Read into ``found`` the scrub, gc, upkeep and mount records that clients publish in registers on the replicas.
 
-    With ``is_check``, skip the mounts, and create the record of each upkeep job that has none, starting its first
-    period.
+    With ``is_check`` (for ``status --check``), skip the mounts, and create the record of each upkeep job that has none,
+    starting its first period.
     """
     unread = {one.name for one in cluster.clients if one.rights == "rw"}
 

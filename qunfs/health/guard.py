@@ -14,7 +14,7 @@ from qunfs.protocol.model.errors import LocalError
 
 
 class Action(Enum):
-    """An operation on a server: its refusal text, the roles that other servers must fill, and ignored problems."""
+    """An operation on a server: its refusal text, what the other servers must be fit for, and ignored problems."""
 
     # The previous release does not report lost blocks to other servers, and that must not block an upgrade from it.
     STOP = "cannot stop now", VOTES | METADATA | BLOCKS, Code.BLOCKS_UNKNOWN
@@ -38,8 +38,8 @@ def faults(view: ClusterView, action: Action) -> list[Problem]:
 def obstacles(view: ClusterView, action: Action, server: int | None = None) -> list[Problem]:
     """Return the problems that forbid an action on a server, or on a healthy one if ``server`` is None.
 
-    With t = 0, operations stall in any case, so it is enough that nothing else is wrong.  A resize tolerates no other
-    fault, because it retires all servers at once.
+    If the cluster tolerates no fault (t = 0), operations stall in any case, so it is enough that nothing else is wrong.
+    A resize tolerates no other fault, because it retires all servers at once.
     """
     others = [one for one in faults(view, action) if server is None or one.server != server]
     # Ignore broken links to a server that is being replaced.  A server that stays needs its links to come back.

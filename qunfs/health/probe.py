@@ -23,7 +23,7 @@ from qunfs.protocol.model.errors import LocalError, NoRoom
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 
 COUNTER: Final = RESERVED_MAX
-"""Id of the counter that all probes increment.  A temporary file would leave its history behind each time."""
+"""Id of the counter object that all health probes increment.  Each temporary file would leave records behind."""
 _BLOCK: Final = b"qunfs status --check"
 
 

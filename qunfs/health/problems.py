@@ -1,4 +1,4 @@
-"""Derive the problems of a cluster, and one verdict, from a view.  Nothing here does I/O."""
+"""Derive a cluster's problems, and one verdict, from its collected state.  Nothing here does I/O."""
 
 import re
 import shlex
@@ -68,7 +68,7 @@ def verdict(view: ClusterView) -> Verdict:
     if not found:
         blocks = f" and {counted(n, 'block server')}" if view.cluster.replicates_contents else ""
         return Verdict(Health.HEALTHY, f"reads and writes work, with {counted(n, 'replica')}{blocks}")
-    if found[0].code is Code.RESIZE_PAUSED:  # Omit the other lines, which only say that every server is sealed.
+    if found[0].code is Code.RESIZE_PAUSED:  # Omit the other lines, which only say that each server refuses clients.
         return Verdict(Health.DOWN, _line(found[0]))
     if found[0].code.severity is CRITICAL:
         return Verdict(Health.DOWN, found[0].summary, lines)
@@ -77,7 +77,7 @@ def verdict(view: ClusterView) -> Verdict:
 
 
 def _line(one: Problem) -> str:
-    """Format a problem for ``status --check``.  Scripts match these lines, so the short ones get no remedy."""
+    """Format a problem for ``status --check``.  Scripts match the lines about one server, so most get no remedy."""
     return f"{one.summary}; {one.remedy}" if one.server is None or one.code is Code.BLOCKS_LOST else one.summary
 
 
@@ -105,7 +105,7 @@ def _of_resize(view: ClusterView) -> Iterator[Problem]:
 
 
 def _of_service(view: ClusterView) -> Iterator[Problem]:
-    """Yield cluster-wide problems of availability.  A probe's result takes precedence over the replicas' reports."""
+    """Yield cluster-wide availability problems.  A test read and write (probe) overrides the replicas' reports."""
     status = view.status
     if view.probe and view.probe.failure:
         yield Problem(Code.UNAVAILABLE, None, view.probe.failure)
@@ -226,7 +226,8 @@ def _of_block_servers(view: ClusterView) -> Iterator[Problem]:
 def _of_quotas(view: ClusterView) -> Iterator[Problem]:
     """Yield a problem for each client whose quota is used up while snapshots retain many removed files.
 
-    It applies only if the servers already exempt a whole quota's worth of garbage, and snapshots pin over half a quota.
+    It applies only if the block servers hold a whole quota's worth of garbage that is charged to no client, and the
+    blocks that only snapshots retain exceed half the quota.
     """
     cluster, usages = view.cluster, [one.usage for one in view.blocks.values() if one.usage]
     pinned = view.records.gc["bytes"] / copies(cluster.quorums) if view.records.gc and view.snapshots() else 0
@@ -254,7 +255,7 @@ def _of_scrub(view: ClusterView) -> Iterator[Problem]:
 
 
 def _of_upkeep(view: ClusterView) -> Iterator[Problem]:
-    """Yield the problems of upkeep jobs and snapshots.  A cluster that has just started gets time to catch up."""
+    """Yield the problems of scheduled gc, scrub and snapshots.  A newly started cluster gets time to catch up."""
     status, now = view.status, view.now
     uptimes = [0.0] * len(status.silent()) + [one.count("uptime_s") for one in status.replicas.values()]
     up_s = sorted(uptimes)[len(uptimes) // 2]

@@ -117,7 +117,7 @@ class ClusterStatus:
         return CLOCK if server in self.wrong_clocks else None
 
     def unreached(self, server: int) -> dict[int, str]:
-        """Return the servers that a replica cannot reach, each with a fixed cause in place of its untrusted text."""
+        """Return the servers that a replica cannot reach, each with a short cause in place of its untrusted text."""
         reported = self.replicas[server].unreached if server in self.replicas else {}
         return {
             other: cause_of(reported[other]) for other in range(self.cluster.n) if other in reported and other != server
@@ -164,7 +164,7 @@ def progress(server: int, status: ReplicaStatus) -> str:
     done, part, size = map(status.count, ("objects_learnt", "learnt_part", "synced_bytes"))
     if part >= 1:
         far = f"{done:,.0f} objects, {int(status.count('objects_unsettled')):,} with unfinished updates remaining"
-    # Estimate the total from the fraction of the id space that has been covered.
+    # Estimate the total from the fraction of the range of object ids that the rebuild has covered.
     elif done and (share := part_of_files(part * 2**64)):
         digits = 0 if done / share < 10_000 else -3
         far = f"{round(done, digits):,.0f} of about {round(done / share, digits):,.0f} objects"
@@ -219,12 +219,12 @@ def broken_links(status: ClusterStatus) -> list[BrokenLink]:
 
 
 def protocol_of(status: ClusterStatus) -> int:
-    """Return the cluster's protocol: that of this machine's file, or a later one that correct replicas have."""
+    """Return the cluster's protocol number: that in the local cluster.toml, or a higher one that b+1 replicas use."""
     return max(status.cluster.protocol, status.highest({at: one.protocol for at, one in status.replicas.items()}))
 
 
 def is_upgrading(status: ClusterStatus) -> bool:
-    """Return whether some replica could or should use a later protocol than it does."""
+    """Return whether an upgrade is unfinished: some replica could or should use a later protocol than it does."""
     return any(one.protocol < max(one.newest_protocol, protocol_of(status)) for one in status.replicas.values())
 
 
@@ -244,7 +244,7 @@ def newest(status: ClusterStatus) -> int:
 
 
 def forked(status: ClusterStatus) -> list[int]:
-    """Return the replicas whose cluster.toml differs from the same version in this machine's history."""
+    """Return the replicas whose cluster.toml differs from the one with the same version number on this machine."""
     known = {*status.cluster.history, link_of(status.cluster)}
     versions = {version for version, _ in known}
     return status.those(
@@ -288,7 +288,7 @@ def cut_off(status: ClusterStatus) -> Iterator[tuple[str, int]]:
 
 
 def as_suspect(finding: Finding) -> Suspect:
-    """Convert a finding against a server to the form that mounts publish, with times in seconds since the epoch."""
+    """Convert evidence of a server's misbehaviour to the dict that mounts publish, with times in epoch seconds."""
     return {
         "server": finding.server,
         "evidence": finding.ground.value,
@@ -301,12 +301,12 @@ def as_suspect(finding: Finding) -> Suspect:
 
 
 def of_blocks(finding: Finding) -> Finding:
-    """Reword a finding against a block server, so that it is not mistaken for one against the server's replica."""
+    """Reword evidence against a block server, so that it is not mistaken for evidence against the server's replica."""
     return finding._replace(text=f"its block server: {finding.text}")
 
 
 def hearsay(told: Sequence[Suspect], teller: str) -> list[Suspect]:
-    """Mark the suspects that a client has published as unproven, since that client may itself be Byzantine."""
+    """Mark a client's published accusations of servers as unproven, since that client may itself be Byzantine."""
     return [{**one, "proof": False, "text": one["text"] + _UNPROVEN_SUFFIX, "told_by": teller} for one in told]
 
 

@@ -33,7 +33,7 @@ async def status_through(core: QuClient, seconds: float = ANSWER_SECONDS_MAX) ->
 
 
 def ask(loaded: Cluster, client: str | None, why: dict[int, str] | None = None) -> list[dict[str, Any] | None]:
-    """Return each replica's status reply, or None for a timeout.  Store the known connection errors in ``why``."""
+    """Return each replica's status reply, or None if there is none.  Store the known connection errors in ``why``."""
 
     async def run(core: QuClient) -> list[dict[str, Any] | None]:
         answers = await answers_of(core, range(loaded.n), _STATUS_SECONDS)

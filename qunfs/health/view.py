@@ -17,7 +17,7 @@ from qunfs.upkeep.schedule import JobRecord
 
 @dataclass
 class BlockServerStatus:
-    """The status of a block server.  Up to protocol 13, it accepts a server's keys but reports nothing to them."""
+    """The status of a block server.  Up to protocol 13, it reports nothing to a caller that uses a server's keys."""
 
     is_up: bool
     reason: str | None = None
@@ -33,7 +33,7 @@ class BlockServerStatus:
 
 @dataclass
 class RegisterRecords:
-    """The scrub, gc, upkeep and mount records that clients keep in registers.  Only a client can read them."""
+    """The scrub, gc, upkeep and mount records that clients publish on the replicas.  Only a client can read them."""
 
     is_complete: bool = False
     """True if the outcomes of scrubs and upkeep could be read and verified."""
@@ -56,12 +56,12 @@ class ProbeResult:
 
 
 class ResizeStage(StrEnum):
-    """The stage of a resize, as a client sees it."""
+    """The stage of a resize (a move to new servers), as a client sees it.  SEALED: the old servers refuse clients."""
 
     COPYING = "copying"
     SEALED = "sealed"
     SWITCHED = "switched"
-    """The new servers are open, but this machine lacks the final cluster.toml, which lists only them."""
+    """The new servers admit clients, but this machine lacks the final cluster.toml, which lists only them."""
     UNKNOWN = "unknown"
 
 
@@ -94,7 +94,7 @@ class ClusterView:
 
     @property
     def cluster(self) -> Cluster:
-        """The cluster, with the server set that was queried."""
+        """The cluster's configuration.  During a resize, it selects the old or new servers, whichever were queried."""
         return self.status.cluster
 
     def snapshots(self) -> list[Listing] | None:
@@ -104,5 +104,5 @@ class ClusterView:
 
 
 def level_of(cluster: Cluster) -> str:
-    """Format a cluster's fault level."""
+    """Format how many lying (b) and faulty (t) servers a cluster tolerates, and its number of servers."""
     return f"b={cluster.b}, t={cluster.t} ({counted(cluster.n, 'server')})"

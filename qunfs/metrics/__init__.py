@@ -4,5 +4,5 @@ Read ``endpoint.py`` first: it has the HTTP server, and ``MetricFactory``, which
 ``replica.py``, ``client.py`` and ``upkeep.py`` define the metrics of each kind of process.  ``address.py`` parses the
 ``--metrics`` option.
 
-A process imports this package only if metrics are enabled.
+Except for ``address.py``, a process imports these modules only if metrics are enabled.
 """

@@ -12,7 +12,7 @@ from qunfs.host.mounts import MountRecord
 from qunfs.metrics import address, endpoint
 
 _STALE_S: Final = 15.0
-"""Age at which the status record counts as stale.  It is refreshed every second unless the process hangs."""
+"""Age at which the process's latest statistics count as stale.  They are refreshed every second unless it hangs."""
 _BUCKETS_S: Final = (0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0, 30.0)
 _LOCAL_COUNTERS: Final = {"query": "queries answered here", "update": "updates gathered"}
 _COUNTERS: Final[endpoint.Table] = {
@@ -75,7 +75,7 @@ class ClientMetrics:
         reached = {server: server not in record.unreached for server in servers}
         yield make.by("server", "reaches", "1 if this client is connected to the replica.", reached)
         evidence = dict.fromkeys(servers, 0)
-        # Just after a resize, the record may name servers that the cluster no longer has.
+        # Just after a move to fewer servers, the list of suspects may name servers that no longer exist.
         for suspect in [one for one in record.suspects if one["server"] in servers]:
             evidence[suspect["server"]] = max(evidence[suspect["server"]], 2 if suspect["proof"] else 1)
         yield make.by("server", "evidence", "Evidence against the server: 0 none, 1 suspicion, 2 proof.", evidence)
