@@ -49,7 +49,7 @@ def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:
         running = members.reload_replicas(loaded, pause_s, status.show_on_terminal)
     if running:
         use = "uses" if len(running) == 1 else "use"
-        say(f"{named('replica', sorted(running))} of this machine {use} version {loaded.version}")
+        say(f"{named('replica', sorted(running))} of this machine {use} version {loaded.version} of cluster.toml")
     return running
 
 
@@ -61,5 +61,6 @@ def await_clients(loaded: "Cluster", server: int | None = None, *, seconds_min: 
     from qunfs.admin import members
 
     for record in members.await_mounts(loaded, server, seconds_min):
-        what = "uses an older cluster.toml" if record.file_version < loaded.version else f"has not reached {server}"
+        is_older = record.file_version < loaded.version
+        what = "uses an older cluster.toml" if is_older else f"has not reached server {server}"
         say(f"{record.mountpoint} {what}; its log says why: {record.log}")

@@ -19,8 +19,8 @@ def successor(cluster: Cluster) -> Cluster:
         raise LocalError(f"{path}: belongs to another cluster; restore the file")
     if new.genesis != cluster.genesis or (new.server_set == cluster.server_set and new.quorums != cluster.quorums):
         raise LocalError(
-            f"{path}: the number of servers, b, t, levels and genesis cannot change; restore the file, "
-            "and for another fault level see: qunfs resize --help"
+            f"{path}: the number of servers, the quorum settings (b, t, levels) and the root directory's genesis "
+            "cannot change; restore the file, and to tolerate more or fewer faults see: qunfs resize --help"
         )
     require_same_key(new, cluster)
     fork_check.require_follows(new, cluster)
