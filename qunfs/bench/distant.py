@@ -59,7 +59,7 @@ class DelayedSocket(socket.socket):
 def _deliver(pending: "SimpleQueue[tuple[float, bytes] | None]", sock: socket.socket) -> None:
     """Send each queued chunk when it is due, and close the socket when None is dequeued."""
     with contextlib.suppress(OSError):
-        # Leave the batch scheduling class, in which this thread would wait for other threads to pause.
+        # Leave Linux's SCHED_BATCH scheduling policy, under which this thread would wait for other threads to pause.
         os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
     writable = select.poll()
     writable.register(sock, select.POLLOUT)

@@ -1,4 +1,4 @@
-"""Run the Q/U paper's benchmarks and the PBFT baseline at each fault level, one level at a time."""
+"""Run the Q/U paper's benchmarks and the PBFT baseline at each fault level (``b`` Byzantine servers tolerated)."""
 
 import math
 import time
@@ -40,7 +40,7 @@ class Plan:
     """Numbers of files and transactions for PostMark on a FUSE mount, or None to skip that benchmark."""
     contending: Sequence[int] = _ALL_CONTENDING
     skip_after_s: float = math.inf
-    """Time budget in seconds.  Once it is spent, each level runs only counter increments and the PBFT baseline."""
+    """Time budget in seconds.  Once it is spent, later fault levels run only counter increments and PBFT."""
 
 
 QUICK: Final = Plan(
@@ -183,9 +183,10 @@ def rows(records: dict[str, list[Figures]], faults: Sequence[int]) -> list[Figur
 
 
 def lost(records: Sequence[Figures], b_from: int, b_to: int) -> float | None:
-    """Return the fraction of projected increment throughput that is lost from level ``b_from`` to level ``b_to``.
+    """Return the fraction of increment throughput that is lost from fault level ``b_from`` to ``b_to``.
 
-    Use each level's record with the fewest clients.  Return None if either level has no projection.
+    Use the throughput that is projected for one machine per server, from each level's result record with the fewest
+    clients.  Return None if either level has no projection.
     """
     few: dict[int, Figures] = {}
     for one in records:

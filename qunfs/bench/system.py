@@ -117,7 +117,7 @@ class System:
         return [one.pid for one in running if self.is_temporary or Path(one.mountpoint).is_relative_to(own)]
 
     def statistics(self) -> dict[str, float]:
-        """Return the mount's counters, which are at most a second or two old."""
+        """Return the statistics that the cluster's mount process last published, at most a second or two ago."""
         for record in mounts.records(self.cluster):
             return dict(record.statistics)
         return {}
@@ -295,7 +295,7 @@ def stop_all(directory: Path) -> None:
         processes.wait_gone(_signal_all(directory, signal.SIGTERM, program="mount"), MOUNT_END_SECONDS_MAX)
         processes.wait_gone(_signal_all(directory, signal.SIGTERM), STOP_SECONDS_MAX)
         left = processes.wait_gone(_signal_all(directory, signal.SIGKILL), STOP_SECONDS_MAX)
-        # Catch any mount that was still starting during the first pass.
+        # Detach any mount that was still starting when the mounts were first detached above.
         for mountpoint in mounts.mounted_below(directory):
             mounts.detach(mountpoint, lazy=True)
         if left:

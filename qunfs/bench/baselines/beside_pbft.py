@@ -14,7 +14,10 @@ from qunfs.bench.workloads.counters.counter import Load
 def in_turns(
     system: System, servers: Servers, group: pbft.Group, load: Load, timing: Timing, tell: Tell
 ) -> list[Figures]:
-    """Measure Q/U and PBFT alternately, and return both records.  Q/U's has the throughput ratio ``share_of_pbft``."""
+    """Measure Q/U and PBFT alternately, and return both result records.
+
+    Q/U's record also has ``share_of_pbft``, its throughput divided by PBFT's.
+    """
     once = replace(timing, repeat=1)
     turns: list[tuple[str, Turn]] = [
         ("Q/U", lambda _: [counter.measure(system, servers, load, once, tell)]),

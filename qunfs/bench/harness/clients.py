@@ -21,7 +21,7 @@ from qunfs.protocol.model.errors import LocalError
 READY_SECONDS_MAX: Final = 120.0
 END_SECONDS_MAX: Final = 5.0
 LEAD_S: Final = 0.05
-"""Delay between sending a schedule to the client processes and the start of the run."""
+"""Delay between sending a run's start and end times to the client processes and the start of that run."""
 
 Progress = Callable[[int, float], object]
 """A progress callback.  It receives the number of completed operations and the seconds since the run began."""
@@ -118,7 +118,7 @@ class Clients:
             member.tell(message)
 
     def ask(self, message: Mapping[str, Any], seconds_max: float = READY_SECONDS_MAX) -> list[Any]:
-        """Send a request to all processes, wait for their results, and return them."""
+        """Send a request to all client processes, wait for their results, and return them."""
         self.tell(message)
         self._wait(lambda member: member.result is not None, seconds_max, "have not replied")
         results = [member.result for member in self._members]

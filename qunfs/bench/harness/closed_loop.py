@@ -34,7 +34,7 @@ Counters = Callable[[], Mapping[str, float]]
 
 
 class Driver(Protocol):
-    """The interface that the benchmark needs from a protocol client, whether Q/U or a baseline."""
+    """The statistics and diagnostics that a benchmark reads from the protocol client under test, Q/U or another."""
 
     def statistics(self) -> Mapping[str, float]:
         """Return the client's counters."""
@@ -54,14 +54,14 @@ class Schedule:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """One client process's results for the measured window of a run.
+    """One client process's results for the measured window of a run, which begins after the warm-up.
 
     Latencies are encoded with :func:`qunfs.bench.harness.latencies.packed`.
     """
 
     latencies: str
     overdue: str
-    """Latencies of the operations that were still running when the window ended, at most one per loop."""
+    """Latencies of the operations that were still running when the measurement ended, at most one per closed loop."""
     cpu_s: float
     rss_bytes: int
     counters: dict[str, float]
@@ -110,7 +110,7 @@ class Recorder:
             self._after = self._now()
 
     def cut(self, began_ns: int) -> None:
-        """Record a cancelled operation as overdue, with the time that it has taken so far."""
+        """Record a cancelled operation as unfinished at the end of the run, with the time that it has taken so far."""
         self.overdue.append(time.monotonic_ns() - began_ns)
 
     def _now(self) -> tuple[float, dict[str, float]]:
@@ -164,7 +164,7 @@ async def run_schedule(
     patience_s: float = STUCK_S,
     on_stuck: Callable[[], object] = lambda: None,
 ) -> None:
-    """Run the schedule in ``message``, and send the report to the parent process.
+    """Perform one run with the start and end times in ``message``, and send the results to the parent process.
 
     If an operation gets stuck, call ``on_stuck`` first, which may raise an error instead.
     """
@@ -176,7 +176,7 @@ async def run_schedule(
 
 
 async def serve(operations: Sequence[Operation], counters: Counters, waits_for: Callable[[], str | None]) -> None:
-    """Report readiness, and then run each schedule that the parent process sends until stdin is closed.
+    """Report readiness, and then perform each run that the parent process schedules, until stdin is closed.
 
     ``waits_for`` supplies the error message if operations get stuck.
     """
@@ -190,7 +190,7 @@ async def serve(operations: Sequence[Operation], counters: Counters, waits_for: 
 
 
 async def serve_through(driver: Driver, operations: Sequence[Operation]) -> None:
-    """Call :func:`serve` with a driver's counters, and make Python's garbage collection as rare as in a mount."""
+    """Call :func:`serve` with a protocol client's counters, and run Python's GC as rarely as a mount does."""
     garbage_collection.collect_rarely()
     await serve(operations, driver.statistics, lambda: driver.waiting(0.0))
 

@@ -73,7 +73,8 @@ def rss_bytes(pid: int) -> int:
 def kernel_threads() -> list[int]:
     """Return the PIDs of all kernel threads.
 
-    They do disk and network I/O on behalf of other processes, so their CPU time is not counted as disturbance.
+    They do disk and network I/O on behalf of other processes, so their CPU time counts as the benchmark's own and not
+    as that of unrelated programs.
     """
     found = []
     for name in os.listdir("/proc"):
@@ -85,7 +86,7 @@ def kernel_threads() -> list[int]:
 
 @dataclass(frozen=True, slots=True)
 class CpuSample:
-    """A sample of the monotonic clock and of cumulative CPU seconds: busy, stolen, and used by the benchmark."""
+    """A sample of the monotonic clock and of cumulative CPU seconds: busy, stolen by the hypervisor, and our own."""
 
     at: float
     busy_s: float

@@ -28,7 +28,7 @@ Figures = dict[str, Any]
 """A JSON object of benchmark results, such as a run, a record or a document."""
 
 FAULTS: Final = ("healthy", "lying", "dead")
-"""Valid values of a record's ``fault`` field, which defaults to healthy.
+"""The server faults that a benchmark can inject, as named in a result record's ``fault`` field (default healthy).
 
 Running the faults in this order needs the fewest server restarts.
 """
@@ -49,7 +49,7 @@ CONFIGURATION: Final[Mapping[str, str]] = {
     "processes": "client processes that they run in",
     "durability": "async or sync",
 }
-"""Map from each field that identifies a record's configuration to its description."""
+"""Map from each field that identifies the measured configuration in a result record to its description."""
 WITHOUT_SERVERS: Final = dict.fromkeys(("b", "t", "n", "q", "durability"))
 """Configuration fields for a baseline that has no servers, such as a local directory."""
 
@@ -76,7 +76,7 @@ MEASURED: Final[Mapping[str, str]] = {
     "stolen_cpu": "the stolen part of it",
     "disturbed": "whether foreign_cpu was above 0.05 even in the least disturbed of all attempts",
 }
-"""Map from each field that is measured per run to its description.  A record holds the medians over its runs."""
+"""Map from each result field that is measured per run to its description.  Records hold the medians of the runs."""
 
 _OPTIONAL: Final = frozenset({"unix_connections"})
 """Fields that were added to the format later, so older documents may lack them."""
@@ -114,7 +114,10 @@ def medians(runs: Sequence[Figures]) -> Figures:
 
 
 def medians_of_parts(runs: Sequence[Sequence[Figures]]) -> list[Figures]:
-    """Return the medians over the runs separately for each part of a run, keeping each part's text fields."""
+    """Return the medians over the runs separately for each part of a run, such as a phase or an NFS procedure.
+
+    Each part keeps its text fields.
+    """
     found = []
     for same in zip(*runs, strict=True):
         names = {name: value for name, value in same[0].items() if isinstance(value, str)}
@@ -233,7 +236,7 @@ def _is_foreign(path: Path) -> bool:
 
 
 def fault_of(one: Mapping[str, Any]) -> str:
-    """Return the fault that was injected during a record's runs, or "healthy"."""
+    """Return the server fault that was injected during the runs of a result record, or "healthy"."""
     return str(one.get("fault", HEALTHY))
 
 
@@ -243,5 +246,5 @@ def per(total: float, operations: float) -> float:
 
 
 def values_of(records: Iterable[Figures], name: str) -> list[float]:
-    """Return the values of the field ``name``, skipping records that lack it."""
+    """Return the values of the field ``name``, skipping result records that lack it."""
     return [one[name] for one in records if one.get(name) is not None]

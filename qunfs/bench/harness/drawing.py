@@ -58,7 +58,7 @@ class Line:
     from_paper: bool = False
     projected: bool = False
     disturbed: list[int] = field(default_factory=list)
-    """Indexes of the points whose runs were disturbed by other programs."""
+    """Indexes of the points that were measured while unrelated programs used too much CPU time."""
 
     def add(self, x: float, y: float | None, spread: Sequence[float] = (), *, disturbed: bool = False) -> None:
         """Append a point with error bars that span the values in ``spread``.  Do nothing if ``y`` is None."""

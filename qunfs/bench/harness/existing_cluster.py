@@ -50,8 +50,8 @@ def existing_system(
 def free_client(cluster: Cluster, wanted: str | None) -> str:
     """Return the name of a client that may write and is not in use on this machine.
 
-    A client in use would have to share its time slices at the servers with the benchmark.  Raises LocalError if
-    ``wanted`` is unsuitable, or if no client is suitable.
+    Servers divide their time fairly by client, so a client in use would have to split its share with the benchmark.
+    Raises LocalError if ``wanted`` is unsuitable, or if no client is suitable.
     """
     local_clients = [one for one in cluster.clients if cluster.client_directory(one.name).is_dir()]
     candidates = local_clients if wanted is None and local_clients else [cluster.client(wanted)]
@@ -65,7 +65,7 @@ def free_client(cluster: Cluster, wanted: str | None) -> str:
 
 
 def _durability(cluster: Cluster, client: str) -> str:
-    """Return the durability mode that most servers report.  Raises LocalError if fewer than a quorum reply."""
+    """Return the durability mode (sync or async) that most servers report.  Raises LocalError if no quorum replies."""
     are_async = [status.get("durability") == "async" for status in ask(cluster, client) if status is not None]
     if len(are_async) < cluster.quorums.q:
         raise LocalError(

@@ -66,7 +66,10 @@ class MeteredService:
         self._pids = [replica_pid(loaded, server) or 0 for server in range(loaded.n)]
 
     async def new_directory(self, prefix: str, first_server: int) -> nfs_fh3:
-        """Create a top-level directory whose preferred quorum starts at ``first_server``, and return its handle."""
+        """Create a top-level directory, and return its handle.
+
+        Pick an id whose preferred quorum (the servers that clients contact first) starts at ``first_server``.
+        """
         while True:
             name = f"{prefix}-{secrets.token_hex(6)}".encode()
             made = await self.service.mkdir(self.credentials, ROOT, name, sattr3(mode=0o755))

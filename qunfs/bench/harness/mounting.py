@@ -47,7 +47,7 @@ def _grown(before: ResourceSample, after: ResourceSample, name: str) -> float:
 
 
 def variants_of(also: Sequence[str], options: str = "", name: str = "fuse") -> dict[str, str]:
-    """Return a map from variant name to mount options: ``options`` alone, and combined with each entry of ``also``."""
+    """Return the mount options to compare, by label: ``options`` alone, and combined with each entry of ``also``."""
     return {name: options} | {f"{name}, {more}": f"{options},{more}".strip(",") for more in also}
 
 

@@ -81,7 +81,7 @@ async def ask_all(core: QuClient, n: int, seconds_max: float = ANSWER_SECONDS_MA
 
 @contextlib.contextmanager
 def observed(system: System, opened: Opened | None = None) -> Iterator[ReplicaMonitor]:
-    """Connect to a running cluster from a background thread, and yield a :class:`ReplicaMonitor` monitor.
+    """Connect to a running cluster from a background thread, and yield a :class:`ReplicaMonitor`.
 
     ``opened`` is an async context manager for the client to use, by default a Q/U client.  Raises LocalError if the
     client cannot be started.

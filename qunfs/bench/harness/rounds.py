@@ -13,17 +13,17 @@ from qunfs.bench.harness.runs import Tell
 from qunfs.protocol.model.errors import LocalError
 
 Turn = Callable[[int], Sequence[Figures]]
-"""A function that measures one contestant, given the round number (from 1).
+"""A function that measures one of the systems under comparison once, given the round number (from 1).
 
-It returns records of the same configurations in every round, each with a single run.
+It returns result records of the same configurations in every round, each with a single run.
 """
 
 PARTS: Final = 5
-"""Number of consecutive parts that the rounds are split into to check whether a ratio is reproducible."""
+"""Number of consecutive groups that the measurement rounds are split into to check that a ratio is reproducible."""
 ROUNDS_MIN: Final = 3
-"""Minimum number of rounds for a conclusive ratio.  Fewer rounds may agree by chance."""
+"""Minimum number of measurement rounds for a conclusive speed ratio.  Fewer rounds may agree by chance."""
 SPREAD_MAX: Final = 0.15
-"""Maximum relative deviation of any part's median from the overall ratio.  Beyond it, the ratio is inconclusive."""
+"""Maximum relative deviation of any group of rounds from the overall ratio.  Beyond it, the ratio is inconclusive."""
 
 
 class Ratio(NamedTuple):
@@ -45,7 +45,7 @@ class Ratio(NamedTuple):
 
     @property
     def is_steady(self) -> bool:
-        """True if the spread is within ``SPREAD_MAX``.  That always holds for a single round."""
+        """True if ``low`` and ``high`` are within ``SPREAD_MAX`` of ``value``, as they always are for one round."""
         return self.strays <= SPREAD_MAX
 
     @property

@@ -13,7 +13,7 @@ from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.servers import Counters, ServerSample, ServerUsage, look_at, projected_ops_per_s
 
 ATTEMPTS: Final = 3
-"""Maximum number of attempts at a run that other programs keep disturbing."""
+"""Maximum number of attempts at a run during which unrelated programs keep using too much CPU time."""
 
 SHORTEST_S: Final = 0.001
 """Lower bound for a measured duration.
@@ -22,7 +22,7 @@ A tiny PostMark run prints all its output at once, so its phases would otherwise
 """
 
 COUNTABLE_S: Final = 10 / TICKS_PER_S
-"""Minimum run length for projecting throughput from CPU time, which the kernel may count only in ticks."""
+"""Minimum run length for estimating throughput from the servers' CPU time, which may be counted only in ticks."""
 
 REPAIRS: Final = ("barrier", "copy", "inline_repair")
 
@@ -156,9 +156,9 @@ def loops(
     others: Sequence[int] = (),
     strike: FaultScope = contextlib.nullcontext,
 ) -> tuple[Figures, MergedReports]:
-    """Run the ready clients once, and return the results without the warm-up and the clients' merged reports.
+    """Have the started client processes perform one run, and return its results and their merged reports.
 
-    ``others`` lists the PIDs of any further processes that belong to the benchmark.
+    The results exclude the warm-up.  ``others`` lists the PIDs of any further processes that belong to the benchmark.
     """
     ours = [*clients.pids, *others]
     schedule = clients.begin(timing.warm_up_s, timing.seconds)
@@ -179,7 +179,10 @@ def progress_of(what: str, timing: Timing, tell: Tell) -> Progress:
 
 
 def undisturbed(once: Callable[[], Figures], attempts: int, tell: Tell) -> Figures:
-    """Call ``once`` up to ``attempts`` times, until a run is undisturbed, and return the least disturbed run."""
+    """Call ``once`` up to ``attempts`` times, until unrelated programs use little CPU time, and return the best run.
+
+    The best run is the one in which they used the least.
+    """
     best: Figures | None = None
     for attempt in range(attempts):
         run = once()

@@ -34,7 +34,7 @@ class Target:
     mounted: Callable[[], contextlib.AbstractContextManager[Sequence[int]]]
     """A context manager factory that mounts the file system afresh and yields the PIDs of the mount processes."""
     trial: Callable[[Callable[[FaultScope], Figures]], Figures] = lambda measure: measure(contextlib.nullcontext)
-    """A wrapper that runs one measurement with this target's injected fault, if any, and returns the result record."""
+    """A wrapper that runs one measurement with this target's server fault, if any, and returns the result record."""
     pids: Sequence[int] = ()
     """PIDs of long-running processes that, with their descendants, serve this target in addition to ``servers``."""
 
@@ -96,7 +96,10 @@ def _plain_directory(name: str, directory: Path, **more: object) -> Target:
 
 
 def processes_behind(places: Sequence[Target]) -> list[int]:
-    """Return the PIDs of all targets' long-running processes, whose background work is not counted as disturbance."""
+    """Return the PIDs of the long-running processes that serve any of the file systems under comparison.
+
+    Their background work must not count as CPU use by unrelated programs.
+    """
     found = list({pid for place in places for pid in (*place.servers.pids(), *place.pids) if pid})
     for pid in found:
         found += [child for child in children(pid) if child not in found]
@@ -104,9 +107,10 @@ def processes_behind(places: Sequence[Target]) -> list[int]:
 
 
 def adjust_disturbance(place: Target, run: Figures) -> Figures:
-    """Return ``run``, counting only hypervisor steal time as disturbance if the target is a rival with unknown PIDs.
+    """Return ``run``, counting only hypervisor steal time as outside CPU use if the target's PIDs are unknown.
 
-    Such a file system's own processes cannot be distinguished from unrelated programs.
+    This applies to a file system that the user supplied (a rival), whose own processes cannot be distinguished from
+    unrelated programs.
     """
     if place.pids or not place.configuration.get("rival"):
         return run
@@ -129,10 +133,11 @@ def name_of(one: Mapping[str, Any]) -> str:
 
 
 def set_shares(configurations: Sequence[Figures], runs: Sequence[Figures]) -> None:
-    """Add ``share_of_*`` speed ratios to the runs of one round.
+    """Add ``share_of_*`` speed ratios to the runs of one round, which has one run per file system.
 
-    Compare each qunfs mount with the local baselines, the rivals, and the mounts that differ only by an easier setting:
-    no fsync, local contents, the least delay, or no fault.  Also compare the rivals with each other.
+    Compare each qunfs mount with the local baselines, with the user's other file systems (rivals), and with the mounts
+    that differ only by an easier setting: no fsync, local contents, the least delay, or no fault.  Also compare the
+    rivals with each other.
     """
     least_delay = min((one["delay_ms"] for one in configurations if "delay_ms" in one), default=0)
     easier: dict[str, Figures] = {
@@ -148,7 +153,7 @@ def set_shares(configurations: Sequence[Figures], runs: Sequence[Figures]) -> No
             if (ours["b"] is None and not are_rivals) or theirs == ours:
                 continue
             if theirs["b"] is None and theirs.get("delay_ms") not in (None, ours.get("delay_ms")):
-                continue  # Skip a rival that was measured with a different network delay.
+                continue  # Skip another file system that was measured with a different network delay.
             likes = [name for name, change in easier.items() if theirs == ours | change]
             for name in [theirs["variant"]] if theirs["b"] is None else likes:
                 pairs = zip((run, *run.get("parts", ())), (other, *other.get("parts", ())), strict=True)

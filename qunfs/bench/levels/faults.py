@@ -20,7 +20,7 @@ from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 
 LIAR: Final = "fickle"
-"""The kind of Byzantine replica to run.
+"""The kind of Byzantine replica to run, as a ``--kind`` of :mod:`qunfs.adversary.malevolent`.
 
 It changes its lie every round and leaves little evidence.  A liar that is detected at once would cost no more than a
 crashed server.
@@ -63,7 +63,7 @@ class FaultInjector:
         """Return the indexes of the servers that a fault affects.
 
         A lying server must be started before the run, so it cannot be chosen by its load.  Numbering starts at server
-        1, because those servers are in the preferred quorums of the root directory and of the first counter.
+        1, because clients contact those servers first for the root directory and for the first counter.
         """
         quorums = self.system.cluster.quorums
         return list(range(1, 1 + {HEALTHY: 0, DEAD: quorums.t, LYING: quorums.b}[fault]))
@@ -96,7 +96,7 @@ class FaultInjector:
         )
 
     def _try_fault(self, fault: str, measure: Callable[[FaultScope], Figures]) -> Figures | None:
-        """Try one run with a fault.  Return None if the fault missed the run's first half, or no server got to lie."""
+        """Try one run with a fault.  Return None if it was not injected in the run's first half, or no server lied."""
         self._prepare(fault)
         effects: Figures = {}
         lies_before = sum(self._counts("lies"))
@@ -149,7 +149,7 @@ class FaultInjector:
         struck.result()
 
     def _prepare(self, fault: str) -> None:
-        """Restart servers as needed so that all are running, and those that will lie are waiting for the trigger file.
+        """Restart servers as needed so that all are running, and those that will lie are honest until triggered.
 
         A server that is about to be killed may keep running the Byzantine code, which saves a restart.
         """

@@ -22,7 +22,7 @@ from qunfs.protocol.model.errors import LocalError
 def under(
     faults: FaultInjector, names: Sequence[str], variants: Mapping[str, str], *, with_waits: bool
 ) -> list[Target]:
-    """Return a benchmark target for each combination of mount variant and fault that the cluster supports.
+    """Return a benchmark target for each combination of mount options and server fault that the cluster tolerates.
 
     Set ``with_waits`` for workloads that report no latencies, to read them from the mount's metrics instead.
     """

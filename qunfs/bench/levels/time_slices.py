@@ -33,12 +33,12 @@ from qunfs.protocol.model.quorum import threshold
 
 _MODULE: Final = "qunfs.bench.levels.turn_client"
 _TRANSACTIONS: Final = 6
-"""PostMark transactions per time slice.  A fixed count makes all levels perform the same transactions in a round."""
+"""PostMark transactions in each brief measurement of a cluster.  A fixed count gives all clusters the same work."""
 _LATENCY_S: Final = 0.015
 _THROUGHPUT_S: Final = 0.05
 _INCREMENTS: Final = 8
 _PASSES: Final = {"PostMark": 1, "latency": 3, "throughput": 1, "projection": 3}
-"""Time slices per level and round, by metric.  The shortest slices vary most and cost least, so they get more."""
+"""Brief measurements of each cluster per round, by metric.  The shortest vary most and cost least, so get more."""
 _WARM_UP_ROUNDS: Final = 2
 
 
@@ -54,10 +54,11 @@ class _Series:
 def compare(
     levels: Sequence[FaultInjector], loads: Sequence[int], files: int | None, seconds: float, step: Tell
 ) -> Figures:
-    """Measure the levels alternately for about ``seconds``, and return the ``turns`` object of levels.json.
+    """Measure clusters of several fault levels alternately for about ``seconds``, and return the samples as JSON.
 
-    ``loads`` lists numbers of clients.  The smallest is used for latency and the largest for throughput.  ``files`` is
-    the number of PostMark files, or None to skip PostMark.  Raises LocalError.
+    The result is the ``turns`` object of levels.json.  ``loads`` lists numbers of clients.  The smallest is used for
+    latency and the largest for throughput.  ``files`` is the number of PostMark files, or None to skip PostMark.
+    Raises LocalError.
     """
     with contextlib.ExitStack() as stack:
         measures: dict[str, list[_Series]] = {}
@@ -87,13 +88,14 @@ def compare(
 
 
 def _take_turns(measures: dict[str, list[_Series]], seconds: float, step: Tell) -> int:
-    """Sample every series for ``seconds``, but for at least ``PARTS`` rounds, and return the number of rounds."""
+    """Sample each metric on each cluster in rounds for ``seconds``, and return the round count (at least ``PARTS``)."""
     rng = random.Random(0)  # noqa: S311 - only shuffles the measurement order
     began, rounds = time.monotonic(), -_WARM_UP_ROUNDS
     step(f"measuring the healthy levels alternately for {seconds:.0f} s")
     while rounds < PARTS or time.monotonic() - began < seconds:
         for name, same in measures.items():
-            # Servers do background cleanup after their time slice.  Shuffle, or the same level would always pay for it.
+            # A cluster's servers do background cleanup after being measured, which slows the next cluster.  Shuffle, or
+            # the same cluster would always pay for it.
             for series in (one for _ in range(_PASSES[name]) for one in rng.sample(same, len(same))):
                 with blamed_on(f"short turns, {name}, b={series.level['b']}"):
                     value = series.take_turn()
@@ -104,7 +106,7 @@ def _take_turns(measures: dict[str, list[_Series]], seconds: float, step: Tell) 
 
 
 def _described(name: str, same: Sequence[_Series]) -> Iterator[Figures]:
-    """Yield each series of one metric as a JSON object, with its ratio to the first series."""
+    """Yield each cluster's samples of one metric as a JSON object, with their ratio to the first cluster's."""
     for series in same:
         share = ratio_of(series.values, same[0].values)
         shares = {"share": significant(share.value), "spread": [significant(share.low), significant(share.high)]}
@@ -142,11 +144,13 @@ def _throughput(client: Clients, loops: int) -> float:
 
 
 def _projections(levels: Sequence[FaultInjector], stack: contextlib.ExitStack) -> Iterator[_Series]:
-    """Yield a projected-throughput series for each measured level and for the two levels that the paper compares.
+    """Yield a series that estimates throughput with one machine per server, for each fault tolerance (b, t).
 
-    The replicas run in this process, so no cluster is needed.
+    Include the measured clusters' settings, and b=1 and b=5, which the Q/U paper compares.  The replicas run in this
+    process, so no cluster is needed.
     """
-    # Skip single-server levels.  Replicas warm the caches for each other, so a lone one would seem too slow.
+    # Skip single-server clusters.  Replicas in one process warm the caches for each other, so a lone one would seem too
+    # slow.
     measured = [(one.system.cluster.b, one.system.cluster.quorums.t) for one in levels if one.system.cluster.n > 1]
     for b, t in dict.fromkeys([*((b, b) for b in COMPARED_LEVELS), *measured]):
         quorums, directory = threshold(b, t), levels[0].system.scratch / f"projection-{b}-{t}"

@@ -1,7 +1,7 @@
-"""The client process that runs one fault level's workloads in short time slices, on request.
+"""The client process that loads one cluster in brief bursts, so that several clusters can be measured alternately.
 
-It stays alive between slices, so its connections and caches stay warm.  Each slice begins with an unmeasured warm-up,
-because the level's servers have been idle and other levels have filled the CPU caches.
+It stays alive between bursts, so its connections and caches stay warm.  Each burst begins with an unmeasured warm-up,
+because the cluster's servers have been idle and other clusters have filled the CPU caches.
 """
 
 import os

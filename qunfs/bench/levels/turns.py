@@ -1,6 +1,6 @@
-"""Schedule the runs of each workload and fault, alternating between the fault levels.
+"""Schedule the runs of each workload and fault, alternating between clusters that tolerate different fault counts.
 
-Alternating keeps drift in the machine's speed from being mistaken for the cost of a level.
+Alternating keeps drift in the machine's speed from being mistaken for the cost of such a *fault level*.
 """
 
 import math
@@ -34,9 +34,9 @@ class Plan:
     """Numbers of PostMark files and transactions."""
     clients: Sequence[int] = (1, 16)
     seconds_per_level: float = math.inf
-    """Time budget of the whole comparison, in seconds per fault level."""
+    """Time budget of the whole comparison, in seconds for each cluster (fault level) that is compared."""
     short_turns_s: float = 0.0
-    """Seconds per fault level to spend on comparing healthy clusters in short time slices."""
+    """Seconds per cluster for comparing the healthy clusters in alternating bursts of tens of milliseconds."""
 
 
 QUICK: Final = Plan(
@@ -76,11 +76,11 @@ def rounds(
     *,
     by_level: bool = False,
 ) -> Iterator[list[Figures]]:
-    """Run every benchmark at every level and fault, and yield the merged records so far after each round.
+    """Run every benchmark on every cluster under every fault, and yield the merged results so far after each round.
 
-    Alternate rounds reverse the order of the levels.  Do not start another round if it would probably end after the
-    monotonic time ``until``.  With ``by_level``, run all of a level's faults consecutively, which makes them easier to
-    compare with its healthy run.
+    ``levels`` has one cluster per fault level, and alternate rounds reverse their order.  Do not start another round if
+    it would probably end after the monotonic time ``until``.  With ``by_level``, run all of a cluster's faults
+    consecutively, which makes them easier to compare with its healthy run.
 
     If a fault fails to affect a run and ``on_miss`` is given, pass it the run's name and skip the run.  Otherwise a
     failure raises LocalError naming the run.

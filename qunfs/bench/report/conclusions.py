@@ -23,7 +23,7 @@ _UNSTEADY: Final = "The runs differ too much to tell"
 
 
 def sentences(table: Table) -> list[str]:
-    """Return summaries of the cost of fault tolerance, of one more fault level, and of actual faults.
+    """Return sentences on the cost of fault tolerance, of tolerating one more fault, and of actual faults.
 
     Use the PostMark results if there are any, and otherwise the update throughput.
     """
@@ -41,7 +41,7 @@ def warnings(table: Table) -> list[str]:
 
 
 def uncompiled(documents: Sequence[Figures]) -> list[str]:
-    """Return a note if any of the documents was measured without compiled code."""
+    """Return a note if any of the results were measured in pure Python, without qunfs's compiled modules."""
     names = sorted({one["workload"] for one in documents if one.get("versions", {}).get("compiled") is False})
     remedy = "To compile qunfs, run ./scripts/setup or pip install with a C compiler and without QUNFS_PURE."
     return [f"These benchmarks ran uncompiled, which is slower: {', '.join(names)}. {remedy}"] if names else []
@@ -67,7 +67,7 @@ def _doubt(ratio: Ratio, question: str) -> str:
 
 
 def _tolerance(table: Table, measure: Metric, levels: list[Level]) -> str:
-    """Describe the healthy speed of the second and the highest fault level relative to the lowest.
+    """Describe the speed without faults of the second and the highest fault level (b), relative to the lowest.
 
     With only one level, give its absolute rate.
     """
@@ -98,7 +98,7 @@ def _tolerance(table: Table, measure: Metric, levels: list[Level]) -> str:
 
 
 def _step(table: Table, measure: Metric, levels: list[Level]) -> str:
-    """Describe the cost of going up one fault level.
+    """Describe the cost of moving to the next higher fault tolerance that was measured.
 
     Compare the two lowest levels with b > 0 if there are two, and otherwise the two highest levels.
     """
@@ -110,7 +110,8 @@ def _step(table: Table, measure: Metric, levels: list[Level]) -> str:
     ratios = {}
     if low != levels[0]:  # If ``low`` is the first level, _tolerance() has already reported this ratio.
         ratios[""] = table.ratio(measure, (high, HEALTHY), (low, HEALTHY))
-    # When healthy levels were measured in time slices, runs with liars are compared only within their own level.
+    # If the healthy clusters were compared in brief alternating bursts, the longer runs with lying servers are compared
+    # only with their own cluster's healthy runs.
     if not table.turns:
         ratios[f" with liars ({high.b} lying against {low.b})"] = table.ratio(measure, (high, LYING), (low, LYING))
     changes = [_change(ratio) + when for when, ratio in ratios.items() if ratio and ratio.is_conclusive]

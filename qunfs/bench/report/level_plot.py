@@ -44,7 +44,7 @@ def draw(documents: Sequence[Figures], stem: Path) -> list[Path]:
 
 
 def plotted(table: Table) -> list[Metric]:
-    """Return the metrics that have a healthy result at the first level and at least one other result to compare."""
+    """Return the metrics with a fault-free result at the lowest fault level and at least one more to compare with."""
     first = table.levels[0]
     return [one for one in MEASURES if table.value(first, HEALTHY, one) and len(table.of(one)) > 1]
 
@@ -65,17 +65,17 @@ def measured(table: Table) -> list[Panel]:
 
 
 def projected(table: Table) -> list[Panel]:
-    """Return a list with the panel of projected throughput, or an empty list if the table has no projection."""
+    """Return a list with the panel of estimated throughput with one machine per server, or [] if there is none."""
     if not table.projected:
         return []
     shares = projection.shares(table)
-    # Keep unmeasured levels on the x axis, because omitting them would distort the slope.
+    # Keep unmeasured values of b on the x axis, because omitting them would distort the slope.
     levels = sorted({*shares, *(Level(b, b, 5 * b + 1, "") for b in range(min(shares).b, max(shares).b))})
     line = Line("projected, a machine each", projected=True)
     for level, share in shares.items():
         line.add(levels.index(level), share.value, (share.low, share.high))
     theirs = paper_line(_PAPER, {levels.index(level): share for level, share in projection.OF_THE_PAPER.items()})
-    # The empty lines use up the faults' colours, so the projection gets a colour of its own.
+    # The empty lines use up the colours of the healthy, dead and lying lines, so this line gets a colour of its own.
     lines = [*(Line("") for _ in SHOWN_FAULTS), line, theirs]
     title = "Projection: throughput with\na machine for each server" + " (disturbed)" * table.are_turns_disturbed
     return [Panel(title, lines, _names(levels), f"where {projection.YARDSTICK.name} is 1")]
@@ -90,8 +90,8 @@ def _lines(table: Table, measure: Metric) -> list[Line]:
     for line, fault, offset in zip(lines, SHOWN_FAULTS, _OFFSETS, strict=True):
         for x, level in enumerate(table.levels):
             if share := table.estimate(level, fault, measure):
-                # Omit error bars for a single run.  They would show only the healthy level's spread, and look too
-                # precise.
+                # Omit error bars for a single run.  They would show only the variation of the fault-free measurements,
+                # and look too precise.
                 spread = (share.low, share.high) if share.rounds > 1 else ()
                 line.add(x + offset, share.value, spread, disturbed=table.is_disturbed(level, fault, measure))
     if measure is POSTMARK:
@@ -100,7 +100,7 @@ def _lines(table: Table, measure: Metric) -> list[Line]:
 
 
 def _of_the_paper(table: Table) -> Line:
-    """Return the Q/U paper's PostMark rates as a line, relative to the table's first level."""
+    """Return the Q/U paper's PostMark rates as a line, relative to its rate at the table's lowest fault level."""
     rates = {x: paper.POSTMARK_PER_S.get(one.b) for x, one in enumerate(table.levels) if one.b == one.t}
     first = rates.get(0)
     shares = {x: rate / first for x, rate in rates.items() if rate and first}

@@ -65,7 +65,7 @@ class Metric:
     value: Callable[[Figures], float | None]
     """A function that extracts the metric from a result record or from one of its runs."""
     is_time: bool = False
-    """True for a latency, where lower is better and the record with the fewest clients is used instead of the most."""
+    """True for a latency, where lower is better and the result with the fewest clients is shown, not the most."""
 
 
 def _is_postmark(one: Figures) -> bool:
@@ -110,7 +110,7 @@ class Table:
     missed: Sequence[str] = ()
     """Names of the runs that were skipped because the injected fault did not affect them."""
     turns: dict[tuple[Level, str], Sequence[float]] = field(default_factory=dict)
-    """Samples from the healthy levels' short time slices, by level and metric name.
+    """Samples from measuring the healthy clusters in brief alternating bursts, by fault level and metric name.
 
     Empty unless all levels were measured in the same comparison.
     """
@@ -145,7 +145,7 @@ class Table:
     def ratio(self, measure: Metric, ours: RowKey, theirs: RowKey) -> Ratio | None:
         """Return the ratio of two cells in a column, or None if either is missing.
 
-        Use the samples from short time slices if both cells have them.
+        Use the samples from brief alternating bursts (``turns``) if both cells have them.
         """
         turns = [self.turns.get((level, measure.name)) for level, fault in (ours, theirs) if fault == HEALTHY]
         if len(turns) == 2 and turns[0] and turns[1]:
@@ -163,11 +163,11 @@ class Table:
         return Ratio(ratios[0], min(ratios), max(ratios), rounds)
 
     def estimate(self, level: Level, fault: str, measure: Metric) -> Ratio | None:
-        """Return the ratio of a cell to the first level's healthy result, or None if data is missing.
+        """Return the ratio of a cell to the lowest fault level's healthy result, or None if data is missing.
 
-        Runs with faults are longer than the healthy levels' short time slices, and happen later.  If the table has time
-        slices, such a run is therefore compared with a healthy run of its own level, and then scaled by that level's
-        ratio.
+        Healthy clusters may have been measured in brief alternating bursts (``turns``), whereas runs with faults are
+        longer and happen later.  Such a run is then compared with a healthy run of its own level, and scaled by that
+        level's ratio.
         """
         first = self.levels[0], HEALTHY
         if fault == HEALTHY or not self.turns:
@@ -178,12 +178,12 @@ class Table:
         return Ratio(kept.value * share.value, kept.low * share.low, kept.high * share.high, kept.rounds)
 
     def share(self, level: Level, fault: str, measure: Metric) -> float | None:
-        """Return a cell's value divided by the first level's healthy value, or None if data is missing."""
+        """Return a cell's value divided by the lowest fault level's healthy value, or None if data is missing."""
         found = self.estimate(level, fault, measure)
         return None if found is None else found.value
 
     def is_disturbed(self, level: Level, fault: str, measure: Metric) -> bool:
-        """Return whether other programs disturbed any measurement that a cell is computed from."""
+        """Return whether unrelated programs used too much CPU time in any measurement behind a cell."""
         if not self.turns:
             return bool(self.records[level, fault, measure]["disturbed"])
         runs = [self.records.get((level, its, measure), {}) for its in (fault, HEALTHY) if fault != HEALTHY]
@@ -191,7 +191,7 @@ class Table:
 
     @property
     def waits(self) -> Metric:
-        """The metric whose records supply the p99 and stall columns: PostMark if it has latencies, or else updates."""
+        """The metric that supplies the p99 and longest-stall columns: PostMark if it has latencies, else updates."""
         return POSTMARK if any(_ms(one, "p99") for one in self.of(POSTMARK)) else LATENCY
 
     def stall_ms(self, level: Level, fault: str) -> float | None:
@@ -219,8 +219,8 @@ class Table:
     def _is_uncertain(self, share: Ratio) -> bool:
         """Return whether a ratio gets a question mark, because it varies too much or has too few rounds.
 
-        The number of rounds matters only in a table with time slices.  In other tables, the legend already notes if all
-        values come from a single run.
+        The number of rounds matters only if the healthy clusters were measured in brief alternating bursts (``turns``).
+        In other tables, the legend already notes if all values come from a single run.
         """
         return not share.is_steady or (bool(self.turns) and share.rounds < ROUNDS_MIN)
 
@@ -339,7 +339,10 @@ def _short_names(levels: set[Level]) -> dict[Level, Level]:
 
 
 def _add_turns(table: Table, of_records: Sequence[Figures | None], names: Mapping[Level, Level]) -> None:
-    """Add the latest projection to a table, and the time-slice samples if all its records share one comparison."""
+    """Add the latest throughput projection to a table, and the samples from brief alternating measurements.
+
+    The samples are added only if all of the table's results come from the same comparison.
+    """
     turns = next(filter(None, reversed(of_records)), None)
     if turns is None:
         return
@@ -353,10 +356,10 @@ def _add_turns(table: Table, of_records: Sequence[Figures | None], names: Mappin
 
 
 def _candidates(documents: Sequence[Figures]) -> Iterable[tuple[Figures, Figures]]:
-    """Yield the (document, record) pairs that may appear in a fault-level table, oldest first.
+    """Yield the (result file, result record) pairs that may appear in the table of fault levels, oldest first.
 
-    Use the results of the paper's benchmarks from ``compare`` only if no document has dedicated fault-level results, as
-    with output from older releases.
+    Use the results of the Q/U paper's benchmarks from ``qunfs bench compare`` only if no file has dedicated fault-level
+    results, as with output from older releases.
     """
     has_levels = any(one["workload"] == "levels" or "levels" in one for one in documents)
     for document in sorted(documents, key=lambda one: str(one["finished"])):

@@ -72,7 +72,7 @@ def _transport(one: Figures) -> str:
 
 
 def _conditions(one: Figures, among: Sequence[Figures]) -> str:
-    """Return a label suffix with those of a record's conditions that vary among the records of its plot."""
+    """Return a label suffix with the settings of a result, such as durability, that differ within its plot."""
     aspects: tuple[Callable[[Figures], str], ...] = (
         lambda other: f"durability {other['durability']}",
         _transport,
@@ -171,7 +171,7 @@ def wire(records: Sequence[Figures]) -> "Figure | None":
 
 
 def details(records: Sequence[Figures]) -> "Figure | None":
-    """Plot the projected throughput of each protocol variant against b, like Figure 5 of the Q/U paper."""
+    """Plot estimated throughput against b with one protocol feature changed at a time (Q/U paper, Figure 5)."""
     series = _series(_of(records, "details"), _variant)
     lines = [by_faults(label, same, projected, best=True) for label, same in series.items()]
     return lines_plot(lines, "Projected capacity, what costs how much (increments)", FAULTS, "increments/s")
@@ -239,7 +239,7 @@ def direct_calls(records: Sequence[Figures]) -> "Figure | None":
 
 
 def real_work(records: Sequence[Figures]) -> "Figure | None":
-    """Plot the speed of each everyday-program step relative to a FUSE passthrough.
+    """Plot the speed of each everyday program (step), such as tar or git, relative to a FUSE passthrough.
 
     The geometric mean follows the steps that it covers.  Cold-cache steps, which it excludes, come last.
     """
@@ -287,7 +287,7 @@ def scale(quantity: str, label: str) -> "Callable[[Sequence[Figures]], Figure | 
 
 
 def sync(records: Sequence[Figures]) -> "Figure | None":
-    """Plot the latency of an increment that needs object sync or inline repair, next to that of a normal one."""
+    """Plot the latency of a normal increment and of one for which replicas must first catch up on a missed update."""
     ours = [one for one in records if one["workload"] == "sync"]
     groups = [(name, [p50_us(part) for one in ours for part in one["parts"] if part["operation"] == name])
               for name in ("first", "again")]  # fmt: skip
@@ -317,7 +317,7 @@ def _by_attackers(one: Figures) -> int:
 
 
 def registers(records: Sequence[Figures]) -> "Figure | None":
-    """Plot the cost of a Q/U object next to that of read/write registers.
+    """Plot the cost of a Q/U counter next to that of Byzantine-fault-tolerant read/write registers.
 
     Q/U is measured first, so it becomes the first line, which is drawn as the baseline.
     """

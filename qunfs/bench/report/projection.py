@@ -20,12 +20,12 @@ LEGEND: Final = (
 
 
 def shares(table: Table) -> dict[Level, Ratio]:
-    """Return each level's projected throughput relative to that of b=1."""
+    """Return each fault level's estimated throughput with one machine per server, relative to that of b=1."""
     return {level: ratio_of(rates, table.projected[YARDSTICK]) for level, rates in sorted(table.projected.items())}
 
 
 def rows(table: Table) -> list[list[str]]:
-    """Return the projection as rows of plain-text cells, starting with the header row."""
+    """Return the estimated throughputs as rows of plain-text cells, starting with the header row."""
     found = [["level", "servers", "projected throughput", "spread", "the paper"]]
     for level, share in shares(table).items():
         rate = f"{rounded(median(table.projected[level]))}/s{'*' * table.are_turns_disturbed}"
@@ -37,7 +37,7 @@ def rows(table: Table) -> list[list[str]]:
 
 
 def legend(table: Table) -> list[str]:
-    """Return the lines that explain the projection and its limits."""
+    """Return the lines that explain how the throughput is estimated, and what the estimate leaves out."""
     return [*LEGEND, DISTURBED] if table.are_turns_disturbed else [*LEGEND]
 
 

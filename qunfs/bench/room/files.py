@@ -32,7 +32,7 @@ _SIZE_MAX: Final = 100_000
 
 @contextlib.asynccontextmanager
 async def holding_client(cluster: Cluster) -> AsyncIterator[QuClient]:
-    """Yield a client that takes delegations as a mount does, because their marks use space at the replicas too."""
+    """Yield a client that takes delegations as a mount does, because the replicas use space to record them too."""
     client = LeaseHoldingClient(cluster, None, REGISTRY, HISTORIES_KEPT)
     async with client.running():
         client.delegate(Mode.WRITE_THROUGH, secrets.token_bytes(16), Backlog())
@@ -42,7 +42,7 @@ async def holding_client(cluster: Cluster) -> AsyncIterator[QuClient]:
 class FileWorkload:
     """A workload that creates, modifies and removes files.  Methods raise LocalError.
 
-    Each directory is filled by a single loop, so that no concurrent updates are batched into groups.
+    Each directory is filled by a single task, so that the client never batches concurrent updates to it.
     """
 
     def __init__(self, servers: ReplicaMonitor) -> None:

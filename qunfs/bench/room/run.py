@@ -17,7 +17,7 @@ from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 
 TIMES: Final = Times(rest_after_s=5, bury_after_s=1)
-"""Short timers, so that old versions are pruned and removed objects become tombstones during the load."""
+"""Short maintenance timers, so that replicas prune old object versions and reap removed objects during the load."""
 _ATTEMPTS: Final = 3
 _STOP_SECONDS_MAX: Final = 120.0
 

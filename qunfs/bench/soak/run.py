@@ -22,11 +22,14 @@ from qunfs.protocol.model.errors import LocalError
 
 _SAMPLES_PER_PART_MAX: Final = 20
 _GRACE_MIN_S: Final = 10
-"""Minimum gc grace period.  A new block must survive until the commit that references it, even on a busy machine."""
+"""Minimum grace period of block garbage collection.
+
+A new block must survive until the file update that references it, even on a busy machine.
+"""
 
 
 def shortened_timers(seconds: float) -> Times:
-    """Return maintenance timers scaled down so that a run of this length is in a steady state by its second sixth.
+    """Return maintenance timers scaled down so that a run reaches a steady state within its first sixth.
 
     An hour's run gets timers of one or two minutes, and shorter runs get proportionally shorter ones.
     """
@@ -92,7 +95,7 @@ class Soak:
             (self._tell if number % per_part else self._step)(_progress_line(samples[-1], seconds))
 
     def record(self) -> Figures | None:
-        """Return the record up to the latest sample, or None if no sample has been taken."""
+        """Return the result record up to the latest sample, or None if no sample has been taken."""
         if self._latest is None:
             return None
         samples, done, last, mount_s, mount_mb = self._latest

@@ -20,7 +20,7 @@ REPLICA: Final = "replica"
 BLOCK_SERVER: Final = "block server"
 MOUNT: Final = "mount"
 UPKEEP: Final = "upkeep"
-"""Name under which the upkeep process is sampled, together with its gc and scrub child processes."""
+"""Name under which the background maintenance process is sampled, together with its gc and scrub children."""
 STATUS_FIELDS: Final = ("live_objects", "resting_objects", "dead_objects", "tombstones", "bytes_used", "stall_s_max")
 """The fields of each replica's status that are copied into a sample."""
 

@@ -41,9 +41,9 @@ assert ALL_LEVELS[-1] <= FAULTS_MAX
 ALL_FAULTS: Final = "healthy,dead,lying"
 _NOT_IN_THE_PAPER: Final = ("faulty", "contents", "cluster")
 _TABLE_TIME_SHARE: Final = 0.55
-"""Fraction of the time budget for the table of fault levels.  No round starts if it would exceed this budget.
+"""Fraction of the time budget for the main table, which compares clusters of different fault tolerance.
 
-The paper's benchmarks get the rest.
+No round starts if it would exceed this share.  The Q/U paper's benchmarks get the rest.
 """
 
 
@@ -149,7 +149,7 @@ def _levels(
     out: Path,
     view: View,
 ) -> dict[str, Any]:
-    """Measure the table of fault levels, and return its result document.  It is saved after each round."""
+    """Measure clusters of each fault tolerance for the main table, and return the results.  Each round saves them."""
     from qunfs.bench.harness.document import HEALTHY, document, save
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.levels import time_slices, turns
@@ -189,7 +189,7 @@ def _paper_benchmarks(
     out: Path,
     view: View,
 ) -> list[dict[str, Any]]:
-    """Run the paper's benchmarks, and return one result document per workload.  They are saved after each level."""
+    """Run the Q/U paper's benchmarks, and return one result document per workload.  They are saved after each b."""
     from qunfs.bench.harness.document import document, save
     from qunfs.bench.paper_suite import FULL, QUICK, Comparison, Progress
 

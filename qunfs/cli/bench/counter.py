@@ -145,7 +145,7 @@ def _level(
     cluster: ClusterOption,
     client: ClientOption,
 ) -> list[dict[str, Any]]:
-    """Measure all loads at fault level ``b``, alternating with PBFT if requested, and return the records."""
+    """Measure all client counts on a cluster that tolerates ``b`` liars, alternating with PBFT if requested."""
     from qunfs.bench.baselines.beside_pbft import in_turns
     from qunfs.bench.baselines.pbft.runner import temporary_group
     from qunfs.bench.harness.existing_cluster import existing_system
@@ -183,7 +183,7 @@ def _level_under_faults(
     place: PlaceOption,
     view: "View",
 ) -> list[dict[str, Any]]:
-    """Measure all loads on one cluster under each of ``faults`` in turn, and return the records."""
+    """Measure all client counts on one cluster under each server fault in ``faults``, and return the results."""
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.levels import trials, turns
     from qunfs.bench.levels.faults import FaultInjector

@@ -28,7 +28,7 @@ UnderOption = Annotated[
 
 
 def faulty_of(b: int, faulty: Sequence[int] | None) -> list[int]:
-    """Return the requested values of t that are at least ``b``, or ``[b]`` if none were requested."""
+    """Return the requested numbers t of tolerated faulty servers that are at least ``b``, or by default ``[b]``."""
     return [t for t in faulty or [b] if t >= b]
 
 
@@ -49,7 +49,7 @@ def faults_of(malevolent: Sequence[int], faulty: Sequence[int] | None, under: st
 
 
 def fault_columns(records: Sequence[Figures]) -> list[Column]:
-    """Return the table columns for latency and lies under faults, or an empty list if no record names a fault."""
+    """Return the table columns for latency and for the servers' false replies, or [] if no fault was injected."""
 
     def wait(name: str) -> Column:
         def cell(one: Figures) -> str:

@@ -10,7 +10,7 @@ import typer
 from qunfs.cli.options import cluster_directory, duration_option
 
 FAULTS_MAX: Final = 20
-"""Maximum value of b.  It needs 101 replicas, which is already more than one machine can usefully run."""
+"""Maximum number b of tolerated Byzantine servers.  Its 101 replicas are more than one machine can usefully run."""
 CLIENTS_MAX: Final = 1024
 FILES_MAX: Final = 2**31 - 1
 """Maximum number of files or transactions, because PostMark stores them in a C int."""
@@ -49,7 +49,7 @@ def numbers(text: str, least: int, most: int) -> Numbers:
 
 
 def faults(text: str) -> Numbers:
-    """Parse a list of fault levels."""
+    """Parse a list of fault levels, each a number b of Byzantine servers to tolerate."""
     return numbers(str(text), 0, FAULTS_MAX)
 
 

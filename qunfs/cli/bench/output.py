@@ -179,7 +179,7 @@ def kilobytes(name: str) -> Callable[[Figures], str]:
 
 
 def by_part(records: Sequence[Figures]) -> list[dict[str, Any]]:
-    """Return a table row for each entry in each record's ``parts``, or a single row for a record without parts."""
+    """Return a table row for each of a result's ``parts``, such as phases, or a single row for a result without any."""
     return [{**one, **part} for one in records for part in one.get("parts") or [one]]
 
 
@@ -200,7 +200,7 @@ COMMON: Final[tuple[Column, ...]] = (
     ("trips/op", field("round_trips_per_op", digits=2)),
     ("projected ops/s", field("projected_ops_per_s", digits=0)),
 )
-"""Table columns shared by the closed-loop benchmarks."""
+"""Table columns shared by the benchmarks whose clients repeat one operation as fast as possible."""
 
 
 def remarks(records: Sequence[Figures], columns: Sequence[Column]) -> list[str]:

@@ -32,7 +32,7 @@ _BASELINE_TITLES: Final = {
     "healthy": "of healthy",
 }
 _RESERVED_NAMES: Final = (*_BASELINE_TITLES, "passthrough", "directory", "fuse", "direct", "this")
-"""Names that a rival may not have, because variants or ``share_of_*`` fields already use them."""
+"""Names that ``--rival`` may not give to a file system, because result labels or ``share_of_*`` fields use them."""
 
 ContentsOption = Annotated[
     list[Contents] | None,
@@ -107,7 +107,7 @@ def check_options(variants: Mapping[str, str]) -> None:
 def mounts(
     clusters: Clusters, b: int, variants: Mapping[str, str], view: View, *, with_waits: bool = False
 ) -> "Iterator[list[Target]]":
-    """Start the clusters, and yield a place for each cluster, mount variant and fault.  Raises LocalError."""
+    """Start the clusters, and yield a benchmark target per cluster, mount variant and fault.  Raises LocalError."""
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.harness.targets import mounts_of
     from qunfs.bench.levels.faults import FaultInjector
@@ -161,7 +161,7 @@ def pids_of(texts: Sequence[str] | None, names: Collection[str]) -> dict[str, li
 def rivals(
     directories: Mapping[str, Path], pids: Mapping[str, Sequence[int]] | None = None
 ) -> "Iterator[list[Target]]":
-    """Yield a place for each rival, in a scratch directory that is removed afterwards.  Raises LocalError."""
+    """Yield a benchmark target for each ``--rival`` file system, in a temporary directory there.  Raises LocalError."""
     from qunfs.bench.harness.targets import rival
 
     with contextlib.ExitStack() as stack:
@@ -172,7 +172,7 @@ def rivals(
 
 
 def share_columns(records: Sequence[Figures]) -> list[Column]:
-    """Return the columns for speed relative to each rival and to each baseline cluster, then the fault columns."""
+    """Return the columns for speed relative to each ``--rival`` and each baseline cluster, then the fault columns."""
     titles = {one["variant"]: f"of {one['variant']}" for one in records if one.get("rival")} | _BASELINE_TITLES
     return [
         (title, field(f"share_of_{name}", digits=2))

@@ -1,4 +1,4 @@
-"""``qunfs bench registers``: the cost of Q/U objects, which run methods, compared with read/write registers."""
+"""``qunfs bench registers``: the cost of Q/U objects, which run methods, compared with plain read/write registers."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""``qunfs bench sync``: the cost of object sync and of inline repair."""
+"""``qunfs bench sync``: the cost of catching up a replica (object sync) and of completing an update (inline repair)."""
 
 from typing import Annotated, Any, Final
 

@@ -177,7 +177,10 @@ def _readers(
     rivals: "Sequence[Reader]",
     view: View,
 ) -> "Iterator[list[Reader]]":
-    """Start the clusters and delay lines, and yield a reader for each file system and delay.  Raises LocalError."""
+    """Start the clusters and simulated network delays, and yield a ``Reader`` for each file system and delay.
+
+    Raises LocalError.
+    """
     from qunfs.bench.workloads.work.line import delay_line
     from qunfs.bench.workloads.work.reading import readers_of
 
@@ -196,7 +199,8 @@ def _rows(one: Figures) -> list[Figures]:
     parts = [{**part, "disturbed": one["disturbed"]} for part in one["parts"]]
     warm, cold = [part for part in parts if not part["cold"]], [part for part in parts if part["cold"]]
     mean = {**one, "operation": "geometric mean", "seconds": one["entries"] / one["ops_per_s"]}
-    is_shown = len(warm) > 1 or "fault" in one  # A fault's effects are shown in the row of the mean, so keep that row.
+    # An injected fault's effects are shown in the row of the geometric mean, so keep that row.
+    is_shown = len(warm) > 1 or "fault" in one
     return [*warm, {**mean, "round_trips_per_op": None}, *cold] if is_shown else [*warm, *cold]
 
 

@@ -1,4 +1,4 @@
-"""The PBFT network client: qunfs's client driver with the PBFT state machine in place of Q/U's."""
+"""The PBFT network client: qunfs's ``QuClient``, which does the I/O, with PBFT's state machine in place of Q/U's."""
 
 import os
 import secrets
@@ -33,10 +33,11 @@ class PbftDriver(QuClient):
             keys.client_macs(cluster, principal.name),
             tuning,
         )
-        self._client = cast(Client, core)  # PbftClient has all the methods that the driver calls on a Client.
+        # PbftClient has all the methods that QuClient calls on Q/U's Client state machine.
+        self._client = cast(Client, core)
 
     def _use_limits(self) -> None:
-        """Do nothing, because PBFT has no protocol versions with different limits."""
+        """Do nothing.  Q/U's client adapts its size limits to the protocol version here, but PBFT has no versions."""
 
 
 @asynccontextmanager

@@ -24,13 +24,13 @@ class Task:
     cluster: str
     client: str
     counters: tuple[int, ...]
-    """IDs of the counter objects to operate on, one per closed loop."""
+    """IDs of the counter objects to operate on, one per simulated client (closed loop) in this process."""
     operation: str
     tuning: dict[str, Any]
 
 
 async def run(fields: dict[str, Any]) -> None:
-    """Connect to the cluster, and run the counter loops for each schedule that the parent process sends."""
+    """Connect to the cluster, and operate on the counters during each run that the parent process schedules."""
     task = Task(**fields)
     cluster = load(Path(task.cluster))
     async with open_client(cluster, task.client, Tuning(**task.tuning)) as core:

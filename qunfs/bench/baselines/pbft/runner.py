@@ -47,7 +47,7 @@ class PbftCluster:
 
     @property
     def q(self) -> int:
-        """Number of replicas that handle each operation, which in PBFT is all of them.  Projections divide by this."""
+        """Number of replicas that handle each operation: in PBFT, all.  Throughput projections divide by this."""
         return self.replicas.n
 
     def pids(self) -> Sequence[int]:
@@ -96,7 +96,7 @@ def _wait_connected(replicas: ReplicaMonitor) -> None:
 
 
 def measure(group: PbftCluster, load: Load, timing: Timing, tell: Tell) -> Figures:
-    """Measure one load on a running PBFT cluster, and return the record.  ``tell`` receives progress messages."""
+    """Run a counter workload on a PBFT cluster, and return the result record.  ``tell`` gets progress messages."""
     what = f"PBFT, f={group.system.cluster.t}, {load.clients} clients, {load.operation}"
     tell(f"{what}: starting")
     with client_processes(CLIENT, [asdict(task) for task in _tasks(group, load)], group.system.scratch) as clients:

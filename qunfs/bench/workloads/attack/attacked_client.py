@@ -66,7 +66,7 @@ class FirstOperationRecorder(Recorder):
 
 
 async def run(fields: dict[str, Any]) -> None:
-    """Warm up each workload, report readiness, and then run the schedules that the parent sends."""
+    """Warm up each workload, report readiness, and then perform the runs that the parent process schedules."""
     task = Task(**fields)
     async with open_bench(ServiceTask(task.cluster, task.client, "postmark")) as bench:
         works = {
@@ -89,7 +89,7 @@ async def run(fields: dict[str, Any]) -> None:
 
 async def _transactions(bench: MeteredService) -> Operation:
     """Create PostMark's initial files, and return a function that runs the next transaction."""
-    # Prefer the lowest-numbered servers, because those are the ones that turn Byzantine.
+    # Pick a directory that is stored on the lowest-numbered servers, because those are the ones that turn Byzantine.
     directory = PostmarkReplayer(bench, await bench.new_directory("mail", first_server=0))
     batches = postmark_trace.endless(FILES)
 

@@ -35,7 +35,10 @@ NONE: Final = "none"
 OF_READERS: Final = "reader-"
 """Name prefix of the attacks that are made by read-only, root-squashed clients."""
 READERS_ROUNDS_PER_S: Final = 45.0
-"""Attack rate of a read-only client: just below the replicas' limit on its repairs of one object per second."""
+"""Rounds of attack per second by a read-only client.
+
+This is just below the rate at which replicas let such a client repair one object's incomplete updates.
+"""
 READY_S: Final = 20.0
 END_S: Final = 5.0
 ANSWER_S: Final = 2.0
@@ -123,7 +126,7 @@ class AttackBenchmark:
         self._correct = correct
         self._runs = 0
         self._lying = False
-        """True while the first replicas run Byzantine code instead of the normal server."""
+        """True while the lowest-numbered replicas run Byzantine code instead of the normal server."""
         self._baselines: dict[Work, Figures] = {}
 
     def measure(self, attack: Attack | None, attackers: int) -> list[Figures]:
@@ -190,7 +193,7 @@ class AttackBenchmark:
     def _target_counter(self) -> int:
         """The id of the counter that is attacked in the current run.
 
-        Like every object that the correct clients use, its preferred quorum begins with the lowest-numbered servers,
+        As for every object that the correct clients use, the id makes them contact the lowest-numbered servers first,
         which are the ones that turn Byzantine.
         """
         n = self._system.cluster.n
@@ -242,7 +245,7 @@ def shares(one: Figures, without: Figures) -> Figures:
 
 
 def joined(rounds: Sequence[Sequence[Figures]]) -> list[Figures]:
-    """Merge rounds whose records are in the same order.  Each ratio becomes the median of the rounds' ratios."""
+    """Merge repetitions of the benchmark whose results are in the same order, taking the median of each ratio."""
     found = []
     for same in zip(*rounds, strict=True):
         of_rounds = [{name: one[name] for name in shares(one, one)} for one in same]

@@ -16,7 +16,7 @@ _PASSES: Final = 8
 
 
 def write(stage: RoundContext) -> list[Figures]:
-    """Time writing and syncing a large file, compared with sending t+b+1 plain copies to other processes."""
+    """Time writing and syncing a large file, compared with sending as many plain copies (t+b+1) to other processes."""
     path, pieces = stage.replicated.mountpoint / "large", stage.pieces
     copiers = [_copier(stage, stage.directory / f"copy-{number}") for number in range(stage.plan.copies)]
     sides = {
@@ -53,7 +53,7 @@ def read(stage: RoundContext) -> list[Figures]:
 
 
 def cached(stage: RoundContext) -> list[Figures]:
-    """Time re-reading a large file, compared with local contents: with a warm page cache, then with a cold one."""
+    """Time re-reading a large file from block servers and from local storage, with a warm and a cold page cache."""
     paths = {"replicated": stage.large_file(stage.replicated), "local": stage.large_file(stage.local)}
     # Read twice, because a sequential read fills the mount's block cache only on the second pass.
     for path in [*paths.values()] * 2:

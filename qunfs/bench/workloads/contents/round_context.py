@@ -32,7 +32,7 @@ class Plan:
 
     @property
     def copies(self) -> int:
-        """Number of copies of each block: t+b+1, with t equal to b."""
+        """Number of copies of each block: t+b+1, for t faulty and b Byzantine servers tolerated.  Here t equals b."""
         return 2 * self.b + 1
 
 
@@ -49,12 +49,12 @@ class RoundContext:
 
     @cached_property
     def replicated(self) -> System:
-        """A mounted cluster with replicated contents."""
+        """A mounted cluster that stores file contents on its block servers."""
         return self._system("replicated")
 
     @cached_property
     def local(self) -> System:
-        """A mounted cluster with local contents."""
+        """A mounted cluster that leaves file contents on the client's disk."""
         return self._system("local")
 
     @cached_property
@@ -110,7 +110,7 @@ class RoundContext:
         }
 
     def in_turns(self, operation: str, sides: Mapping[str, Callable[[], Figures]]) -> dict[str, Figures]:
-        """Run each variant once, and return the runs by variant.  The order is reversed in every other round."""
+        """Run each alternative in ``sides`` once, and return the runs by name.  Even rounds reverse the order."""
         runs = {}
         for variant in list(sides)[:: 1 if self.number % 2 else -1]:
             self.step(f"{operation}: {variant}")
@@ -118,13 +118,13 @@ class RoundContext:
         return {variant: runs[variant] for variant in sides}
 
     def race(self, operation: str, unit: str, sides: Mapping[str, Callable[[], Figures]]) -> list[Figures]:
-        """Run two variants, and return their records with the speed of the first relative to the second."""
+        """Run two alternatives, and return their result records with the speed of the first relative to the second."""
         runs = self.in_turns(operation, sides)
         set_ratio("ratio", *runs.values())
         return self.records(operation, unit, {name: {**run, "figure": run["ops_per_s"]} for name, run in runs.items()})
 
     def records(self, operation: str, unit: str, runs: Mapping[str, Figures]) -> list[Figures]:
-        """Return one record for each variant's run."""
+        """Return one result record for each of the named runs."""
         b = self.plan.b
         made = {"workload": "contents", "operation": operation, "b": b, "t": b, "n": 5 * b + 1, "q": 4 * b + 1}
         made |= {"clients": 1, "processes": 1, "durability": self.plan.durability, "unit": unit}

@@ -1,4 +1,4 @@
-"""Run the selected parts of the contents benchmark in order, for several rounds."""
+"""Run the selected parts of ``qunfs bench contents``, the benchmark of file data storage, for several rounds."""
 
 import contextlib
 import shutil
@@ -34,7 +34,7 @@ _SMALL_WRITES_PER_MIB: Final = 20
 
 
 def require_room(plan: Plan, parts: Collection[str], place: Path | None) -> str:
-    """Check that the selected parts fit on the disk, and return a message with the space needed and available.
+    """Check that the selected benchmarks fit on the disk, and return a message with the space needed and available.
 
     Raises LocalError if there is not enough free space.
     """
@@ -59,7 +59,7 @@ def require_room(plan: Plan, parts: Collection[str], place: Path | None) -> str:
 def measure(
     plan: Plan, parts: Collection[str], repeat: int, place: Path | None, step: Tell, progress: Tell
 ) -> list[Figures]:
-    """Run the parts, and return their records in pairs: each measurement followed by its baseline.
+    """Run the benchmarks named in ``parts``, and return result records in pairs: a measurement, then its baseline.
 
     The "memory" part runs only once, on a mount that has done no other work.
     """

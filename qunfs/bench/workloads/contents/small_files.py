@@ -25,7 +25,7 @@ class _Servers(mounting.NoServers):
 
 
 def postmark(stage: RoundContext) -> list[Figures]:
-    """Compare PostMark on replicated contents with PostMark on local contents."""
+    """Compare PostMark with file contents on block servers and with file contents on the client's disk."""
     systems = {"replicated": stage.replicated, "local": stage.local}
     return stage.race(
         "PostMark", "transactions/s", {name: partial(_postmark_on, stage, one) for name, one in systems.items()}

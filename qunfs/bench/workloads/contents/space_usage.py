@@ -1,4 +1,7 @@
-"""Measure the space that small writes use on the block servers, including merges, before garbage collection."""
+"""Measure the space that small writes use on the block servers before garbage collection.
+
+This includes the whole blocks that are written when a block's accumulated small changes are merged.
+"""
 
 import os
 import random
@@ -18,7 +21,7 @@ from qunfs.cluster import Cluster
 _LINE_BYTES: Final = 100
 _PAGE_BYTES: Final = 4096
 _PAGES_PER_BLOCK: Final = 64
-"""Average number of page writes per block, chosen so that each block's stacked changes are merged several times."""
+"""Average number of page writes per block: enough that the mount merges each block's small changes several times."""
 _ANSWER_S_MAX: Final = 60.0
 
 

@@ -26,7 +26,11 @@ ON_ORDINARY_REPLICAS: Final = {
     "uncached OHS": ("nothing", True),
     "random quorums": ("random-quorums", False),
 }
-"""Variants that change only the client: map from name to (``--assume`` value, whether to discard cached histories)."""
+"""Protocol variants that change only the client.
+
+Each name maps to the ``--assume`` value, and to whether the client discards its cached version histories of a counter
+before each increment.
+"""
 
 WITH_OTHER_REPLICAS: Final = {
     "0-compute authenticators": "zero-cost-authenticators",
@@ -65,9 +69,10 @@ def level(
 
 
 def _spread(one: Figures) -> Figures:
-    """Return the record with its projected throughput recomputed from the total CPU time of all servers.
+    """Return the result with its throughput for one machine per server estimated from all servers' total CPU time.
 
-    Unlike the usual projection, this includes the work that servers do for each other, spread evenly over them.
+    Unlike the usual estimate from the busiest server, this includes the work that servers do for each other, spread
+    evenly over them.
     """
     runs = [_spread(run | {"n": one["n"], "runs": []}) for run in one["runs"]]
     cpu_us = one["server_cpu_us_per_op"]

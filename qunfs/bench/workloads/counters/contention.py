@@ -66,7 +66,7 @@ def measure(
 def _cell(
     system: System, servers: Servers, operation: str, contending: int, timing: Timing, tell: Tell
 ) -> tuple[Figures, list[int]]:
-    """Run one cell of the table (one number of contending clients), and return its results and latencies."""
+    """Run once with the given number of contending clients, and return the results and latencies."""
     latencies: list[int] = []
 
     def once() -> Figures:

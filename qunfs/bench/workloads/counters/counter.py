@@ -19,12 +19,12 @@ from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "qunfs.bench.workloads.counters.counter_client"
 LOOPS_PER_PROCESS: Final = 32
-"""Maximum number of closed loops per client process.  With more, the client's CPU would become the bottleneck."""
+"""Default limit on simulated clients (closed loops) per process.  With more, its CPU would be the bottleneck."""
 
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """A client workload: ``clients`` closed loops that run in ``processes`` processes."""
+    """A counter workload: ``clients`` simulated clients (closed loops) that run in ``processes`` processes."""
 
     clients: int
     processes: int = 0
@@ -38,20 +38,20 @@ class Load:
     module: str = MODULE
     """The module that each client process runs."""
     shared: int = 0
-    """Number of counters that the loops share, or 0 to give each loop a private counter."""
+    """Number of counters that the simulated clients share, or 0 to give each a private counter."""
     first: int = FIRST_COUNTER
     """Lower bound for counter ids: the load uses only ids above this one."""
 
     def deal(self, counters: Sequence[int]) -> list[int]:
-        """Assign a counter to each loop, and return the counters in loop order.
+        """Assign a counter to each simulated client, and return the counters in client order.
 
-        Adjacent loops share a counter.  They run in different processes if there are several.
+        Adjacent clients share a counter.  They run in different processes if there are several.
         """
         return [counters[i * len(counters) // self.clients] for i in range(self.clients)]
 
     @property
     def counter_count(self) -> int:
-        """Number of distinct counters that the loops start on."""
+        """Number of distinct counters that the simulated clients start on."""
         return min(self.clients, self.shared or self.clients)
 
     @property
@@ -61,7 +61,7 @@ class Load:
 
 
 def counters_of(load: Load, n: int) -> list[int]:
-    """Return each loop's first counter, with ids that spread the preferred quorums evenly over ``n`` servers."""
+    """Return each simulated client's first counter, with ids that spread the load evenly over ``n`` servers."""
     first, apart = (load.first // n + 1) * n, (load.spread // n + 2) * n
     return load.deal([first + i * apart + i * n // load.counter_count % n for i in range(load.counter_count)])
 
@@ -92,7 +92,7 @@ def _verified(
 
 
 def tasks_of(system: System, load: Load) -> list[Task]:
-    """Divide the load's loops among the client processes, and return each process's task."""
+    """Divide the simulated clients among the client processes, and return each process's parameters."""
     counters = counters_of(load, system.cluster.n)
     names = system.clients
     shares = [tuple(counters[first :: load.process_count]) for first in range(load.process_count)]
@@ -107,7 +107,7 @@ def tasks_of(system: System, load: Load) -> list[Task]:
 
 @contextlib.contextmanager
 def placed(system: System, servers: Servers, load: Load) -> Iterator[Load]:
-    """Yield the load, moved to unused counters if the cluster is not a temporary one.  Raises LocalError."""
+    """Yield the workload, moved to unused counter ids if the cluster is a user's own.  Raises LocalError."""
     if system.is_temporary:
         yield load
         return

@@ -33,18 +33,18 @@ class Task:
     cluster: str
     client: str
     counters: tuple[int, ...]
-    """The counter id for each closed loop."""
+    """The counter id for each simulated client (closed loop) in this process."""
     operation: str = "increment"
     spread: int = 1
-    """Number of consecutive counter ids that each loop cycles through, starting with its own."""
+    """Number of consecutive counter ids that each simulated client cycles through, starting with its own."""
     lead: int = 0
     """Number of extra increments of each counter before the measurement."""
     uncached: bool = False
-    """Whether the client discards its cached histories of a counter before each increment."""
+    """Whether the client discards the replicas' cached version histories of a counter before each increment."""
 
 
 async def run(fields: dict[str, Any]) -> None:
-    """Initialize the counters, report readiness, and then run the schedules that the parent sends."""
+    """Initialize the counters, report readiness, and then perform the runs that the parent process schedules."""
     task = Task(**fields)
     cluster = load_cluster(Path(task.cluster))
     async with open_client(cluster, task.client, REGISTRY) as core:

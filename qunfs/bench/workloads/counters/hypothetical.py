@@ -30,7 +30,7 @@ def _free_authenticators(mac_bytes: int) -> None:
             self._tags = authenticator.Tags(b"\1" * (mac_bytes * len(pair_keys)), b"")
 
         def begin_lives(self, _numbers: Sequence[int]) -> None:
-            """Ignore the servers' incarnation numbers."""
+            """Ignore the servers' incarnation numbers, which the real authenticator's MACs depend on."""
 
         def tags(self, _obj: int, _history: object) -> authenticator.Tags:
             """Return the same constant MACs for every history."""
@@ -46,7 +46,7 @@ def _free_authenticators(mac_bytes: int) -> None:
 
 
 class _RandomOrder:
-    """A server preference that picks a random quorum for each request, and presents the last quorum's histories."""
+    """A choice of servers that is random for each request.  It presents the previous quorum's version histories."""
 
     def __init__(self, ordinary: Any, quorum: int) -> None:
         self._order, self._quorum = tuple(ordinary.to_ask), quorum

@@ -1,4 +1,4 @@
-"""The client process of the register benchmark."""
+"""The client process of the benchmark of Byzantine-fault-tolerant read/write registers."""
 
 import sys
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ from qunfs.driver.registers import Registers, open_registers
 from qunfs.registers.variants import Variant, all_variants
 
 BOUND_S: Final = 5.0
-"""Time bound for the self-timed register variants.  No server is faulty here, so it never expires."""
+"""Timeout for the register protocols that rely on one ("self-timed").  No server is faulty, so it never expires."""
 VALUE_BYTES: Final = 8
 """Size of a register value, chosen to match the size of a counter."""
 
@@ -24,7 +24,7 @@ class Task:
     cluster: str
     client: str
     registers: tuple[int, ...]
-    """The register number for each closed loop."""
+    """The number of the register that each simulated client (closed loop) reads or writes."""
     variant: str
     operation: str
     """"read", "write", or "first read" (a read whose signature check is not cached)."""
@@ -39,7 +39,7 @@ def measured_variants(f: int) -> dict[str, Variant]:
 
 
 async def run(fields: dict[str, Any]) -> None:
-    """Write each register once, report readiness, and then run the schedules that the parent sends."""
+    """Write each register once, report readiness, and then perform the runs that the parent process schedules."""
     task = Task(**fields)
     cluster = load_cluster(Path(task.cluster))
     async with open_registers(cluster, measured_variants(cluster.b)[task.variant], task.client) as registers:

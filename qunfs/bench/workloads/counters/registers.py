@@ -1,4 +1,7 @@
-"""Compare each register variant's read and write with Q/U's fetch and increment, on the same server processes."""
+"""Compare the read and write of each read/write register protocol with Q/U's fetch and increment of a counter.
+
+All of them run on the same server processes.
+"""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
@@ -42,5 +45,6 @@ def measure_load(system: System, servers: Servers, load: Load, timing: Timing, t
     ]
     made = measure(system, servers, load, timing, tell, [asdict(task) for task in tasks])
     for figures in (made, *made["runs"]):
-        figures["projected_ops_per_s"] = None  # The projection is valid only for Q/U's quorum sizes.
+        # The estimate for one machine per server is valid only for Q/U's quorum sizes.
+        figures["projected_ops_per_s"] = None
     return {**made, "n": variant.n, "q": variant.read_quorum(), "theta": variant.theta}

@@ -1,4 +1,4 @@
-"""The client process of the sync benchmark.
+"""The client process of ``qunfs bench sync``, which times how replicas catch up on missed updates.
 
 Each measured pass increments every counter only once, because the cost of the first access is what matters.
 """
@@ -67,7 +67,11 @@ async def _increment_all(core: QuClient, task: Task) -> None:
 
 
 async def _leave_partial(core: QuClient, task: Task, n: int) -> None:
-    """Leave an incomplete update on each counter: wait until fewer than a quorum have accepted it, then cancel."""
+    """Leave an incomplete update on each counter.
+
+    Have the parent process stop replicas until less than a quorum runs, and cancel the updates once all running
+    replicas have accepted them.
+    """
     await _increment_all(core, task)
     before = await ask_all(core, n)
     closed_loop.say({"step": CUT_OFF})

@@ -25,7 +25,7 @@ from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "qunfs.bench.workloads.counters.sync_client"
 LATE: Final = 1
-"""The replica that misses the increments.  It is in the counters' preferred quorum, which begins at replica 0."""
+"""The replica that misses the increments.  It is among those that clients contact first, from replica 0 upward."""
 
 
 def measure(system: System, variant: str, count: int, timing: Timing, tell: Tell) -> Figures:

@@ -32,7 +32,7 @@ class Creates:
         """Map from directory name to the number of files that were created in it."""
 
     def in_turns(self, variants: Mapping[str, str], counts: Sequence[int]) -> list[Figures]:
-        """Return a record for each number of clients on each mount variant, and without a mount ("direct").
+        """Return a result for each number of clients with each set of mount options, and without a mount ("direct").
 
         ``variants`` maps names to mount options.  Raises LocalError.
         """

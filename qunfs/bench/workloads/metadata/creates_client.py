@@ -34,7 +34,7 @@ class Task:
 
 
 async def run(fields: dict[str, Any]) -> None:
-    """Report readiness, and then create files on the schedules that the parent sends."""
+    """Report readiness, and then create files during each run that the parent process schedules."""
     task = Task(**fields)
     await (_at_the_service(task) if task.cluster else _through_a_mount(task))
 

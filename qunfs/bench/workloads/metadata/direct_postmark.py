@@ -18,7 +18,7 @@ from qunfs.objects.ids import ROOT
 
 STEP_EVERY: Final = 200
 _STORE: Final = bytes(range(16))
-"""Dummy id of the contents store that file sizes are reported for."""
+"""Dummy id of the local contents folder that supposedly holds the files' data.  SETATTR sends it with each size."""
 
 
 class PostmarkReplayer:

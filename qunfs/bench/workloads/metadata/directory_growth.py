@@ -47,5 +47,5 @@ async def run_creations(bench: MeteredService) -> Figures:
 
 
 async def make_directory(bench: MeteredService) -> Figures:
-    """Create an empty directory in the root, with the same preferred quorum as the root, and return its id."""
+    """Create an empty directory in the root, stored on the same quorum of servers as the root, and return its id."""
     return {"directory": await bench.new_directory("scale", ROOT % bench.n)}

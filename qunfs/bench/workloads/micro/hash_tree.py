@@ -33,7 +33,7 @@ from qunfs.protocol.model.quorum import threshold
 BATCH_MAX: Final = 1024
 """Maximum batch size.  The real authenticator caches at least this many MAC vectors."""
 HISTORIES_MIN: Final = 256
-"""Minimum number of histories in one timed run."""
+"""Minimum number of object histories that are authenticated in one timed run."""
 _NODE: Final = blake2b(digest_size=DIGEST_BYTES)
 
 Siblings = tuple[bytes, ...]
@@ -42,7 +42,7 @@ Siblings = tuple[bytes, ...]
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """CPU time per history at one replica, and the authentication bytes in its reply and in the next request."""
+    """CPU time to authenticate one object history at a replica, and the bytes it adds to a reply and a request."""
 
     time_us: float
     wire_bytes: float
@@ -59,9 +59,10 @@ def _keys(server: int, n: int) -> dict[int, bytes]:
 
 
 def leaf_of(obj: int) -> bytes:
-    """Return the bytes that the current scheme authenticates for an object.
+    """Return the bytes that qunfs's real authenticator computes MACs over for an object.
 
-    Both schemes must compute the history's digest, so that cost is left out and all objects share one digest.
+    The hash tree and the real scheme must both compute the digest of the object's history, so that cost is left out and
+    all objects share one digest.
     """
     return obj.to_bytes(8) + ZERO_HISTORY.digest
 
@@ -186,7 +187,7 @@ def _level(b: int, sizes: Sequence[int], repeat: int) -> None:
         runs = [(today(n, q, k), tree(n, q, k, same=True), tree(n, q, k, same=False)) for _ in range(repeat)]
         rows.append([min(costs, key=lambda cost: cost.time_us) for costs in zip(*runs, strict=True)])
         print(f"{k:5}" + "".join(f"{cost.time_us:9.1f} us{cost.wire_bytes:6.0f} B" for cost in rows[-1]), flush=True)
-    # Skip k=1, which equals the current scheme and only validates the model.
+    # Skip batch size 1, at which the tree equals the real authenticator and only validates the model.
     for place, name in enumerate(("same", "different"), 1):
         faster = cheaper_from(sizes[1:], [row[place].time_us < row[0].time_us for row in rows[1:]])
         smaller = cheaper_from(sizes[1:], [row[place].wire_bytes < row[0].wire_bytes for row in rows[1:]])

@@ -126,7 +126,8 @@ async def measure(
 ) -> tuple[float, float]:
     """Return the median microseconds per request at a replica and per operation at the client.
 
-    ``call`` is made ``count`` times, and each result is passed to ``check``.
+    ``call`` is made ``count`` times, and each result is passed to ``check``.  The first calls are an unmeasured
+    warm-up.
     """
     client_ns: list[int] = []
     requests: list[int] = []

@@ -52,7 +52,7 @@ async def _work(job: Job, number: int, messages: AsyncIterator[dict[str, Any]]) 
         once = worker.prepare(job.operation)
         say({"result": "prepared"})
 
-        async def operation() -> None:  # Blocking is harmless, because this process runs only one loop.
+        async def operation() -> None:  # Blocking is harmless, because this process runs only one operation at a time.
             once()
 
         await run_schedule(await anext(messages), [operation], recorder_of=partial(Recorder, counts_first=True))

@@ -27,7 +27,7 @@ GANESHA: Final = "ganesha"
 VARIANTS: Final = {"nfs": launchers.nfs, GANESHA: launchers.ganesha, "fuse": launchers.fuse}
 OPERATIONS: Final = ("getattr", "create", "transaction")
 SETTLING_UPDATES: Final = 32
-"""Number of warm-up creates: enough for qunfs to acquire a lease, so that the first run has delegations too."""
+"""Number of warm-up creates: enough for ``qunfs nfs`` to acquire its lease and use delegations in the first run."""
 PREPARE_SECONDS_MAX: Final = 600.0
 
 Runs = dict[tuple[str, int], Figures]

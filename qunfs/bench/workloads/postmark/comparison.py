@@ -1,6 +1,7 @@
-"""Compare PostMark on qunfs mounts, a FUSE passthrough, its backing directory and other file systems (Table 4).
+"""Compare PostMark on qunfs mounts, a FUSE passthrough, its backing directory and other file systems.
 
-The speed of a shared machine varies from minute to minute, so the runs alternate and ratios are computed per round.
+This corresponds to Table 4 of the Q/U paper.  The speed of a shared machine varies from minute to minute, so the runs
+alternate and ratios are computed per round.
 """
 
 from collections.abc import Sequence
@@ -18,9 +19,9 @@ NOCTO: Final = "fuse, nocto"
 
 
 def in_turns(places: Sequence[Target], scratch: Path, repeat: int, step: Tell, **given: Any) -> list[Figures]:
-    """Run PostMark ``repeat`` times in each place, and return one record per place.  The first must be a qunfs mount.
+    """Run PostMark ``repeat`` times on each file system in ``places``, and return one result record for each.
 
-    Raises LocalError if PostMark reports errors or wrong counts, or if a mount fails.
+    The first must be a qunfs mount.  Raises LocalError if PostMark reports errors or wrong counts, or if a mount fails.
     """
 
     def once(place: Target, strike: FaultScope) -> Figures:

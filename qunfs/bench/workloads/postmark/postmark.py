@@ -29,7 +29,7 @@ COUNT_MAX: Final = 2**31 - 1
 
 FILE_BYTES: Final = 5250
 TRANSACTION_BYTES: Final = 6500
-"""Average bytes of I/O per created file and per transaction, used only to estimate progress between the dots."""
+"""Average bytes of I/O per created file and per transaction, used to estimate progress between PostMark's dots."""
 
 END_SECONDS_MAX: Final = 1.0
 """Time to wait for a killed program.  If it is blocked in FUSE, it survives until the reply or the unmount."""
@@ -255,12 +255,15 @@ def _follow(
 
 
 def _share(transcript: Transcript, moved: int, files: int, transactions: int) -> float | None:
-    """Estimate the completed fraction of the phase from ``moved``, the bytes of I/O since the last heading or dot."""
+    """Estimate the completed fraction of PostMark's current phase.
+
+    ``moved`` is the bytes of I/O that PostMark has done since it last printed a phase heading or a progress dot.
+    """
     if transcript.phase is Phase.CREATION:
         return min(1.0, moved / (files * FILE_BYTES))
     if transcript.phase is Phase.TRANSACTIONS:
         since = min(1.0, moved / (transactions / TENTHS * TRANSACTION_BYTES))
-        # PostMark prints each dot at the start of a tenth, not at its end.
+        # PostMark prints a progress dot at the start of each tenth of the transactions, not at its end.
         return max(0.0, min(1.0, (transcript.tenths - 1 + since) / TENTHS))
     return None
 

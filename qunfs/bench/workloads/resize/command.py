@@ -1,4 +1,7 @@
-"""Run ``qunfs resize`` as a child process, and record when it seals the old servers and when it exits."""
+"""Run ``qunfs resize`` as a child process, and record when it exits and when it seals the old servers.
+
+Sealing follows the bulk copy to the new servers.  Sealed servers refuse all clients, so mounts pause from then on.
+"""
 
 import os
 import re
@@ -79,7 +82,7 @@ class ResizeProcess:
         self.ended = time.monotonic()
 
     def _record_foreign_cpu(self) -> None:
-        """Record how much CPU unrelated programs used during the copy.
+        """Record how much CPU unrelated programs used while the data was copied to the new servers.
 
         This must happen when the copy ends, the last moment at which both the old and the new servers run.
         """

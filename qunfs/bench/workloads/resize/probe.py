@@ -29,7 +29,7 @@ class LatencyProbe:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Signal the thread to stop, but do not join it: sealed servers may block it until the mount ends."""
+        """Signal the thread to stop, but do not join it: a half-finished resize may block it until the mount ends."""
         self._stopping.set()
 
     def check(self) -> None:

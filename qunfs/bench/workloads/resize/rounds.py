@@ -57,10 +57,11 @@ def one_round(system: System, files: int, to: int, transactions: int, step: Tell
 def effect_on_mount(
     command: Span, sealed: float, waits: Sequence[Span], before: Sequence[Span], beside: Sequence[Span]
 ) -> Figures:
-    """Compute a resize's effect on the mount from the probe's ``waits`` and the PostMark runs before and during it.
+    """Compute a resize's effect on the mount from timed operations (``waits``) and PostMark runs before and during it.
 
-    ``sealed`` is the time at which the old servers were sealed.  The pause is the longest wait that ends after that
-    time.  Only PostMark runs that ended by that time count as running during the copy.
+    ``sealed`` is the time at which the bulk copy to the new servers ended and the old servers began to refuse clients.
+    The pause is the longest wait that ends after that time.  Only PostMark runs that ended by that time count as
+    running during the copy.
     """
     waits = [wait for wait in waits if wait.ended > command.began and wait.began < command.ended]
     pause = max((wait for wait in waits if wait.ended > sealed), key=lambda wait: wait.seconds, default=None)

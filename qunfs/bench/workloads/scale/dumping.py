@@ -36,7 +36,10 @@ Contents = Callable[[int], tuple[bytes, int]]
 
 
 def tree(files: int, entries: int, contents: Contents | None = None) -> Iterator[Line]:
-    """Yield the dump lines of a synthetic tree, without header and end line.  Without ``contents``, files are local."""
+    """Yield the dump lines of a synthetic tree, without header and end line.
+
+    Without ``contents``, the files' data is marked as stored on a client's disk instead of on block servers.
+    """
     rng, count = Random(files), -(-files // entries)  # noqa: S311 - the same tree each time
     directories = sorted({new_id(number % _N, _N, True, rng.getrandbits) for number in range(count)})
     for place, obj in enumerate(directories):

@@ -32,7 +32,8 @@ class SnapshotBenchmark:
     def measure(self, files: int, repeat: int, with_postmark: bool) -> Figures:
         """Run all measurements, and return the record.  Waits and memory are maxima, other values are medians."""
         fill(self._system, files, self._step)
-        # Later snapshots expire sooner than this one, as under the schedule 1h:2d 1d:30d.
+        # Later snapshots expire sooner than this one, as they do if hourly snapshots are kept for 2 days and daily ones
+        # for 30.
         first = self._take("the first snapshot", "30d")
         runs = [self._take(f"snapshot {number + 1} of {repeat}, nothing changed") for number in range(repeat)]
         again = {name: median(run[name] for run in runs) for name in first}
@@ -62,7 +63,7 @@ class SnapshotBenchmark:
         return record(dict.fromkeys(MEASURED) | made, runs, size=files, files=files, snapshot=rows)
 
     def _take(self, what: str, keep: str = "2d") -> dict[str, float]:
-        """Take one snapshot, and return its duration, resource usage and bytes stored per copy."""
+        """Take one snapshot, and return its duration, resource usage and bytes stored, not counting replication."""
         self._step(what)
         cluster = self._system.cluster
         servers = [*running_pids(cluster), *filter(None, (block_pid(cluster, one) for one in range(cluster.n)))]

@@ -70,7 +70,7 @@ _MOUNTS: Final = (
         Step("imports", (), f"PYTHONPATH=py {shlex.quote(sys.executable)} -S -B -c '{_IMPORTS}'"),
     ),
 )
-"""The reading steps, in groups.  Each group runs on a new mount."""
+"""The commands that read the tree, in groups.  Each group runs on a new mount."""
 _AFTER_EXPIRY: Final = ("tar", "git-status")
 
 
@@ -97,16 +97,19 @@ class ReadingJob(Job):
 
 @dataclass(frozen=True, slots=True)
 class Reader:
-    """A file system under test and the command that mounts it.  ``place.root`` is the writer's scratch directory."""
+    """A file system under test and the command that mounts it for reading.
+
+    ``place.root`` is the scratch directory on the other mount, which wrote the files.
+    """
 
     place: Target
     command: str
     """A shell command that mounts the parent of ``place.root`` at $MOUNTPOINT, and then returns."""
     line: int | None = None
-    """Pid of the delay line through which the mount reaches its servers, or None for no added delay."""
+    """Pid of the process that delays the mount's packets to and from its servers, or None for no added delay."""
 
     def at(self, delay_ms: float, line: int | None) -> "Reader":
-        """Return a copy of this reader that mounts through the given delay line."""
+        """Return a copy of this reader whose packets are delayed by the process with pid ``line``, if any."""
         configuration = self.place.configuration | {"delay_ms": delay_ms, "delay_line": line is not None}
         return Reader(replace(self.place, configuration=configuration), self.command, line)
 
@@ -118,7 +121,7 @@ class Reader:
         """
         with temporary_directory(scratch) as own, tempfile.TemporaryFile("w+", errors="replace") as output:
             (mountpoint := own / "mnt").mkdir()
-            # Force TCP, because Unix sockets would bypass the delay line.
+            # Force TCP, because Unix sockets would bypass the simulated network delay.
             prefix = [] if self.line is None else [*behind(self.line), "env", f"{TCP_ONLY}=1"]
             try:
                 code = subprocess.call(
@@ -146,13 +149,13 @@ class Reader:
 
 @contextlib.contextmanager
 def readers_of(system: System, job: ReadingJob, variants: Mapping[str, str]) -> Iterator[list[Reader]]:
-    """Mount the system, write the tree, and yield a reader for each variant of mount options.  Raises LocalError."""
+    """Mount the cluster, write the tree, and yield a :class:`Reader` per set of mount options.  Raises LocalError."""
     root = system.mountpoint / scratch_name()
     # Unmount after writing, so that the first reader need not recall the writer's delegations.
     with mounted_with(system, ""):
         root.mkdir()
         job.write(root)
-    # Give each mount a new contents folder, so that it starts with no cached blocks.
+    # Give each mount a new contents folder, its on-disk block cache, so that it starts with no cached blocks.
     mount = f'{shlex.join(command_line(system, "mount"))} "$MOUNTPOINT" --contents "$MOUNTPOINT.contents"'
     with observed(system) as servers, mounted_with(system, "") as writer:
         yield [
@@ -167,7 +170,10 @@ def readers_of(system: System, job: ReadingJob, variants: Mapping[str, str]) -> 
 def read_in_turns(
     job: ReadingJob, readers: Sequence[Reader], repeat: int, attempts: int, step: Tell, tell: Tell
 ) -> list[Figures]:
-    """Return a record for each reader, with a part for each step.  Raises LocalError if a step fails or is wrong."""
+    """Time the reading commands on each file system, and return a result record for each, with a part per command.
+
+    Raises LocalError if a command fails or its output is wrong.
+    """
     places = [reader.place for reader in readers]
     lines = [reader.line for reader in readers if reader.line is not None]
 
@@ -180,7 +186,7 @@ def read_in_turns(
 
 
 def _turn(job: ReadingJob, reader: Reader, others: Sequence[int], tell: Tell) -> Figures:
-    """Run all reading steps once, then time opens of a cached file and count stale opens."""
+    """Run all reading commands once, then time opens of a cached file and count opens that see stale data."""
     place, parts, probes = reader.place, [], {}
     for steps in _MOUNTS:
         with reader.mounted(job.source) as (top, serving):
@@ -228,5 +234,5 @@ def stale_opens(written: Path, read: Path) -> int:
 
 
 def stale_of_all_rounds(one: Figures) -> str:
-    """Format a record's total number of stale opens over all rounds.  A median could hide a round that had some."""
+    """Format the total number of opens that saw stale data in all rounds.  A median could hide a round with some."""
     return f"{sum(run['stale_opens'] for run in one['runs']):g} of {one['opens'] * len(one['runs'])}"

@@ -41,7 +41,10 @@ _UNKNOWN: Final = {**NOT_COUNTED, "latency_us": dict.fromkeys(PERCENTILE_FIELDS)
 
 
 def in_turns(job: Job, places: Sequence[Target], repeat: int, attempts: int, step: Tell, tell: Tell) -> list[Figures]:
-    """Return a record for each place, with a part for each step.  Raises LocalError if a step fails or is wrong."""
+    """Time the job's commands on each file system, and return a result record for each, with a part per command.
+
+    Raises LocalError if a command fails or its result is wrong.
+    """
 
     def once(place: Target, strike: FaultScope) -> Figures:
         run = _all_steps(job, place, processes_behind(places), tell, strike)
@@ -59,7 +62,7 @@ def take_turns(
     step: Tell,
     tell: Tell,
 ) -> list[Figures]:
-    """Run each place's trial once per round, and return records with the medians and the ratios between places."""
+    """Measure each file system once per round, and return result records with medians and speed ratios between them."""
 
     def turn(trial: Callable[[], Figures], _round: int) -> list[Figures]:
         return [undisturbed(trial, attempts, tell)]
@@ -73,7 +76,7 @@ def take_turns(
 
 
 def _all_steps(job: Job, place: Target, others: Sequence[int], tell: Tell, strike: FaultScope) -> Figures:
-    """Run all steps once in a place, remounting for each cold step.  Then verify and remove the files."""
+    """Run all commands once on one file system, remounting before each cold-cache one.  Then verify and clean up."""
     top, what = place.root / "work", name_of(place.configuration)
     parts = []
 
@@ -106,23 +109,25 @@ def measure(
     others: Sequence[int],
     strike: FaultScope = contextlib.nullcontext,
 ) -> Figures:
-    """Run, time and check one step.  Each entry of the tree counts as one operation.
+    """Run, time and check one command.  Each file or directory of the test tree counts as one operation.
 
     ``serving`` are the pids of the mount's processes, and ``others`` the pids of the benchmark's other processes.
     """
     servers, is_local_baseline = place.servers, place.configuration["b"] is None and "rival" not in place.configuration
     os.sync()  # Flush earlier writes, so that their disk I/O does not fall into this step.
-    # Do not flush the setup's files: freeing their disk blocks would dominate the time of rm on any file system.
+    # Do not flush the files that the untimed preparation writes: freeing their disk blocks would dominate the time of
+    # rm on any file system.
     job.run(step.before, top)
     if job.writes:
-        # Sync only names, because other file systems would not sync the files under a directory either.
+        # Sync only the directory's entries, because other file systems would not sync the files under it either.
         sync_directory(top, names_only=True)
     before = look(servers.pids(), servers.ask(), [*serving, *others])
     programs_s, mount_s = _children_cpu_s(), sum(map(cpu_s, serving))
     with strike():
         began = time.monotonic()
         output = job.run(step.command, top)
-        # Skip the sync on the local baselines.  It would wait for the local disk, which a qunfs mount does not.
+        # Skip the sync on the FUSE passthrough and the plain directory.  It would wait for the local disk, which a
+        # qunfs mount does not.
         if job.writes and not is_local_baseline:
             sync_directory(top, names_only=True)
         seconds = time.monotonic() - began

@@ -27,7 +27,7 @@ class Step:
     result: str = ""
     """Directory whose contents are verified afterwards, in addition to the command's output."""
     cold: bool = False
-    """Whether the step runs after a remount, with cold caches.  Such steps are excluded from the mean."""
+    """Whether the step runs after a remount, with cold caches.  Such steps are left out of the overall mean speed."""
     removes: str = ""
     """Directory that the step deletes, so that earlier steps' results in it cannot be verified."""
 

@@ -67,7 +67,7 @@ class Agreement:
         self.outgoing: list[tuple[int, bytes]] = []
         """Messages to send to other replicas, as (replica index, payload) pairs."""
         self.hurry = False
-        """True if pending COMMITs must be sent at once, because a read or a later batch is waiting for them."""
+        """True if queued COMMITs must be sent at once, not piggybacked, because a read or later batch needs them."""
         self.counters: Counter[str] = Counter()
         self.peers: Final = tuple(other for other in range(replicas_for(faults)) if other != replica)
         self._me = replica
@@ -80,7 +80,7 @@ class Agreement:
         self._execute, self._digest, self._forget = execute, digest, forget
         self._bundles = bundles
         self._waiting_for: dict[bytes, list[Slot]] = {}
-        """Map from the digest of each missing request bundle to the log slots that are waiting for it."""
+        """Map from the digest of each client request (bundle) that has not arrived to the log slots that need it."""
         self._newest = start
         """Highest sequence number seen in any PRE-PREPARE, PREPARE or COMMIT."""
         self._accepted = start
@@ -161,14 +161,17 @@ class Agreement:
                 self._macs.check_request_untrusted(entry.client, entry.digest, mac)
 
     def bundle_came(self, digest: bytes) -> None:
-        """Handle the arrival of a request bundle from a client, and accept any batch that lacked only this bundle."""
+        """Handle the arrival of a client's request (a bundle of operations), and accept batches that lacked only it."""
         for slot in self._waiting_for.pop(digest, ()):
             slot.missing.discard(digest)
             if not slot.missing and slot.tags is None and slot.sequence > self.log.low:
                 self._accept(slot)
 
     def _accept(self, slot: Slot) -> None:
-        """Accept a complete, authenticated batch, queue a PREPARE if this is a backup, and count early votes."""
+        """Accept a complete, authenticated batch, and queue a PREPARE if this replica is a backup.
+
+        Then count the PREPARE and COMMIT votes that arrived before the batch did.
+        """
         for place, entry in enumerate(slot.entries):
             if not entry.bundle:
                 slot.entries[place] = entry._replace(bundle=self._bundles[entry.digest])
@@ -240,8 +243,8 @@ class Agreement:
             if not self._commits_out:
                 self._commits_due = self._now + self._tuning.commit_delay_s
             self._commits_out.append((slot.sequence, slot.tags.commit_issued))
-            # A later batch is waiting for this COMMIT, and its PREPARE is already out, so the COMMIT cannot be
-            # piggybacked.
+            # A later batch is waiting for this COMMIT.  That batch's PREPARE is already out, so there is no message
+            # left to piggyback the COMMIT on.
             if self._accepted > slot.sequence:
                 self.hurry = True
         elif slot.committed:
@@ -350,7 +353,7 @@ class Agreement:
         return status
 
     def tick(self, now: float) -> None:
-        """Broadcast a STATUS and retransmit if there has been no progress for a while, since messages may be lost."""
+        """Broadcast a STATUS and retransmit if this replica has made no progress, since messages may be lost."""
         if not self._status_due or now < self._status_due:
             return
         self._status_due = now + STATUS_AFTER_S
@@ -371,7 +374,7 @@ class Agreement:
         self._retransmit(status, (sender,))
 
     def _retransmit(self, status: Status, peers: Sequence[int]) -> None:
-        """Retransmit this replica's checkpoints, PRE-PREPAREs and votes that are newer than ``status``."""
+        """Retransmit this replica's checkpoints, PRE-PREPAREs and votes beyond the progress shown in ``status``."""
         if self._stable is not None and status.stable < self._stable.sequence:
             self._send_checkpoint(self._stable, peers)
         for sequence, digests in self._checkpoints.items():

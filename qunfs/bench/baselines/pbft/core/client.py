@@ -53,7 +53,7 @@ class _Submission:
         self.ticket: Final = ticket
         self.operations: Final = operations
         self.home: Final = home
-        """ID of the update's session object (``Call.home``), or 0 for queries."""
+        """ID of the object whose duplicate-request cache tracks this update (``Call.home``), or 0 for queries."""
         self.began: Final = began
 
 
@@ -98,7 +98,7 @@ class _Bundle:
         self.votes: dict[bytes, int] = {}
         """Map from each reply body, or the digest of a long one, to a bitmap of the replicas that sent it."""
         self.committed_votes: dict[bytes, int] = {}
-        """The same map as ``votes``, but counting only replies that are not tentative."""
+        """The same map as ``votes``, but counting only replies that replicas sent after the batch had committed."""
         self.whole: dict[bytes, bytes] = {}
         """Long reply bodies that were received in full, by digest."""
 
@@ -125,7 +125,7 @@ class PbftClient:
         self.completions: list[Completion] = []
         self.counters: Counter[str] = Counter()
         self.rpc: Final = self
-        """Alias of ``self``, because the driver reads counters and unreachable servers from ``client.rpc``."""
+        """Alias of ``self``, because ``QuClient`` reads counters and unreachable servers from ``client.rpc``."""
         self._client = client
         self._name = name
         self._faults = faults
@@ -138,9 +138,9 @@ class PbftClient:
         self._sequence = 0
         self._works: dict[int, _Submission] = {}
         self._session_queues: dict[int, deque[_Submission]] = {}
-        """Queues of updates by session object.  A session allows only the first to be in flight (section 4.1)."""
+        """Pending updates, queued by ``Call.home`` object.  Only a queue's first may be in flight (section 4.1)."""
         self._updates: list[_Submission] = []
-        """Updates that are waiting to be sent in the next bundle."""
+        """Updates that are waiting to be sent together in the next request (bundle)."""
         self._queries: list[_Submission] = []
         self._bundles: dict[int, _Bundle] = {}
         self._status_requests: dict[int, int] = {}
@@ -149,10 +149,10 @@ class PbftClient:
         """The reason why the primary is considered permanently failed, or "" if it is not."""
         self._due: float | None = None
 
-    # ---- interface for the driver
+    # ---- methods that QuClient calls
 
     def submit_update(self, call: Call, now: float) -> int:
-        """Start an update, and return a ticket.  The completion with that ticket will carry the answer."""
+        """Start an update, and return a ticket number.  The ``Completion`` with that ticket will carry the answer."""
         self._sequence += 1
         session = self._name + call.home.to_bytes(SESSION_BYTES - NAME_BYTES, "big")
         operation = self._operation(call, self.wall_ns, call.home, session, self._sequence)
@@ -166,13 +166,13 @@ class PbftClient:
         return work.ticket
 
     def submit_query(self, calls: Sequence[Call], now: float) -> int:
-        """Start queries, and return a ticket.  The ticket's completion will carry one Answer per call, in order."""
+        """Start queries, and return a ticket number.  Its ``Completion`` will carry one Answer per call, in order."""
         work = self._begin([self._operation(call, 0, 0, NO_SESSION, 0) for call in calls], 0, now)
         self._send_soon(self._queries, work, now)
         return work.ticket
 
     def submit_question(self, server: int, question: object, now: float) -> int:  # noqa: ARG002 - driver interface
-        """Request one replica's status, and return a ticket.  The ticket's completion will carry a StatusReply."""
+        """Request one replica's status, and return a ticket number.  Its ``Completion`` will carry a StatusReply."""
         self._ticket += 1
         self._status_requests[self._ticket] = server
         self.outgoing.append((server, pack_describe(self._ticket)))
@@ -229,7 +229,7 @@ class PbftClient:
         return self._due
 
     def tick(self, now: float) -> None:
-        """Send the queued operations in bundles, and retry or fail requests that have timed out."""
+        """Send the queued operations, several per request, and retry or fail requests that have timed out."""
         self._send_bundles(now)
         for bundle in [bundle for bundle in self._bundles.values() if bundle.due <= now]:
             if not bundle.is_read and now - bundle.sent_at >= GIVE_UP_S:
@@ -289,7 +289,7 @@ class PbftClient:
             self._send_read(reads, now)
 
     def _send_request(self, works: list[_Submission], operations: list[bytes], now: float) -> None:
-        """Send a bundle to the primary for ordering, or to all replicas if it is long (TOCS 2002, section 5.1)."""
+        """Send operations as one request: to the primary, or to all replicas if it is long (TOCS 2002, section 5.1)."""
         self._number += 1
         data = pack_bundle(self._number, operations)
         vector = self._macs.vector(request_digest(self._client, data))
@@ -318,7 +318,7 @@ class PbftClient:
     def _await(
         self, works: list[_Submission], data: bytes, vector: bytes, is_read: bool, count: int, now: float
     ) -> None:
-        """Register a bundle as awaiting replies, and start its retransmission timer."""
+        """Register the request that is being sent as awaiting replies, and start its retransmission timer."""
         short_bytes_max = short_body_bytes(self._tuning, count)
         bundle = _Bundle(self._number, works, data, vector, is_read, short_bytes_max, now)
         self._bundles[bundle.number] = bundle
@@ -326,7 +326,7 @@ class PbftClient:
             self._due = bundle.due
 
     def _replier(self) -> int:
-        """Return the replica that should send long results in full.  The role rotates with each bundle."""
+        """Return the replica that should send long results in full, not as a digest.  It changes with each request."""
         return self._number % len(self._all)
 
     def _send_again(self, bundle: _Bundle, now: float) -> None:
@@ -338,7 +338,7 @@ class PbftClient:
         self.counters["retries"] += 1
 
     def _order_reads(self, bundle: _Bundle, now: float) -> None:
-        """Resubmit a read-only bundle for ordering like an update, because too few replies matched (section 5.1)."""
+        """Resubmit a read-only request for ordering like an update, because too few replies matched (section 5.1)."""
         del self._bundles[bundle.number]
         operations: list[bytes] = []
         for operation in [operation for work in bundle.works for operation in work.operations]:
@@ -352,9 +352,9 @@ class PbftClient:
     # ---- replies
 
     def _count(self, bundle: _Bundle, bit: int, reply: Reply, now: float) -> None:
-        """Tally a reply, and complete the bundle on 2f+1 matching replies or f+1 matching committed ones.
+        """Tally a reply, and complete its request on 2f+1 matching replies, or on f+1 that were sent after commit.
 
-        Read-only bundles always need 2f+1.  Resubmit one for ordering as soon as that has become impossible.
+        Read-only requests always need 2f+1.  Resubmit one for ordering as soon as that has become impossible.
         """
         flags, _, body = reply
         if flags & DIGEST:
@@ -398,7 +398,7 @@ class PbftClient:
         self._leave(work, now)
 
     def _leave(self, work: _Submission, now: float | None = None) -> None:
-        """Remove a finished or cancelled update from its session's queue, and release the next update in that queue."""
+        """Remove a finished or cancelled update from its object's queue, and let the next update in it be sent."""
         queue = self._session_queues.get(work.home)
         if queue is None or queue[0] is not work:
             return
@@ -427,7 +427,10 @@ class PbftClient:
 _DESCRIPTION: Final = bytes((TYPE_DESCRIPTION,))
 _OF_LONG: Final = b" of a long result"
 _NO_OBJECT: Final = 1 << 64
-"""Offset for the session numbers of ordered reads, which keeps them above all object IDs."""
+"""Offset for the session numbers of reads that are resubmitted for ordering.
+
+Updates use an object ID as their session number, and the offset keeps these numbers above all object IDs.
+"""
 _ANSWERS: Final = (int(Code.OK), int(Code.FAILED))
 
 

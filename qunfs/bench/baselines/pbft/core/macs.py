@@ -84,7 +84,8 @@ class ReplicaMacs:
             hashes.append(keyed.digest())
         parts, me = self._parts.unpack(b"".join(hashes)), self._me
         prepare_low, prepare_high, commit_low, commit_high = parts[::4], parts[1::4], parts[2::4], parts[3::4]
-        # Send the "high" MAC to peers with a lower index and the "low" MAC to the others, and expect the opposite.
+        # Each pair of replicas has two MACs per vote, one for each direction.  Send the "high" MAC to peers with a
+        # lower index and the "low" MAC to the others, and expect the opposite.
         return Tags(
             prepare_high[:me] + prepare_low[me:],
             prepare_low[:me] + prepare_high[me:],

@@ -19,13 +19,13 @@ from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.packing import pack
 
 ALL_REPLY: Final = 255
-"""Special value of the ``replier`` field that asks every replica to send long results in full."""
+"""Special value of a request's ``replier`` field: every replica must send long results in full, not as a digest."""
 TENTATIVE: Final = 1
 """Reply flag: the batch was executed but is not yet known to be committed."""
 DIGEST: Final = 2
 """Reply flag: the body holds the digest of the results instead of the results."""
 OPERATIONS_MAX: Final = 1024
-"""Maximum number of operations in a bundle.  It exceeds the number of concurrent loops in any client process."""
+"""Maximum number of operations in one client request.  No client process has more operations in flight."""
 ENTRIES_MAX: Final = 1024
 
 _REQUEST: Final = struct.Struct(">BB")
@@ -56,18 +56,18 @@ TYPE_DESCRIPTION: Final = 50
 
 
 class Entry(NamedTuple):
-    """One client's request bundle within a batch."""
+    """One client request (a bundle of operations) within a batch that the primary orders."""
 
     client: int
     replier: int
     bundle: bytes
-    """The packed operations.  Empty if the batch carries only the bundle's digest."""
+    """The request's packed operations.  Empty if the batch carries only the request's digest."""
     digest: bytes
-    """The request's digest.  Always set in memory, although the wire format omits it for an inline bundle."""
+    """The request's digest.  Always set in memory, but omitted on the wire if the batch includes the request."""
 
 
 class Request(NamedTuple):
-    """A request bundle with its authenticator, as sent by a client or forwarded by a backup."""
+    """A client's bundle of operations with one MAC per replica, as sent by the client or forwarded by a backup."""
 
     client: int
     replier: int
@@ -153,7 +153,7 @@ def pack_read(replier: int, number: int, bundle: bytes) -> bytes:
 
 
 def parse_read_untrusted(payload: bytes) -> tuple[int, int, bytes]:
-    """Parse a READ message into the replier's index, the bundle's number and the bundle."""
+    """Parse a READ message into the index of the replica that must reply in full, a request number and the bundle."""
     if len(payload) <= _READ.size:
         raise MalformedMessage("a read without a bundle")
     _, replier, number = _READ.unpack_from(payload)
@@ -161,7 +161,7 @@ def parse_read_untrusted(payload: bytes) -> tuple[int, int, bytes]:
 
 
 def short_body_bytes(tuning: Tuning, results: int) -> int:
-    """Return the maximum length of a reply body with ``results`` results that every replica sends in full."""
+    """Return the length up to which all replicas send a reply with ``results`` results in full, not as a digest."""
     return (results + 1) * tuning.whole_result_bytes_max
 
 
@@ -227,12 +227,12 @@ def parse_forward_untrusted(payload: bytes, n: int) -> Request:
 
 
 def pack_batch(entries: Sequence[Entry]) -> bytes:
-    """Encode a batch.  Each entry carries either its bundle or, if that is empty, its digest."""
+    """Encode a batch of client requests.  Each entry carries its operations or, if it has none, their digest."""
     return pack([(e.client, e.replier, e.bundle, b"" if e.bundle else e.digest) for e in entries])
 
 
 def parse_batch_untrusted(batch: bytes) -> list[Entry]:
-    """Parse a batch into entries, computing the digests of inline bundles.  Raises MalformedMessage."""
+    """Parse a batch into client requests, and compute the digests of those included whole.  Raises MalformedMessage."""
     fields = _fields_untrusted(batch)
     if type(fields) is not tuple or not 0 < len(fields) <= ENTRIES_MAX:
         raise MalformedMessage("invalid batch")

@@ -41,7 +41,7 @@ from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.packing import pack
 
 BUNDLES_MAX: Final = 4096
-"""Maximum number of client bundles that a backup stores.  Beyond it, the oldest are dropped and must be resent."""
+"""Maximum number of client requests that a backup stores.  Beyond it, the oldest are dropped and must be resent."""
 
 
 class Origin(NamedTuple):
@@ -84,7 +84,7 @@ class Replica:
         self._queue: deque[tuple[Request, bytes]] = deque()
         """Requests that are waiting to be ordered, with their digests.  Used only by the primary."""
         self._known: set[bytes] = set()
-        """Digests of all bundles in the queue or the log, to detect duplicates.  Used only by the primary."""
+        """Digests of all client requests that are queued or logged, to detect duplicates.  Used only by the primary."""
         self._ordered = state.executed
         """The last sequence number assigned.  Used only by the primary."""
         self._reads: deque[tuple[int, int, bytes]] = deque()
@@ -204,7 +204,7 @@ class Replica:
             self._to_links.append((link, self._pack_reply(flags, number, results, replier)))
 
     def _pack_reply(self, flags: int, number: int, results: list[Result], replier: int) -> bytes:
-        """Encode a reply.  For long results, send only a digest unless this replica is the replier (section 5.1)."""
+        """Encode a reply.  Send long results as a digest, unless the client chose this replica (section 5.1)."""
         body = pack(results)
         if replier in (self._me, ALL_REPLY) or len(body) <= short_body_bytes(self._tuning, len(results)):
             return pack_reply(flags, number, body)
@@ -225,7 +225,7 @@ class Replica:
     # ---- batches
 
     def _order(self) -> None:
-        """Form batches from the queued requests and propose them, while the window and the high water mark allow."""
+        """Propose batches of queued requests, while few enough batches are in flight and the log has free slots."""
         agreement, tuning, queue = self.agreement, self._tuning, self._queue
         starts = range(0, self._n * MAC_BYTES, MAC_BYTES)
         while queue and self._ordered - agreement.executed < tuning.window and self._ordered < agreement.log.high:
@@ -257,7 +257,7 @@ class Replica:
                 self._reply(entry.client, result[0], result[1], entry.replier)
 
     def _forget(self, slot: Slot) -> None:
-        """Discard the stored bundles and digests of a batch that was dropped from the log."""
+        """Discard the stored client requests and digests of a batch that was dropped from the log."""
         for entry in slot.entries:
             self._known.discard(entry.digest)
             self._bundles.pop(entry.digest, None)

@@ -1,4 +1,4 @@
-"""The PBFT message log, which holds the agreement state of each batch between the water marks."""
+"""The PBFT message log: the agreement state of each batch between the low and high water marks (sequence numbers)."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -30,17 +30,17 @@ class Slot:
     def __init__(self, sequence: int) -> None:
         self.sequence: Final = sequence
         self.tags: Tags | None = None
-        """The MACs for votes on this batch.  None until all its bundles have arrived; votes count only then."""
+        """The MACs for votes on this batch.  None until all its client requests arrive; votes count only then."""
         self.tags_to_be: Tags | None = None
         self.digest = b""
         self.batch = b""
         """The batch in its wire format."""
         self.entries: list[Entry] = []
-        """The batch's entries.  They include all request bundles once ``tags`` is set."""
+        """The batch's client requests.  Each includes its operations once ``tags`` is set."""
         self.macs: tuple[tuple[bytes, ...], ...] = ()
         """The clients' MACs, by replica and entry.  Only the primary stores them, to retransmit the PRE-PREPARE."""
         self.missing: set[bytes] = set()
-        """Digests of the batch's bundles that have not yet arrived from their clients."""
+        """Digests of the batch's requests that have not yet arrived from their clients."""
         self.prepares = 0
         """Bitmap of the backups that have sent a valid PREPARE."""
         self.commits = 0

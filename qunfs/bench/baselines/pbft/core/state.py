@@ -78,9 +78,9 @@ class ServiceState:
     # ---- executing
 
     def execute(self, sequence: int, batch: bytes, entries: Sequence[Entry]) -> list[tuple[int, list[Result]] | None]:
-        """Execute the next batch, and return each bundle's number and results, or None for one that gets no reply.
+        """Execute the next batch, and return each client request's number and results, or None if it gets no reply.
 
-        ``batch`` is the encoded form of ``entries``, and must include every bundle in full.
+        ``batch`` is the encoded form of ``entries``, and must include every request in full.
         """
         assert sequence == self.executed + 1, "batches are executed in order"
         self._unlogged.append((sequence, batch))
@@ -147,7 +147,7 @@ class ServiceState:
             changed[prefix + key] = value
 
     def repeat(self, client: int, bundle: bytes) -> tuple[int, list[Result]] | None:
-        """Return a bundle's number and cached results, or None unless each operation is the latest of its session."""
+        """Return a retransmitted request's number and cached results, or None if the reply cache lacks any of them."""
         number, packed = parse_bundle_untrusted(bundle)
         replies = self._replies.get(client) or OrderedDict()
         results: list[Result] = []
@@ -186,7 +186,7 @@ class ServiceState:
         return digest_of(self.executed.to_bytes(8, "big") + self._sum.to_bytes(DIGEST_BYTES, "big"))
 
     def _fold(self) -> None:
-        """Update the sum of row hashes.  The cost is proportional to the number of changed rows."""
+        """Fold the changed rows into the sum of row hashes behind the state digest, at a constant cost per row."""
         hashes, total = self._row_hashes, self._sum
         for key, held in self._changed.items():
             value = pack(held) if type(held) is tuple else held

@@ -16,28 +16,28 @@ class Tuning:
     """Maximum number of batches that the primary has ordered but not yet executed."""
 
     batch_entries_max: int = 64
-    """Maximum number of request bundles in a batch."""
+    """Maximum number of client requests (bundles of operations) in a batch."""
 
     batch_bytes_max: int = 256 * 1024
-    """Maximum total size of a batch's bundles.  A single larger bundle still gets a batch of its own."""
+    """Maximum total size of the client requests in a batch.  A single larger request gets a batch of its own."""
 
     checkpoint_every: int = 128
     """Number of batches between checkpoints, as in the PBFT papers."""
 
     log_batches_max: int = 256
-    """Distance between the low and high water marks.  It is twice the checkpoint interval, as in the PBFT papers."""
+    """Number of sequence numbers that the log spans.  It is twice the checkpoint interval, as in the PBFT papers."""
 
     bundle_operations_max: int = 1024
-    """Maximum number of a client's operations per authenticator.  With 1, each is sent alone, as in the PBFT papers."""
+    """Maximum number of a client's operations in one request.  With 1, each is sent alone, as in the PBFT papers."""
 
     inline_bytes_max: int = 4096
-    """Maximum size of a bundle that is sent inside the PRE-PREPARE.  The PBFT papers use 255 bytes per request.
+    """Maximum size of a client request that is sent inside the PRE-PREPARE.  The PBFT papers use 255 bytes.
 
-    The client sends larger bundles to all replicas, and the primary orders only their digests.
+    The client sends larger requests to all replicas, and the primary orders only their digests.
     """
 
     whole_result_bytes_max: int = 32
-    """Maximum average result size in a bundle for which every replica replies in full, as in the PBFT papers.
+    """Maximum average size of a request's results for which every replica replies in full, as in the PBFT papers.
 
     For larger results, only one replica does, and the others send a digest.
     """
