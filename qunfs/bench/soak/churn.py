@@ -26,7 +26,7 @@ class _File:
 
     def check(self) -> None:
         if self.path.read_bytes() != self.contents():
-            raise LocalError(f"{self.path}: not the {self.size} bytes that were written")
+            raise LocalError(f"{self.path}: it does not hold the {self.size} bytes that were written")
 
 
 class Churn:

@@ -100,7 +100,7 @@ def counter(
     if pbft and 0 in faults:
         raise typer.BadParameter("PBFT needs a fault to tolerate: give --faults from 1")
     if counters > max(clients):
-        raise typer.BadParameter(f"{counters} counters need as many loops: give more --clients")
+        raise typer.BadParameter(f"{counters} counters need at least as many clients: give more --clients")
     variant = f"{counters} shared" if counters else "normal"
     loads = [Load(count, processes, operation.value, variant=variant, shared=counters) for count in clients]
     timing = Timing(seconds, warm_up, repeat, attempts)
